@@ -1,17 +1,17 @@
 //! Making a connection its client's only one, and finding the session that it goes on with. The work is done beside the connection task,
 //! which is told by its mailbox.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future;
 use magpie_audit::What;
-use magpie_cluster::{Attach, Cluster, Error, TailItem};
+use magpie_cluster::{Attach, Cluster, Error};
 use magpie_codec::ReasonCode;
+use magpie_inbox::Resends;
 use magpie_session::Ticket;
 use magpie_state::partition::StoredSession;
-use magpie_state::{ClientId, Epoch, PartitionId, Position, Stage, StoredSubscription};
+use magpie_state::{ClientId, Epoch, StoredSubscription};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tracing::debug;
@@ -20,8 +20,7 @@ use crate::announced::Announced;
 use crate::context::NodeContext;
 use crate::handle::Handle;
 use crate::mailbox::{Begun, Post};
-use crate::origin::Origin;
-use crate::read_retained;
+use crate::read;
 use crate::resting;
 
 /// How long a new connection waits for what an older one of its client has received and not done yet.
@@ -88,10 +87,10 @@ async fn begin(node: &NodeContext, handle: &Arc<Handle>, attach: Attach) -> Resu
         Ok(GoneOn {
             resting,
             ended,
-            unacknowledged,
+            resends,
         }) => Ok(Begun {
             attached,
-            unacknowledged,
+            resends,
             announced,
             resting,
             ended,
@@ -103,14 +102,12 @@ async fn begin(node: &NodeContext, handle: &Arc<Handle>, attach: Attach) -> Resu
     }
 }
 
-type Unacknowledged = HashMap<Origin, TailItem>;
-
 /// What a session that goes on begins with, beside itself.
 #[derive(Default)]
 struct GoneOn {
     resting: Vec<StoredSubscription>,
     ended: Vec<StoredSubscription>,
-    unacknowledged: Unacknowledged,
+    resends: Resends,
 }
 
 /// Reads what a session needs to go on, and takes from it what its client may not read: subscriptions, which rest, and messages that were
@@ -125,40 +122,16 @@ async fn go_on(
     let policy = node.access.policy();
     let identity = handle.identity();
     let (resting, ended) = resting::settle(node, handle, client, epoch, session, &policy).await?;
-    let mut unacknowledged = read_unacknowledged(&node.cluster, session).await?;
-    unacknowledged.retain(|_, item| {
+    let mut resends = read::resends(&node.cluster, session).await?;
+    resends.retain(|item| {
         let subject = identity.as_ref().map(|identity| &identity.subject);
         subject.is_some_and(|subject| policy.may_read(subject, item.message.topic.as_str()))
     });
     Ok(GoneOn {
         resting,
         ended,
-        unacknowledged,
+        resends,
     })
-}
-
-/// The messages that are to be sent again under their packet ids, by their places.
-async fn read_unacknowledged(
-    cluster: &Cluster,
-    session: &StoredSession,
-) -> Result<Unacknowledged, Error> {
-    let mut by_partition: HashMap<PartitionId, Vec<Position>> = HashMap::new();
-    for inflight in &session.inflight {
-        // Also of what share groups have dealt.
-        let origin = Origin::at(inflight.partition, inflight.position);
-        if let (Stage::Published, Origin::Log(partition, position)) = (inflight.stage, origin) {
-            by_partition.entry(partition).or_default().push(position);
-        }
-    }
-    let mut messages = HashMap::new();
-    for (partition, mut positions) in by_partition {
-        positions.sort_unstable();
-        for item in cluster.fetch_at(partition, positions).await? {
-            messages.insert(Origin::Log(partition, item.position), item);
-        }
-    }
-    messages.extend(read_retained::read_unacknowledged(cluster, session).await?);
-    Ok(messages)
 }
 
 /// Takes back an attachment that its connection did not live to see.

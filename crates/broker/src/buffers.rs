@@ -10,10 +10,6 @@ use bytes::BytesMut;
 /// Bytes that one read may bring: enough for hundreds of small packets, small enough to stay in the cache.
 pub(crate) const READ_BYTES: usize = 64 * 1024;
 
-/// A payload up to this size is copied out of the read buffer before it is kept: a slice would pin the whole buffer. A larger one pins
-/// at most four times its size.
-pub(crate) const SLICE_BYTES_MIN: usize = READ_BYTES / 4;
-
 /// A write buffer that grew beyond this is not kept.
 const KEPT_BYTES_MAX: usize = 256 * 1024;
 

@@ -1,9 +1,10 @@
 //! The node's reading of the wall clock.
 
 use std::sync::LazyLock;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
 use magpie_codec::Message;
+use magpie_inbox::Now;
 
 /// Milliseconds since 1970. For stamps and expiry only; nothing is ordered by it.
 pub(crate) fn wall_ms() -> u64 {
@@ -22,11 +23,15 @@ pub(crate) fn wall_ms_at(instant: Instant) -> u64 {
     began_ms.saturating_add(u64::try_from(since).unwrap_or(u64::MAX))
 }
 
-/// When a message that was accepted at `published_ms` expires, if ever: `Message Expiry Interval` after that, in this node's time. One with 0 is
-/// for those who are there, and has a second to reach them.
+pub(crate) fn now() -> Now {
+    Now {
+        instant: Instant::now(),
+        wall_ms: wall_ms(),
+    }
+}
+
+/// When a message that was accepted at `published_ms` expires. Most never do, and no clock is read for them.
 pub(crate) fn expires_at(message: &Message, published_ms: u64) -> Option<Instant> {
-    let seconds = message.properties.as_ref()?.expiry_interval_s?;
-    let expires_ms = published_ms.saturating_add(u64::from(seconds.max(1)) * 1000);
-    let left = Duration::from_millis(expires_ms.saturating_sub(wall_ms()));
-    Instant::now().checked_add(left)
+    message.properties.as_ref()?.expiry_interval_s?;
+    now().expiry_of(message, published_ms)
 }

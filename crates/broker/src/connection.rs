@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use magpie_codec::{Decoder, Oversized, QoS, ReasonCode};
 use magpie_failpoint::fail_point;
+use magpie_inbox::{Inbox, Origin, SLICE_BYTES_MIN};
 use magpie_session as session;
 use magpie_session::{CloseCause, Eviction};
 use magpie_state::{Departure, SessionProgress};
@@ -34,15 +35,12 @@ use crate::durable::Durable;
 use crate::handle::Handle;
 use crate::mailbox::{Append, Taken};
 use crate::metrics::Tally;
-use crate::origin::Origin;
 use crate::permit::Permit;
 use crate::publish::{Publisher, Submitting};
 use crate::rate::Rate;
-use crate::read::Reading;
-use crate::retained::Retained;
 use crate::subscribe::Subscribing;
 use crate::write_buffer::WriteBuffer;
-use crate::{buffers, fetch, read_retained, task};
+use crate::{read, task};
 use access::Proving;
 use subscription_change::BackendChanges;
 use timer::Timer;
@@ -89,7 +87,7 @@ struct Driver {
     permit: Option<Box<Permit>>,
     /// If its rate is bounded.
     rate: Option<Box<Rate>>,
-    /// It is to end for that.
+    /// It has exceeded its rate, and is to end for that.
     was_too_fast: bool,
     socket: Stream,
     decoder: Decoder,
@@ -108,9 +106,7 @@ struct Driver {
     publisher: Option<Box<Publisher>>,
     /// Once attached, if the session outlives its connection.
     durable: Option<Box<Durable>>,
-    reading: Reading,
-    /// While there are messages that were retained when the client subscribed; they come before those of the mailbox.
-    retained: Option<Box<Retained>>,
+    inbox: Inbox,
     /// Once attached: this task may still append, if only the Will.
     append: Option<Append>,
     submitting: Option<Submitting>,
@@ -119,7 +115,7 @@ struct Driver {
     subscribing: Subscribing,
     /// Messages that were published and are not answered.
     unanswered: u32,
-    /// While somebody does.
+    /// Present while somebody waits for this connection.
     waiting: Option<Box<Waiting>>,
     /// As CONNECT said.
     keep_alive_s: u16,
@@ -139,7 +135,7 @@ struct Driver {
 struct Waiting {
     /// Newer connections of the client: for the end of this one, or until what was received here is done.
     newer: Vec<oneshot::Sender<()>>,
-    /// The backend.
+    /// The backend: for subscriptions that it changes.
     changes: BackendChanges,
     /// Whoever connects next: how far the session was when this connection attached, if it may not go on with it.
     unused: Option<Box<SessionProgress>>,
@@ -187,8 +183,7 @@ impl Driver {
             is_evicted: false,
             publisher: None,
             durable: None,
-            reading: Reading::default(),
-            retained: None,
+            inbox: Inbox::default(),
             append: None,
             submitting: None,
             keeping: None,
@@ -259,7 +254,7 @@ impl Driver {
         if self
             .handle
             .mailbox
-            .poll_take(cx, &mut self.taken, has_room)
+            .poll_take(cx, &mut self.taken, &mut self.inbox, has_room)
             .is_pending()
         {
             return false;
@@ -289,67 +284,36 @@ impl Driver {
             && self.has_room()
             && !self.subscribing.holds_deliveries()
         {
-            let retained = self.retained.as_mut().filter(|it| it.come_first());
-            let qos = match &retained {
-                Some(retained) => retained.next_qos(),
-                None => self.taken.next_qos(),
-            };
-            if !qos.is_some_and(|qos| self.session.can_accept(qos)) {
-                break;
-            }
-            let next = match retained {
-                Some(retained) => retained.next(),
-                None => self.taken.next(),
-            };
-            let Some(delivery) = next else {
+            let accepts = |qos| self.session.can_accept(qos);
+            let Some(delivery) = self.inbox.poll_delivery(&*self.handle.mailbox, accepts) else {
                 break;
             };
             fail_point!("deliver", self.handle.about());
             let (token, qos) = (delivery.token, delivery.qos);
-            let dealt = match token.into() {
-                Origin::Dealt(place) => Some(place),
-                _ => None,
-            };
-            if let Some(place) = dealt {
-                let mailbox = &self.handle.mailbox;
-                mailbox.with_deals(|deals| deals.note_sent(place));
-            }
             self.session.handle_delivery(delivery, now);
             self.drain(now);
-            if let (Some(place), QoS::AtMostOnce) = (dealt, qos) {
-                // Nobody acknowledges it.
-                self.finish_dealt(place);
+            if qos == QoS::AtMostOnce && matches!(token.into(), Origin::Dealt(_)) {
+                // Its group waits to hear of it, and no acknowledgement will come.
+                self.finish_delivery(token);
             }
             has_any = true;
         }
         has_any
     }
 
-    /// Has retained messages read, and the log for a session that is behind, when there is room.
+    /// Starts the reads that the inbox asks for.
     fn read_on(&mut self) {
-        if let (Some(retained), Some(session)) = (&mut self.retained, self.session.session())
-            && self.end.is_none()
-            && let Some(wanted) = retained.next_to_read(session)
+        let (Some(session), None) = (self.session.session(), &self.end) else {
+            return;
+        };
+        let (cluster, handle) = (&self.node.cluster, &self.handle);
+        let partitions = self.node.subscribers.positions.partitions();
+        let is_subscribing = self.subscribing.holds_deliveries();
+        while let Some(question) =
+            self.inbox
+                .poll_question(&*handle.mailbox, session, partitions, is_subscribing)
         {
-            let (cluster, handle) = (self.node.cluster.clone(), Arc::clone(&self.handle));
-            task::spawn(read_retained::run(cluster, handle, wanted));
-        }
-        if self.taken.has_unfetched
-            && self.end.is_none()
-            && let Some(session) = self.session.session()
-        {
-            self.taken.has_unfetched = fetch::start(&self.node.cluster, &self.handle, session);
-        }
-        // Not while a SUBSCRIBE takes effect: the tail offers messages for it, and the session does not know of it yet.
-        if self.taken.has_unread
-            && self.end.is_none()
-            && !self.subscribing.holds_deliveries()
-            && let Some(session) = self.session.session()
-        {
-            let (cluster, positions) = (&self.node.cluster, &self.node.subscribers.positions);
-            self.taken.has_unread = self
-                .reading
-                .start(cluster, positions, &self.handle, session);
+            task::spawn(read::answer(cluster.clone(), Arc::clone(handle), question));
         }
     }
 
@@ -381,7 +345,8 @@ impl Driver {
 
     /// Whether there is memory that an idle connection could give back.
     fn is_bloated(&self) -> bool {
-        self.taken.capacity() > 0
+        self.taken.posts.capacity() > 0
+            || self.inbox.has_capacity()
             || self
                 .publisher
                 .as_ref()
@@ -395,14 +360,14 @@ impl Driver {
             return;
         }
         self.idle_check_at = None;
-        self.taken.shrink();
-        self.session.compact(buffers::SLICE_BYTES_MIN);
+        self.taken.posts.shrink_to(0);
+        self.session.compact(SLICE_BYTES_MIN);
         if let Some(permit) = &mut self.permit {
             permit.shrink();
         }
         self.handle.mailbox.shrink();
-        self.reading
-            .shrink(&self.node.subscribers.positions, &self.handle);
+        let passed = |partition| self.node.subscribers.positions.passed(partition);
+        self.inbox.shrink(&*self.handle.mailbox, passed);
         if let Some(publisher) = &mut self.publisher {
             publisher.deliverer.shrink();
         }

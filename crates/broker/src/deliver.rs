@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use magpie_codec::{Message, QoS, TopicFilter, TopicName};
+use magpie_inbox::{Offered, Origin};
 use magpie_router::{CacheLimits, MatchCache};
 use magpie_session::Delivery;
 use magpie_state::{ClientId, PartitionId, Position};
 
 use crate::clock;
-use crate::mailbox::{Pushed, Wakes};
+use crate::mailbox::Wakes;
 use crate::metrics::{DropCause, Metrics};
-use crate::origin::Origin;
 use crate::subscribers::{Found, Receiver, Receivers, Subscribers};
 
 /// Delivers messages, burst by burst. Each task that delivers owns one, with a cache of its own, so that topics that come again take
@@ -148,8 +148,8 @@ impl Deliverer {
             position: None,
             ..published
         };
-        let pushed = push(&receiver, published, PartitionId(0), &mut self.wakes);
-        self.dropped.count(pushed);
+        let offered = push(&receiver, published, PartitionId(0), &mut self.wakes);
+        self.dropped.count(offered);
     }
 
     /// Ends a burst: wakes the receivers and reports what was dropped. Must not be forgotten, or messages wait for the next burst.
@@ -183,12 +183,12 @@ impl Deliverer {
 }
 
 impl Dropped {
-    fn count(&mut self, pushed: Pushed) {
-        match pushed {
+    fn count(&mut self, offered: Offered) {
+        match offered {
             // A connection that is going gets nothing more, and that is no loss to count.
-            Pushed::Queued | Pushed::Deferred | Pushed::Closed => {}
-            Pushed::Dropped => self.mailbox_full += 1,
-            Pushed::Overflowed => self.overflowed += 1,
+            Offered::Queued | Offered::Deferred | Offered::Ignored => {}
+            Offered::Dropped => self.mailbox_full += 1,
+            Offered::Overflowed => self.overflowed += 1,
         }
     }
 }
@@ -198,9 +198,9 @@ fn push(
     published: Published<'_>,
     partition: PartitionId,
     wakes: &mut Wakes,
-) -> Pushed {
+) -> Offered {
     let Some(grant) = receiver.grant(published.publisher) else {
-        return Pushed::Queued;
+        return Offered::Ignored;
     };
     let delivery = Delivery {
         message: Arc::clone(published.message),
@@ -215,7 +215,8 @@ fn push(
         },
         expires_at: published.expires_at,
     };
-    receiver.handle.mailbox.deliver(delivery, wakes)
+    let mailbox = &receiver.handle.mailbox;
+    mailbox.offer(wakes, |queue, compactor| queue.offer(delivery, compactor))
 }
 
 #[cfg(test)]

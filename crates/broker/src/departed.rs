@@ -16,11 +16,11 @@ const ID_BYTES_MAX: usize = 64;
 /// Clients whose session outlives their connection.
 #[derive(Debug, Default)]
 pub(crate) struct Departed {
-    inner: Mutex<Inner>,
+    departures: Mutex<Departures>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct Departures {
     /// Unix time of the last packet, milliseconds.
     seen_ms: HashMap<ClientId, u64>,
     /// In the order in which they went. One that came back and went again is there twice.
@@ -32,7 +32,7 @@ impl Departed {
     pub(crate) fn note(&self, handle: &Handle) {
         let client = handle.client().filter(|_| handle.is_durable());
         if let Some(client) = client.filter(|client| client.0.len() <= ID_BYTES_MAX) {
-            self.inner
+            self.departures
                 .lock()
                 .note(client, handle.heard_ms(), CLIENTS_MAX);
         }
@@ -43,14 +43,14 @@ impl Departed {
         &self,
         clients: impl Iterator<Item = &'a ClientId>,
     ) -> Vec<Option<u64>> {
-        let inner = self.inner.lock();
+        let departures = self.departures.lock();
         clients
-            .map(|client| inner.seen_ms.get(client).copied())
+            .map(|client| departures.seen_ms.get(client).copied())
             .collect()
     }
 }
 
-impl Inner {
+impl Departures {
     fn note(&mut self, client: &ClientId, seen_ms: u64, clients_max: usize) {
         self.seen_ms.insert(client.clone(), seen_ms);
         self.order.push_back((client.clone(), seen_ms));
@@ -74,15 +74,15 @@ mod tests {
     #[test]
     fn the_newest_are_remembered() {
         let client = |id| ClientId(Text::from_static(id));
-        let mut inner = Inner::default();
+        let mut departures = Departures::default();
         for (id, seen_ms) in [("a", 1), ("b", 2), ("a", 3), ("c", 4)] {
-            inner.note(&client(id), seen_ms, 3);
+            departures.note(&client(id), seen_ms, 3);
         }
-        let seen = ["a", "b", "c"].map(|id| inner.seen_ms.get(&client(id)).copied());
+        let seen = ["a", "b", "c"].map(|id| departures.seen_ms.get(&client(id)).copied());
         assert_eq!(seen, [Some(3), Some(2), Some(4)]);
-        inner.note(&client("d"), 5, 3);
-        let seen = ["a", "b", "c"].map(|id| inner.seen_ms.get(&client(id)).copied());
+        departures.note(&client("d"), 5, 3);
+        let seen = ["a", "b", "c"].map(|id| departures.seen_ms.get(&client(id)).copied());
         assert_eq!(seen, [Some(3), None, Some(4)]);
-        assert_eq!(inner.order.len(), 3);
+        assert_eq!(departures.order.len(), 3);
     }
 }

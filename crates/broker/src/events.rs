@@ -123,13 +123,13 @@ mod tests {
         tokio::spawn(leaving(registry, client, tell));
 
         let mut taken = Taken::default();
-        let asked = poll_fn(|cx| older.mailbox.poll_take(cx, &mut taken, true));
+        let asked = poll_fn(|cx| older.mailbox.poll_posts(cx, &mut taken));
         let asked = tokio::time::timeout(Duration::from_secs(20), asked).await;
         asked.expect("it is asked");
         assert!(matches!(taken.posts[..], [Post::Finish(_)]));
         assert!(left.try_recv().is_err());
         let cx = Context::from_waker(Waker::noop());
-        let asked = newer.mailbox.poll_take(&cx, &mut Taken::default(), true);
+        let asked = newer.mailbox.poll_posts(&cx, &mut Taken::default());
         assert!(asked.is_pending(), "it waits for its attach");
         taken.posts.clear();
         left.await.unwrap();

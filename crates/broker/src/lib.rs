@@ -1,7 +1,7 @@
 //! Connection tasks, subscriptions and the publish path of one node: the I/O, the tasks and the only clock of the data path.
 //!
-//! The rules of a conversation are in `session`, who gets a message in `router`, what makes it safe in `cluster`. This crate brings
-//! them together: [`Node`] listens, runs one task per connection that feeds a `session::Connection`, and carries messages from the
+//! The rules of a conversation are in `session`, who gets a message in `router`, what a client gets next in `inbox`, what makes it safe in
+//! `cluster`. This crate brings them together. [`Node`] listens, runs one task per connection that feeds a `session::Connection`, and carries messages from the
 //! partitions' tails into mailboxes. The data path, in the order of its steps: `listener`, `connection`, `publish`, (cluster), `tail`,
 //! `deliver`, `mailbox`, `connection`.
 
@@ -17,35 +17,28 @@ mod clock;
 mod config;
 mod connection;
 mod context;
-mod deals;
 mod deliver;
 mod departed;
 mod dropped_publishes;
 mod durable;
 mod enforce;
 mod events;
-mod fetch;
 mod foresight;
 mod handle;
-mod lanes;
 mod listener;
 mod mailbox;
 mod metrics;
 mod node;
-mod origin;
 mod permit;
 mod positions;
 mod progress;
 mod publish;
 mod rate;
 mod read;
-mod read_retained;
 mod receivers;
 mod registry;
 mod renewal;
 mod resting;
-mod resume;
-mod retained;
 mod session_limits;
 mod shares;
 mod subscribe;

@@ -11,6 +11,7 @@ use magpie_audit::Audit;
 use magpie_auth::Authenticator;
 use magpie_cluster::{Cluster, Events, Load};
 use magpie_codec::{MessageId, TopicName};
+use magpie_inbox::{QueueLock, Weight};
 use magpie_session::{Eviction, SubscriptionChange};
 use magpie_state::{ClientId, PartitionId};
 use magpie_transport::{Listening, Tls};
@@ -22,7 +23,6 @@ use crate::access::Access;
 use crate::context::{Error, NodeContext, Totals};
 use crate::foresight::{self, Foresight};
 use crate::handle::{ClientInfo, Handle};
-use crate::lanes::Lanes;
 use crate::listener;
 use crate::mailbox::Outcome;
 use crate::metrics::Metrics;
@@ -384,7 +384,7 @@ async fn observe(context: Arc<NodeContext>) {
         metrics.half_open.set(context.half_open() as f64);
         metrics.subscriptions.set(totals.subscriptions as f64);
         metrics.filters.set(totals.filters as f64);
-        let mut held = crate::mailbox::Weight::default();
+        let mut held = Weight::default();
         for handle in &handles {
             held += handle.mailbox.held();
             close_if_left_behind(handle, &context);
@@ -397,8 +397,10 @@ async fn observe(context: Arc<NodeContext>) {
 /// A client that does not read at all does not find out that the log has let go of what its session needs.
 fn close_if_left_behind(handle: &Handle, context: &NodeContext) {
     let is_trimmed = |(partition, after)| context.cluster.has_trimmed(partition, after);
-    let is_left_behind = |lanes: &mut Lanes| !lanes.lasts() && lanes.behind().any(is_trimmed);
-    if handle.mailbox.with_lanes(is_left_behind) == Some(true) && !handle.mailbox.is_evicted() {
+    let is_left_behind = handle
+        .mailbox
+        .with_queue(|queue| queue.at_risk().any(is_trimmed));
+    if is_left_behind && !handle.mailbox.is_evicted() {
         context.metrics.mailbox_overflows.increment(1);
         handle.mailbox.evict(Eviction::QuotaExceeded);
     }

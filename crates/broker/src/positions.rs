@@ -2,17 +2,15 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use magpie_codec::{QoS, TopicFilter};
-use magpie_session::SubscriptionState;
-use magpie_state::{PartitionId, Position, partition_of};
+use magpie_codec::TopicFilter;
+use magpie_state::{PartitionId, Position, partitions_of};
 
 /// Written by the task of each partition's tail, read by whoever inserts a subscription or reports progress.
 #[derive(Debug)]
-pub(crate) struct Positions {
+pub(crate) struct TailPositions {
     by_partition: Vec<TailProgress>,
 }
 
-/// Log indexes.
 #[derive(Debug, Default)]
 struct TailProgress {
     /// The entry that is being delivered, or was delivered last.
@@ -24,7 +22,7 @@ struct TailProgress {
 /// Log indexes by partition; only those that matter.
 pub(crate) type Indexes = Vec<(PartitionId, u64)>;
 
-impl Positions {
+impl TailPositions {
     pub(crate) fn new(partitions: u16) -> Self {
         let mut by_partition = Vec::new();
         by_partition.resize_with(usize::from(partitions), TailProgress::default);
@@ -38,17 +36,17 @@ impl Positions {
 
     /// To be called before the subscribers of anything in the entry at `index` are looked up.
     pub(crate) fn begin(&self, partition: PartitionId, index: u64) {
-        self.place(partition).begun.store(index, Ordering::SeqCst);
+        self.of(partition).begun.store(index, Ordering::SeqCst);
     }
 
     /// Everything up to `index` was offered.
     pub(crate) fn pass(&self, partition: PartitionId, index: u64) {
-        self.place(partition).passed.store(index, Ordering::SeqCst);
+        self.of(partition).passed.store(index, Ordering::SeqCst);
     }
 
     /// Everything up to here was offered to the mailboxes.
     pub(crate) fn passed(&self, partition: PartitionId) -> Position {
-        Position::end_of(self.place(partition).passed.load(Ordering::SeqCst))
+        Position::end_of(self.of(partition).passed.load(Ordering::SeqCst))
     }
 
     /// [`passed`](Self::passed) of every partition, in order.
@@ -62,30 +60,15 @@ impl Positions {
     pub(crate) fn begun(&self, filter: &TopicFilter, at_least: &[(PartitionId, u64)]) -> Indexes {
         let begun = |partition: PartitionId| {
             let least = at_least.iter().find(|(of, _)| *of == partition);
-            let begun = self.place(partition).begun.load(Ordering::SeqCst);
+            let begun = self.of(partition).begun.load(Ordering::SeqCst);
             (partition, begun.max(least.map_or(0, |(_, index)| *index)))
         };
-        self.concerned(filter).map(begun).collect()
+        partitions_of(filter, self.partitions())
+            .map(begun)
+            .collect()
     }
 
-    /// The partitions with topics that the filter can match.
-    pub(crate) fn concerned(&self, filter: &TopicFilter) -> impl Iterator<Item = PartitionId> {
-        let partitions = self.partitions();
-        let range = if filter.is_exact() {
-            let only = partition_of(filter.filter(), partitions).0;
-            only..only + 1
-        } else {
-            0..partitions
-        };
-        range.map(PartitionId)
-    }
-
-    fn place(&self, partition: PartitionId) -> &TailProgress {
+    fn of(&self, partition: PartitionId) -> &TailProgress {
         &self.by_partition[usize::from(partition.0)]
     }
-}
-
-/// Whether messages for this subscription wait while the client is away.
-pub(crate) fn is_kept(filter: &TopicFilter, state: &SubscriptionState) -> bool {
-    !filter.is_shared() && state.options.qos > QoS::AtMostOnce
 }

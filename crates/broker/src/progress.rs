@@ -12,7 +12,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use magpie_cluster::Cluster;
 use magpie_failpoint::fail_point;
-use magpie_state::{ClientId, Cursor, Epoch, Laggard, PartitionId, Position, Record, partition_of};
+use magpie_inbox::QueueLock;
+use magpie_state::{
+    ClientId, Cursor, Epoch, Laggard, PartitionId, Position, Record, SessionProgress, partition_of,
+};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -35,10 +38,10 @@ pub(crate) struct Durables {
 }
 
 /// By number of the connection.
-type Sessions = HashMap<u64, Durable, foldhash::fast::RandomState>;
+type Sessions = HashMap<u64, Reportee, foldhash::fast::RandomState>;
 
 #[derive(Debug)]
-struct Durable {
+struct Reportee {
     handle: Arc<Handle>,
     told: Told,
     /// Its connection has ended, with these. It leaves the others before they go on, since nobody knows when its detach is committed.
@@ -64,7 +67,7 @@ impl Durables {
     /// A session is attached, and its lanes are set.
     pub(crate) fn add(&self, handle: &Arc<Handle>) {
         if let Some(mut sessions) = self.sessions_of(handle) {
-            let durable = Durable {
+            let durable = Reportee {
                 handle: Arc::clone(handle),
                 told: Told::Own(None),
                 ended: None,
@@ -75,24 +78,24 @@ impl Durables {
 
     /// Its connection ends by `end`, which tells how far the session is. No report is made meanwhile, so that none passes over what the
     /// session leaves behind.
-    pub(crate) fn end<T>(
+    pub(crate) fn end(
         &self,
         handle: &Handle,
-        end: impl FnOnce() -> (T, Option<Vec<Cursor>>),
-    ) -> T {
+        end: impl FnOnce() -> Option<SessionProgress>,
+    ) -> Option<SessionProgress> {
         let sessions = self.sessions_of(handle);
-        let (result, cursors) = end();
+        let last = end();
         if let Some(mut sessions) = sessions
             && let Some(durable) = sessions.get_mut(&handle.number)
         {
-            match (&durable.told, cursors) {
-                (Told::WithAll, Some(cursors)) => durable.ended = Some(cursors),
+            match (&durable.told, &last) {
+                (Told::WithAll, Some(last)) => durable.ended = Some(last.cursors.clone()),
                 _ => {
                     sessions.remove(&handle.number);
                 }
             }
         }
-        result
+        last
     }
 
     fn sessions_of(&self, handle: &Handle) -> Option<MutexGuard<'_, Sessions>> {
@@ -208,7 +211,7 @@ fn compose(
     };
     let (mut laggards, mut joined) = (Vec::new(), Vec::new());
     let mut has_members = false;
-    for (_, Durable { handle, ended, .. }) in
+    for (_, Reportee { handle, ended, .. }) in
         sessions.extract_if(|_, durable| durable.ended.is_some())
     {
         if let (Some(client), Some(epoch), Some(progress)) =
@@ -221,30 +224,28 @@ fn compose(
             });
         }
     }
-    for Durable { handle, told, .. } in sessions.values_mut() {
+    for Reportee { handle, told, .. } in sessions.values_mut() {
         let (Some(client), Some(epoch)) = (handle.client(), handle.epoch()) else {
             continue;
         };
         let is_clear = handle
             .mailbox
-            .with_lanes(|lanes| lanes.are_clear_of(|it| at(floors, it)));
+            .with_queue(|queue| queue.is_done_upto(|it| at(floors, it)));
         let has_room = laggards.len() + joined.len() < SESSIONS_MAX;
         match is_clear {
-            // It has no lanes yet, or none any more.
-            None => {}
-            Some(true) if *told == Told::WithAll => has_members = true,
-            Some(true) if has_room => {
+            true if *told == Told::WithAll => has_members = true,
+            true if has_room => {
                 joined.push((client.clone(), epoch));
                 *told = Told::WithAll;
                 has_members = true;
             }
             // Too many at once: it keeps what was told of it, which holds.
-            Some(true) => {}
+            true => {}
             // One that is told to be with all must be taken out, however many there are.
-            Some(false) if has_room || *told == Told::WithAll => {
+            false if has_room || *told == Told::WithAll => {
                 let cursors = handle
                     .mailbox
-                    .with_lanes(|lanes| lanes.cursors(|it| at(passed, it)));
+                    .with_queue(|queue| queue.cursors(|it| at(passed, it)));
                 let own = Told::Own(cursors.clone());
                 if let (Some(progress), true) = (cursors, *told != own) {
                     laggards.push(Laggard {
@@ -255,7 +256,7 @@ fn compose(
                     *told = own;
                 }
             }
-            Some(false) => {}
+            false => {}
         }
     }
     let has_changed = !laggards.is_empty() || !joined.is_empty();

@@ -16,12 +16,12 @@ use magpie_cluster::{
     Cluster, Direct, DirectOutcome, Exception, Retaining, Submission, Submitted, Unawaited,
 };
 use magpie_codec::{Message, PacketId, QoS, ReasonCode, Text, TopicName};
+use magpie_inbox::SLICE_BYTES_MIN;
 use magpie_session::{Answer, Ticket};
 use magpie_state::{
     ClientId, Dedup, Epoch, PartitionId, PublishHead, PublishKey, Version, encode_publish,
 };
 
-use crate::buffers::SLICE_BYTES_MIN;
 use crate::clock;
 use crate::deliver::{Deliverer, Published};
 use crate::handle::Handle;

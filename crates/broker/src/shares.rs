@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use magpie_cluster::{Cluster, DealtMessage, Error};
 use magpie_codec::{SubscriptionOptions, TopicFilter};
+use magpie_inbox::{Deal, Now, Origin, QueueLock};
 use magpie_state::{ClientId, Epoch, MembershipId, PartitionId, Position, Record};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tracing::debug;
 
+use crate::clock;
 use crate::handle::Handle;
 use crate::mailbox::Wakes;
-use crate::origin::{DealtPlace, Origin};
 use crate::subscribers::Subscribers;
 use crate::task;
 
@@ -54,7 +55,7 @@ struct Member {
 /// What is to be told to one partition.
 #[derive(Debug)]
 struct Report {
-    inner: Mutex<Unsent>,
+    unsent: Mutex<Unsent>,
     wake: Notify,
     /// How many records were ever queued of which all are committed.
     committed: watch::Sender<u64>,
@@ -66,7 +67,7 @@ struct Report {
 struct Unsent {
     done: HashMap<MembershipId, Vec<Position>, foldhash::fast::RandomState>,
     /// Of those, what sessions have bound to packet ids.
-    bound: Vec<(Arc<Handle>, DealtPlace)>,
+    bound: Vec<(Arc<Handle>, Deal)>,
     /// Behind what is done.
     records: Vec<Record>,
     /// How many were ever queued.
@@ -87,7 +88,7 @@ impl Shares {
     pub(crate) fn start(cluster: &Cluster, subscribers: &Arc<Subscribers>) -> Arc<Self> {
         let partitions = (0..cluster.partitions()).map(PartitionId);
         let report = |_| Report {
-            inner: Mutex::default(),
+            unsent: Mutex::default(),
             wake: Notify::new(),
             committed: watch::Sender::new(0),
             members: watch::Sender::new(0),
@@ -145,7 +146,7 @@ impl Shares {
         if let Some(member) = self.members.lock().get_mut(&handle.number) {
             member.left.insert(filter.compact());
         }
-        let sent = handle.mailbox.with_deals(|deals| deals.leave(filter));
+        let sent = handle.mailbox.with_queue(|queue| queue.leave_group(filter));
         // A session of which nothing is known here may have been sent anything.
         let sent = sent.or_else(|| handle.share_session().is_none().then(Vec::new));
         for partition in self.cluster.partitions_of(filter) {
@@ -171,7 +172,7 @@ impl Shares {
     async fn told(&self, partitions: impl IntoIterator<Item = PartitionId>) {
         for partition in partitions {
             let report = self.of(partition);
-            let queued = report.inner.lock().queued;
+            let queued = report.unsent.lock().queued;
             let mut committed = report.committed.subscribe();
             // The sender is in `self`.
             let _ = committed.wait_for(|committed| *committed >= queued).await;
@@ -179,7 +180,7 @@ impl Shares {
     }
 
     /// A connection has ended. `sent`: what of QoS 2 it may have been sent; `None`: anything.
-    pub(crate) fn part(&self, handle: &Handle, sent: Option<&[DealtPlace]>) {
+    pub(crate) fn part(&self, handle: &Handle, sent: Option<&[Deal]>) {
         let Some(member) = self.members.lock().remove(&handle.number) else {
             return;
         };
@@ -196,7 +197,7 @@ impl Shares {
     /// The same for one that had ended when it joined.
     pub(crate) fn part_late(&self, handle: &Handle, filter: &TopicFilter) {
         // A session may have been sent something by an earlier connection; one that ends with its connection has just begun.
-        let sent: Option<&[DealtPlace]> = handle.share_session().is_none().then_some(&[]);
+        let sent: Option<&[Deal]> = handle.share_session().is_none().then_some(&[]);
         for partition in self.cluster.partitions_of(filter) {
             self.of(partition).push(Record::PartShare {
                 member: handle.number,
@@ -206,12 +207,12 @@ impl Shares {
         self.part(handle, sent);
     }
 
-    /// A message needs no more.
-    pub(crate) fn done(&self, place: DealtPlace) {
-        let (partition, membership, position) = place;
+    /// Tells a group that a message is done.
+    pub(crate) fn done(&self, deal: Deal) {
+        let (partition, membership, position) = deal;
         let report = self.of(partition);
         report
-            .inner
+            .unsent
             .lock()
             .done
             .entry(membership)
@@ -221,10 +222,10 @@ impl Shares {
     }
 
     /// The same for one that is bound to a packet id of the session.
-    pub(crate) fn done_bound(&self, handle: &Arc<Handle>, place: DealtPlace) {
-        let report = self.of(place.0);
-        report.inner.lock().bound.push((Arc::clone(handle), place));
-        self.done(place);
+    pub(crate) fn done_bound(&self, handle: &Arc<Handle>, deal: Deal) {
+        let report = self.of(deal.0);
+        report.unsent.lock().bound.push((Arc::clone(handle), deal));
+        self.done(deal);
     }
 
     fn of(&self, partition: PartitionId) -> &Report {
@@ -245,8 +246,9 @@ impl Shares {
             let Some(messages) = messages else {
                 return;
             };
+            let now = clock::now();
             for message in messages {
-                self.deliver_one(partition, &subscribers, message, &mut wakes);
+                self.deliver_one(partition, &subscribers, message, &mut wakes, now);
             }
             wakes.flush();
         }
@@ -258,6 +260,7 @@ impl Shares {
         subscribers: &Subscribers,
         message: DealtMessage,
         wakes: &mut Wakes,
+        now: Now,
     ) {
         let DealtMessage { dealt, message } = message;
         let handle = {
@@ -270,13 +273,15 @@ impl Shares {
         let Some(handle) = handle else {
             return;
         };
-        let place = (partition, dealt.membership, dealt.position);
+        let deal = (partition, dealt.membership, dealt.position);
         let delivery = message.and_then(|item| {
             // A subscription that is not there yet has its options when it is.
             let options = subscribers.share_options(&dealt.filter, dealt.member)?;
-            Some(options.delivery(&item, dealt.qos, Origin::Dealt(place).into()))
+            Some(options.delivery(&item, dealt.qos, Origin::Dealt(deal), now))
         });
-        handle.mailbox.deliver_dealt(place, &dealt, delivery, wakes);
+        handle.mailbox.offer(wakes, |queue, _| {
+            queue.offer_dealt(partition, &dealt, delivery)
+        });
     }
 
     /// Tells a partition what connections are done with, until the node stops.
@@ -286,7 +291,7 @@ impl Shares {
             report.wake.notified().await;
             tokio::time::sleep(COLLECTED_FOR).await;
             let (done, bound, records, queued) = {
-                let mut unsent = report.inner.lock();
+                let mut unsent = report.unsent.lock();
                 let Unsent {
                     done,
                     bound,
@@ -315,7 +320,7 @@ impl Shares {
 
 impl Report {
     fn push(&self, record: Record) {
-        let mut unsent = self.inner.lock();
+        let mut unsent = self.unsent.lock();
         unsent.records.push(record);
         unsent.queued += 1;
         drop(unsent);
@@ -323,7 +328,7 @@ impl Report {
     }
 }
 
-fn in_partition(places: &[DealtPlace], partition: PartitionId) -> Vec<(MembershipId, Position)> {
+fn in_partition(places: &[Deal], partition: PartitionId) -> Vec<(MembershipId, Position)> {
     let here = places.iter().filter(|(of, ..)| *of == partition);
     here.map(|(_, membership, position)| (*membership, *position))
         .collect()
@@ -369,26 +374,26 @@ fn in_parts(
 
 /// The groups know that these are done: now their packet ids can be forgotten. In this order, so that nobody who goes on with a session
 /// takes a message that is still its own for one that it was never sent.
-async fn settle_all(cluster: Cluster, bound: Vec<(Arc<Handle>, DealtPlace)>) {
-    let mut by_connection: HashMap<u64, (Arc<Handle>, Vec<DealtPlace>)> = HashMap::new();
-    for (handle, place) in bound {
+async fn settle_all(cluster: Cluster, bound: Vec<(Arc<Handle>, Deal)>) {
+    let mut by_connection: HashMap<u64, (Arc<Handle>, Vec<Deal>)> = HashMap::new();
+    for (handle, deal) in bound {
         let entry = by_connection.entry(handle.number);
         let (_, places) = entry.or_insert_with(|| (handle, Vec::new()));
-        places.push(place);
+        places.push(deal);
     }
     let settling = by_connection.into_values().map(async |(handle, places)| {
         let (Some(client), Some(epoch)) = (handle.client(), handle.epoch()) else {
             return;
         };
         settle(&cluster, client, epoch, &places).await;
-        handle.mailbox.with_deals(|deals| {
-            places.iter().for_each(|place| deals.settled(*place));
-        });
+        handle
+            .mailbox
+            .with_queue(|queue| queue.settle_deals(&places));
     });
     futures::future::join_all(settling).await;
 }
 
-async fn settle(cluster: &Cluster, client: &ClientId, epoch: Epoch, deliveries: &[DealtPlace]) {
+async fn settle(cluster: &Cluster, client: &ClientId, epoch: Epoch, deliveries: &[Deal]) {
     let record = Record::Settle {
         client: client.clone(),
         epoch,

@@ -22,15 +22,14 @@ use std::sync::Arc;
 
 use magpie_cluster::{Cluster, Error};
 use magpie_codec::{ReasonCode, TopicFilter};
-use magpie_session::{Answer, Subscription, Ticket};
-use magpie_state::{Inflight, Record};
+use magpie_inbox::{Inbox, RetainedRead};
+use magpie_session::{Answer, Session, Subscription, Ticket};
+use magpie_state::Record;
 
 use crate::handle::Handle;
 use crate::mailbox::{Post, Settled, Watched};
 use crate::publish::Outgoing;
-use crate::read::Reading;
-use crate::read_retained;
-use crate::retained::{Part, Wanted};
+use crate::read;
 use crate::task;
 
 use context::Inserting;
@@ -105,10 +104,10 @@ enum Ending {
 /// What the connection is to do next.
 pub(crate) enum Next {
     /// Tell the session, and then hand it these messages, and what is still to be read of them, before any other.
-    Answer(Ticket, Answer, Part, Vec<TopicFilter>),
-    /// Publish it.
+    Answer(Ticket, Answer, RetainedRead),
+    /// A PUBLISH that was held has its turn.
     Publish(Outgoing),
-    /// Go on.
+    /// Nothing: a step has ended that the client is not told of.
     Noted,
     /// The client has a newer connection.
     TakenOver,
@@ -119,7 +118,7 @@ pub(crate) enum Next {
 impl Next {
     fn unsubscribed(ticket: Ticket, reasons: Vec<ReasonCode>) -> Self {
         let answer = Answer::Unsubscribed(reasons);
-        Self::Answer(ticket, answer, Part::default(), Vec::new())
+        Self::Answer(ticket, answer, RetainedRead::default())
     }
 }
 
@@ -267,13 +266,11 @@ impl Subscribing {
     }
 
     /// Takes the first one on as far as it goes. To be called until `None`.
-    /// `at_least_once` tells what the client has of QoS 1 and has not acknowledged, `owed` which subscriptions still get what was retained.
     pub(crate) fn next(
         &mut self,
         context: SubscribeContext<'_>,
-        reading: &mut Reading,
-        at_least_once: impl FnOnce() -> Vec<Inflight>,
-        owed: impl FnOnce() -> HashSet<TopicFilter>,
+        inbox: &mut Inbox,
+        session: Option<&Session>,
     ) -> Option<Next> {
         match self.pending.front_mut()? {
             Pending::Subscribe {
@@ -285,7 +282,7 @@ impl Subscribing {
                     return None;
                 };
                 let watched = std::mem::take(watched);
-                let inserting = context.insert_all(subscriptions, watched, reading);
+                let inserting = context.insert_all(subscriptions, watched, inbox);
                 let Inserting {
                     reasons,
                     new,
@@ -300,11 +297,15 @@ impl Subscribing {
                 };
                 if commit.is_some() || !retained.is_empty() {
                     let may_owe = subscriptions.iter().any(|it| it.replaces);
-                    let owed = if may_owe { owed() } else { HashSet::new() };
+                    let owed = if may_owe {
+                        inbox.owed_copies()
+                    } else {
+                        HashSet::new()
+                    };
                     context.settle(commit, retained, owed);
                     return None;
                 }
-                self.settled(context, reading, Settled::at_once())
+                self.settled(context, inbox, Settled::at_once())
             }
             Pending::Unsubscribe { filters, step, .. } => {
                 if *step != Ending::Passed {
@@ -316,12 +317,12 @@ impl Subscribing {
                         client: client.clone(),
                         epoch,
                         filters: filters.clone(),
-                        inflight: at_least_once(),
+                        inflight: session.map_or_else(Vec::new, Inbox::unbound),
                     };
-                    context.settle(Some(record), VecDeque::new(), HashSet::new());
+                    context.settle(Some(record), RetainedRead::default(), HashSet::new());
                     return None;
                 }
-                self.settled(context, reading, Settled::at_once())
+                self.settled(context, inbox, Settled::at_once())
             }
             Pending::Publish(_) => {
                 self.first = self.first.wrapping_add(1);
@@ -339,7 +340,7 @@ impl Subscribing {
     pub(crate) fn settled(
         &mut self,
         context: SubscribeContext<'_>,
-        reading: &mut Reading,
+        inbox: &mut Inbox,
         settled: Settled,
     ) -> Option<Next> {
         self.first = self.first.wrapping_add(1);
@@ -375,7 +376,7 @@ impl Subscribing {
                 }
                 if !is_kept {
                     for filter in &new {
-                        context.remove(filter, false, reading);
+                        context.remove(filter, false, inbox);
                     }
                     let refused = ReasonCode::UnspecifiedError;
                     reasons
@@ -387,9 +388,9 @@ impl Subscribing {
                 let retained = if is_kept {
                     settled.retained
                 } else {
-                    Part::default()
+                    RetainedRead::default()
                 };
-                Next::Answer(ticket, answer, retained, settled.unsettled)
+                Next::Answer(ticket, answer, retained)
             }
             Pending::Unsubscribe {
                 ticket, filters, ..
@@ -397,7 +398,7 @@ impl Subscribing {
                 let reasons: Vec<_> = if is_kept {
                     filters
                         .iter()
-                        .map(|filter| context.remove(filter, self.rejoins(filter), reading))
+                        .map(|filter| context.remove(filter, self.rejoins(filter), inbox))
                         .collect()
                 } else {
                     vec![ReasonCode::UnspecifiedError; filters.len()]
@@ -464,7 +465,7 @@ fn with_denied(asked: Vec<ReasonCode>, denied: Vec<usize>) -> Vec<ReasonCode> {
     places.filter_map(reason).collect()
 }
 
-fn wanted(subscription: &Subscription) -> watch::Wanted {
+fn wanted(subscription: &Subscription) -> watch::FilterToWatch {
     (subscription.filter.clone(), subscription.options)
 }
 
@@ -483,20 +484,20 @@ async fn settle(
     cluster: Cluster,
     handle: Arc<Handle>,
     mut commit: Option<Record>,
-    wanted: VecDeque<Wanted>,
+    mut retained: RetainedRead,
     owed: HashSet<TopicFilter>,
 ) {
     let Some(client) = handle.client() else {
         return;
     };
-    // First: whether there are some is committed.
-    let (retained, error) = match read_retained::read(&cluster, client, wanted).await {
-        Ok(part) => (part, None),
-        Err((error, _)) => (Part::default(), Some(error)),
-    };
-    let mut unsettled = Vec::new();
+    if !retained.is_empty() {
+        let filters: Vec<_> = retained.filters().cloned().collect();
+        retained.require(&cluster.settle_retained(&filters).await);
+    }
+    // Before the commit, which says whether there are retained messages to be delivered.
+    let error = read::retained(&cluster, client, &mut retained).await.err();
     if let Some(Record::Subscribe { subscriptions, .. }) = &mut commit {
-        unsettled = retained.note(subscriptions, &owed);
+        retained.mark_owed(subscriptions, &owed);
     }
     let committed = match (error, commit) {
         // Without its retained messages a subscription is not what was asked for.
@@ -508,6 +509,5 @@ async fn settle(
     let _ = handle.mailbox.post(Post::Settled(Box::new(Settled {
         committed,
         retained,
-        unsettled,
     })));
 }

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use magpie_cluster::TailItem;
 use magpie_codec::{QoS, ReasonCode, SubscriptionOptions, TopicFilter, TopicName};
+use magpie_inbox::Grant;
 use magpie_router::{Matches, Router};
-use magpie_session::{Delivery, SubscriptionState, Token};
+use magpie_session::SubscriptionState;
 use magpie_state::{ClientId, PartitionId, Position, partition_of};
 use parking_lot::RwLock;
 use smallvec::SmallVec;
 
-use crate::clock;
 use crate::handle::Handle;
-use crate::positions::{Indexes, Positions};
+use crate::positions::{Indexes, TailPositions};
 
 /// Up to this many receivers of a topic are kept in a cache, ready to be delivered to. A larger crowd is walked in the table.
 const FEW_MAX: usize = 1024;
@@ -25,7 +24,7 @@ pub(crate) struct Subscribers {
     table: RwLock<Table>,
     /// Counts changes of the table, readable without the lock.
     generation: AtomicU64,
-    pub(crate) positions: Positions,
+    pub(crate) positions: TailPositions,
 }
 
 type Table = Router<u64, Subscription>;
@@ -89,15 +88,6 @@ pub(crate) struct Receiver {
     after: u64,
 }
 
-/// The options of all matching subscriptions of one connection, merged: one delivery per message, with the highest QoS and all
-/// Subscription Identifiers (section 3.3.4 leaves the choice).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Grant {
-    pub(crate) qos: QoS,
-    pub(crate) retain_as_published: bool,
-    pub(crate) ids: SmallVec<[u32; 1]>,
-}
-
 /// What became of a new subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Inserted {
@@ -112,7 +102,7 @@ impl Subscribers {
         Self {
             table: RwLock::default(),
             generation: AtomicU64::new(1),
-            positions: Positions::new(partitions),
+            positions: TailPositions::new(partitions),
         }
     }
 
@@ -258,7 +248,7 @@ impl Subscribers {
     /// The options of a member of the share group `filter`, if it is there.
     pub(crate) fn share_options(&self, filter: &TopicFilter, number: u64) -> Option<Grant> {
         let table = self.table.read();
-        Grant::merge(std::iter::once(table.subscription(filter, number)?))
+        grant(std::iter::once(table.subscription(filter, number)?))
     }
 
     /// A member of the share group `filter` on this node, each in turn.
@@ -368,11 +358,11 @@ impl After {
 impl Receiver {
     fn merge(subscriptions: &[&Subscription], partition: PartitionId) -> Option<Self> {
         let first = subscriptions.first()?;
-        let others = Grant::merge(subscriptions.iter().copied());
+        let others = grant(subscriptions.iter().copied());
         let has_no_local = subscriptions.iter().any(|it| it.options.no_local);
         // [MQTT-3.8.3-3]: with No Local, a subscription does not take part for the client's own messages.
         let own = has_no_local.then(|| {
-            Grant::merge(
+            grant(
                 subscriptions
                     .iter()
                     .copied()
@@ -422,46 +412,9 @@ impl Receiver {
     }
 }
 
-impl Grant {
-    /// What the client gets of a message of the log.
-    pub(crate) fn delivery(self, item: &TailItem, qos: QoS, token: Token) -> Delivery {
-        Delivery {
-            message: Arc::clone(&item.message),
-            qos,
-            // [MQTT-3.3.1-12], [MQTT-3.3.1-13]
-            retain: item.retain && self.retain_as_published,
-            subscription_ids: self.ids,
-            token,
-            expires_at: clock::expires_at(&item.message, item.published_ms),
-        }
-    }
-
-    fn merge<'a>(subscriptions: impl Iterator<Item = &'a Subscription>) -> Option<Self> {
-        Self::of_options(subscriptions.map(|it| (it.options, it.id)))
-    }
-
-    /// The same for subscriptions of a session.
-    pub(crate) fn of<'a>(
-        subscriptions: impl Iterator<Item = &'a SubscriptionState>,
-    ) -> Option<Self> {
-        Self::of_options(subscriptions.map(|it| (it.options, it.id)))
-    }
-
-    pub(crate) fn of_options(
-        subscriptions: impl Iterator<Item = (SubscriptionOptions, Option<u32>)>,
-    ) -> Option<Self> {
-        let mut merged: Option<Self> = None;
-        for (options, id) in subscriptions {
-            let grant = merged.get_or_insert_with(|| Self {
-                qos: QoS::AtMostOnce,
-                retain_as_published: false,
-                ids: SmallVec::new(),
-            });
-            // [MQTT-3.3.4-2], [MQTT-3.3.4-3], [MQTT-3.3.4-4], [MQTT-3.3.5-1 v3.1.1]
-            grant.qos = grant.qos.max(options.qos);
-            grant.retain_as_published |= options.retain_as_published;
-            grant.ids.extend(id);
-        }
-        merged
-    }
+fn grant<'a>(subscriptions: impl Iterator<Item = &'a Subscription>) -> Option<Grant> {
+    Grant::of(subscriptions.map(|it| SubscriptionState {
+        options: it.options,
+        id: it.id,
+    }))
 }

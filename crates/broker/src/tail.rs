@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use magpie_cluster::{Tail, TailBatch, TailItem, TailLost, Tailed};
+use magpie_inbox::Offered;
 use magpie_router::CacheLimits;
 use magpie_session::Eviction;
 use magpie_state::Position;
 use tracing::warn;
 
 use crate::deliver::{Deliverer, Published};
+use crate::mailbox::Wakes;
 use crate::metrics::Metrics;
 use crate::registry::Registry;
 use crate::subscribers::Subscribers;
@@ -78,9 +80,12 @@ fn pass_over(subscribers: &Subscribers, registry: &Registry, lost: TailLost) {
     // First: who subscribes from here on begins behind them.
     positions.begin(partition, upto);
     let (after, missed) = (Position::end_of(after), Position::end_of(upto));
+    let mut wakes = Wakes::default();
     for handle in registry.handles() {
-        let lasts = handle.mailbox.miss(partition, after, missed);
-        if !lasts && subscribers.count_of(&handle) > 0 {
+        let offered = handle
+            .mailbox
+            .offer(&mut wakes, |queue, _| queue.miss(partition, after, missed));
+        if offered == Offered::Ignored && subscribers.count_of(&handle) > 0 {
             handle.mailbox.evict(Eviction::Busy);
         }
     }

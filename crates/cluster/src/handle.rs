@@ -479,14 +479,7 @@ impl Cluster {
     /// The partitions that hold topics which the filter can match.
     #[must_use]
     pub fn partitions_of(&self, filter: &TopicFilter) -> Vec<PartitionId> {
-        if filter.is_exact() {
-            vec![magpie_state::partition_of(
-                filter.filter(),
-                self.partitions(),
-            )]
-        } else {
-            (0..self.partitions()).map(PartitionId).collect()
-        }
+        magpie_state::partitions_of(filter, self.partitions()).collect()
     }
 
     pub(crate) fn stream(&self, partition: PartitionId) -> &Stream {

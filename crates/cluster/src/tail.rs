@@ -12,11 +12,9 @@ mod reader;
 mod remote;
 mod serve;
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_codec::{Message, QoS, Stamp};
-use magpie_state::{ClientId, NodeId, PartitionId, Position, Publish, StreamId};
+use magpie_state::{NodeId, PartitionId, StreamId};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -98,52 +96,7 @@ pub struct TailBatch {
     pub items: Vec<TailItem>,
 }
 
-/// One message of the log.
-#[derive(Clone)]
-pub struct TailItem {
-    /// Where it is in the partition's log.
-    pub position: Position,
-    /// Who published, for No Local.
-    pub publisher: ClientId,
-    /// QoS of the PUBLISH, 1 or 2.
-    pub qos: QoS,
-    /// RETAIN flag of the PUBLISH, for Retain As Published.
-    pub retain: bool,
-    /// Wall clock time of acceptance, milliseconds since 1970, for the message expiry.
-    pub published_ms: u64,
-    /// The Application Message.
-    pub message: Arc<Message>,
-}
-
-impl TailItem {
-    /// A message out of a partition's log, or as it is retained there.
-    pub(crate) fn new(partition: PartitionId, position: Position, publish: Publish) -> Self {
-        let Publish {
-            client,
-            qos,
-            retain,
-            retain_only,
-            published_ms,
-            mut message,
-            ..
-        } = publish;
-        // What was delivered the direct way was a message without a place.
-        if qos > QoS::AtMostOnce
-            && !retain_only
-            && let Some(message) = Arc::get_mut(&mut message)
-        {
-            message.stamp = Stamp::new(partition.0, position.0, published_ms);
-        }
-        Self {
-            position,
-            publisher: client,
-            qos,
-            retain,
-            published_ms,
-            message,
-        }
-    }
-}
+pub use magpie_state::LogMessage as TailItem;
 
 impl Tail {
     pub(crate) fn new(parts: TailParts, passed: watch::Sender<u64>) -> Self {

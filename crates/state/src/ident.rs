@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use magpie_codec::Text;
+use magpie_codec::{Text, TopicFilter};
 use serde::{Deserialize, Serialize};
 
 /// Random 64-bit number that a node draws once, at its first start, and keeps in its data directory.
@@ -193,6 +193,17 @@ pub fn partition_of(key: &str, partitions: u16) -> PartitionId {
     // The low bits of FNV-1a mix poorly for keys that differ in one place; fold and multiply once more.
     let folded = (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
     PartitionId(u16::try_from(folded % u64::from(partitions)).expect("below a u16"))
+}
+
+/// The partitions with topics that a filter can match, ascending: one for an exact filter, else all.
+pub fn partitions_of(filter: &TopicFilter, partitions: u16) -> impl Iterator<Item = PartitionId> {
+    let range = if filter.is_exact() {
+        let only = partition_of(filter.filter(), partitions).0;
+        only..only + 1
+    } else {
+        0..partitions
+    };
+    range.map(PartitionId)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 
 pub mod control;
 mod ident;
+mod log_message;
 mod machine;
 pub mod partition;
 mod record;
@@ -15,8 +16,9 @@ mod wire;
 
 pub use ident::{
     ClientId, ClusterId, Epoch, Incarnation, MembershipId, NodeId, PartitionId, Position,
-    ShareGroupId, StreamId, partition_of,
+    ShareGroupId, StreamId, partition_of, partitions_of,
 };
+pub use log_message::LogMessage;
 pub use machine::{Carry, Row, RowValue, StateMachine};
 pub use record::{
     Binding, Cursor, Dedup, Departure, Inflight, Laggard, LostTopic, Publish, PublishHead,

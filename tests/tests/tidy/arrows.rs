@@ -6,7 +6,7 @@ use std::fs;
 use super::tree::{fail_on, root};
 
 /// Each crate and those of ours that it uses, lowest first. A crate may only use crates above its line.
-const ARROWS: [(&str, &[&str]); 19] = [
+const ARROWS: [(&str, &[&str]); 20] = [
     ("failpoint", &[]),
     ("audit", &[]),
     ("codec", &[]),
@@ -21,6 +21,7 @@ const ARROWS: [(&str, &[&str]); 19] = [
     ("session", &["codec"]),
     ("client", &["codec", "framing", "tls"]),
     ("state", &["access", "codec", "router"]),
+    ("inbox", &["codec", "session", "state"]),
     (
         "cluster",
         &[
@@ -43,6 +44,7 @@ const ARROWS: [(&str, &[&str]); 19] = [
             "cluster",
             "codec",
             "failpoint",
+            "inbox",
             "router",
             "session",
             "state",
@@ -71,7 +73,9 @@ const ARROWS: [(&str, &[&str]); 19] = [
 ];
 
 /// The crates without clock, socket, task, lock and disk.
-pub(super) const PURE: [&str; 6] = ["access", "codec", "framing", "router", "session", "state"];
+pub(super) const PURE: [&str; 7] = [
+    "access", "codec", "framing", "inbox", "router", "session", "state",
+];
 
 /// What they may use that is not ours: data structures and derives. Whoever adds one here has read that it does no I/O.
 const PURE_MAY_USE: [&str; 19] = [
@@ -115,7 +119,10 @@ fn each_crate_uses_what_the_design_says() {
             wrong.push(format!("the tests of {krate} must not use {used}"));
         }
     }
-    fail_on(&wrong, "see section 9 of the design, and ARROWS here");
+    fail_on(
+        &wrong,
+        "see the code map in docs/ARCHITECTURE.md, and ARROWS here",
+    );
 }
 
 #[test]

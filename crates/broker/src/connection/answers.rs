@@ -1,18 +1,16 @@
 //! Telling the session what the node answers.
 
-use std::collections::HashSet;
 use std::time::Instant;
 
 use magpie_failpoint::fail_point;
+use magpie_inbox::{self as inbox, Gap, QueueLock};
 use magpie_session::{Answer, Eviction, Ticket};
 
 use super::Driver;
 use crate::authenticate::reason;
 use crate::mailbox::{Post, Resumed};
-use crate::publish;
-use crate::resume::at_least_once;
-use crate::retained::Part;
 use crate::subscribe::Next;
+use crate::{clock, publish};
 
 impl Driver {
     /// Takes an answer of the node.
@@ -60,36 +58,14 @@ impl Driver {
             Post::Settled(settled) => {
                 let context =
                     Self::subscribe_context(&self.node, &self.handle, self.durable.as_deref());
-                let next = self
-                    .subscribing
-                    .settled(context, &mut self.reading, *settled);
+                let next = self.subscribing.settled(context, &mut self.inbox, *settled);
                 if let Some(next) = next {
                     self.subscribed(next, now);
                 }
                 self.go_on_subscribing(now);
             }
-            Post::Retained(mut part) => {
-                self.leave_out_live(&mut part);
-                if let Some(retained) = &mut self.retained {
-                    retained.take(*part);
-                }
-                self.settle_retained();
-            }
             Post::Resumed(resumed) => self.resumed(&resumed),
-            Post::Fetched(fetched) => {
-                if let Some(session) = self.session.session() {
-                    fetched.take(&self.handle, session, &self.node.shares);
-                }
-                self.taken.has_unfetched = true;
-            }
-            Post::Read(read) => {
-                if let Some(session) = self.session.session()
-                    && !self.reading.take(*read, &self.handle, session)
-                {
-                    self.node.metrics.mailbox_overflows.increment(1);
-                    self.session.handle_close(Eviction::QuotaExceeded, now);
-                }
-            }
+            Post::Read(answer) => self.take_read(*answer, now),
             Post::Stored {
                 tickets,
                 answer,
@@ -141,7 +117,8 @@ impl Driver {
         };
         let context = Self::subscribe_context(&self.node, &self.handle, Some(durable));
         resumed.settle(context, session);
-        self.handle.mailbox.activate(&resumed.offered);
+        let mailbox = &self.handle.mailbox;
+        mailbox.with_queue(|queue| queue.activate(&resumed.offered));
     }
 
     pub(super) fn go_on_subscribing(&mut self, now: Instant) {
@@ -152,26 +129,26 @@ impl Driver {
                 self.subscribing.begin(context);
             }
             let session = self.session.session();
-            let at_least_once = || session.map_or_else(Vec::new, at_least_once);
-            let retained = self.retained.as_ref();
-            let owed = || retained.map_or_else(HashSet::new, |it| it.owed());
-            match self
-                .subscribing
-                .next(context, &mut self.reading, at_least_once, owed)
-            {
+            match self.subscribing.next(context, &mut self.inbox, session) {
                 Some(next) => self.subscribed(next, now),
                 None => return,
             }
         }
     }
 
-    /// A retained message that came the direct way just now is not sent twice.
-    fn leave_out_live(&self, part: &mut Part) {
-        if part.may_repeat() {
-            let taken = &self.taken.deliveries;
-            let mailbox = &self.handle.mailbox;
-            mailbox.with_waiting(|waiting| part.leave_out(taken.iter().chain(waiting)));
+    fn take_read(&mut self, answer: inbox::Answer, now: Instant) {
+        let (Some(client), Some(session)) = (self.handle.client(), self.session.session()) else {
+            return;
+        };
+        let (inbox, mailbox) = (&mut self.inbox, &*self.handle.mailbox);
+        match inbox.handle_answer(mailbox, answer, client, session, clock::now()) {
+            Ok(removed) => removed.into_iter().for_each(|it| self.node.shares.done(it)),
+            Err(Gap) => {
+                self.node.metrics.mailbox_overflows.increment(1);
+                self.session.handle_close(Eviction::QuotaExceeded, now);
+            }
         }
+        self.settle_retained();
     }
 
     fn subscribed(&mut self, next: Next, now: Instant) {
@@ -183,13 +160,9 @@ impl Driver {
                 // Before version 5, UNSUBACK cannot say so.
                 self.session.handle_close(Eviction::Busy, now);
             }
-            Next::Answer(ticket, answer, mut part, unsettled) => {
-                self.leave_out_live(&mut part);
+            Next::Answer(ticket, answer, retained) => {
                 self.session.handle_answer(ticket, answer, now);
-                if !part.is_empty() || self.retained.is_some() {
-                    let retained = self.retained.get_or_insert_default();
-                    retained.want(part, unsettled);
-                }
+                self.inbox.handle_retained(&*self.handle.mailbox, retained);
                 self.settle_retained();
                 self.check_subscribed(now);
             }

@@ -5,7 +5,8 @@ use std::time::Instant;
 
 use magpie_audit::What;
 use magpie_cluster::Attach;
-use magpie_codec::{ReasonCode, TopicFilter};
+use magpie_codec::ReasonCode;
+use magpie_inbox::QueueLock;
 use magpie_router::CacheLimits;
 use magpie_session::{Answer, Eviction, Ticket};
 use magpie_state::{ClientId, Epoch, ShareSession, StoredWill, Version};
@@ -14,10 +15,8 @@ use super::Driver;
 use crate::deliver::Deliverer;
 use crate::durable::Durable;
 use crate::handle::Greeting;
-use crate::lanes::Lanes;
 use crate::mailbox::Begun;
 use crate::publish::Publisher;
-use crate::resume::{Resume, resume};
 use crate::sys_topics::bridge_of;
 use crate::{attach, clock, subscribe, task};
 
@@ -140,7 +139,7 @@ impl Driver {
     ) -> Option<Box<magpie_session::Session>> {
         let Begun {
             attached,
-            unacknowledged,
+            resends,
             announced,
             resting,
             ended,
@@ -163,47 +162,24 @@ impl Driver {
             attached.epoch,
             attached.incarnation,
         )));
-        let positions = &self.node.subscribers.positions;
-        let partitions = self.node.cluster.partitions();
-        let ahead_max = self.node.config.session.ahead_max(partitions);
-        let resumed = attached
-            .session
-            .map(|stored| resume(client, &stored, &unacknowledged, positions, ahead_max));
-        let Some(resumed) = resumed else {
-            self.handle.mailbox.set_lanes(Lanes::new(ahead_max));
-            self.node.durables.add(&self.handle);
-            self.leave_shares(&left);
-            return None;
-        };
-        let Resume {
-            session,
-            lanes,
-            reading,
-            retained,
-            deals,
-        } = resumed;
-        if let Some(deals) = deals {
-            let (shares, handle) = (&self.node.shares, &self.handle);
-            for place in deals.unsettled() {
-                shares.done_bound(handle, place);
-            }
-            handle.mailbox.set_deals(deals);
+        let (node, mailbox, inbox) = (&self.node, &*self.handle.mailbox, &mut self.inbox);
+        let partitions = node.cluster.partitions();
+        inbox.make_lasting(mailbox, node.config.session.ahead_max(partitions));
+        let restore =
+            |stored| inbox.restore(mailbox, client, stored, &resends, partitions, clock::now());
+        let session = attached.session.as_deref().map(restore);
+        for deal in mailbox.with_queue(|queue| queue.unsettled_deals()) {
+            node.shares.done_bound(&self.handle, deal);
         }
-        // Now it is known what of theirs the client was sent.
-        self.leave_shares(&left);
-        self.reading = reading;
-        self.retained = retained;
-        self.handle.mailbox.set_lanes(lanes);
-        self.node.durables.add(&self.handle);
-        let context = Self::subscribe_context(&self.node, &self.handle, self.durable.as_deref());
+        // Only now is it known which of their messages the client was sent.
+        for filter in &left {
+            node.shares.leave(&self.handle, filter);
+        }
+        node.durables.add(&self.handle);
+        let session = Box::new(session?);
+        let context = Self::subscribe_context(node, &self.handle, self.durable.as_deref());
         subscribe::resume(context, &session, announced);
         Some(session)
-    }
-
-    fn leave_shares(&self, filters: &[TopicFilter]) {
-        for filter in filters {
-            self.node.shares.leave(&self.handle, filter);
-        }
     }
 
     fn new_publisher(&self, client: ClientId, epoch: Epoch, session: Option<Epoch>) -> Publisher {

@@ -7,6 +7,7 @@ use std::task::{Poll, ready};
 
 use magpie_cluster::{Detach, Handover};
 use magpie_failpoint::fail_point;
+use magpie_inbox::QueueLock;
 use magpie_session::{CloseCause, Eviction};
 use magpie_state::SessionProgress;
 use magpie_transport::Stream;
@@ -19,9 +20,7 @@ use super::{Driver, End};
 use crate::context::NodeContext;
 use crate::handle::Handle;
 use crate::mailbox::Post;
-use crate::origin::Origin;
 use crate::resting::{self, Turned};
-use crate::resume::progress_at_end;
 use crate::write_buffer::WriteBuffer;
 use crate::{attach, buffers};
 
@@ -50,12 +49,12 @@ impl Driver {
             }
             rest.extend(publisher.settle_retained(cluster));
         }
-        let (posts, last) = self.close_mailbox();
+        let posts = self.handle.mailbox.close();
+        let last = self.close_inbox();
         let unused = self.waiting.as_mut().and_then(|it| it.unused.take());
         let last = last.or_else(|| unused.map(|unused| *unused));
         // Before anything is given back that could part with the groups, too, and know less.
-        let sent = self.handle.mailbox.with_deals(|deals| deals.sent());
-        let sent = sent.unwrap_or_default();
+        let sent = self.handle.mailbox.with_queue(|queue| queue.sent_deals());
         let turned = self.turn(cause);
         for filter in turned.left() {
             self.node.shares.leave(&self.handle, filter);
@@ -120,26 +119,12 @@ impl Driver {
         }
     }
 
-    /// Takes nothing more. Gives the answers that were not seen, and how far the session is.
-    fn close_mailbox(&mut self) -> (Vec<Post>, Option<SessionProgress>) {
-        let (node, handle) = (Arc::clone(&self.node), Arc::clone(&self.handle));
-        node.durables.end(&handle, || {
-            // Before the mailbox closes: everything up to here was offered to it.
-            let passed = node.subscribers.positions.all_passed();
-            let (posts, lanes) = handle.mailbox.close(&mut self.taken.finished);
-            let last = match (self.session.session(), &lanes) {
-                (Some(session), Some(lanes)) => {
-                    let dealt = handle.mailbox.with_deals(|deals| deals.unsettled());
-                    let dealt = dealt.into_iter().flatten().map(Origin::Dealt);
-                    let copies = self.retained.iter().flat_map(|it| it.done());
-                    let done = dealt.chain(copies);
-                    Some(progress_at_end(session, lanes, done, &passed))
-                }
-                _ => None,
-            };
-            let cursors = last.as_ref().map(|last| last.cursors.clone());
-            ((posts, last), cursors)
-        })
+    /// Gives how far the session is, if it lasts.
+    fn close_inbox(&mut self) -> Option<SessionProgress> {
+        let (inbox, session) = (std::mem::take(&mut self.inbox), self.session.session());
+        let passed = |partition| self.node.subscribers.positions.passed(partition);
+        let close = || inbox.close(&*self.handle.mailbox, session, passed);
+        self.node.durables.end(&self.handle, close)
     }
 
     /// Which of the session's subscriptions are to rest from now on, and which are not.
@@ -173,9 +158,7 @@ impl Driver {
             | Post::ChangeSubscription(_)
             | Post::Forwarded { .. }
             | Post::Settled(_)
-            | Post::Retained(_)
             | Post::Read(_)
-            | Post::Fetched(_)
             | Post::Stored { .. }
             | Post::Released { .. } => {}
         }

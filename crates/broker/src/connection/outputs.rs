@@ -6,15 +6,14 @@ use std::time::Instant;
 
 use magpie_codec::{Connect, EncodeError, Message, Packet, PacketId, PublishHeader, ReasonCode};
 use magpie_failpoint::fail_point;
+use magpie_inbox::{DealDone, Done, Inbox};
 use magpie_session::{Answer, Note, Outcome, Output, Ticket, Token};
-use magpie_state::{Binding, Departure};
+use magpie_state::{Departure, Record};
 use tracing::{debug, trace};
 
 use super::{Driver, End};
-use crate::deals::Finished;
 use crate::durable::Durable;
 use crate::metrics::DropCause;
-use crate::origin::{DealtPlace, Origin};
 use crate::publish::Outgoing;
 use crate::subscribe::SubscribeContext;
 use crate::task;
@@ -89,7 +88,7 @@ impl Driver {
                 packet_id,
                 token,
             } => {
-                let binding = self.binding(packet_id, token);
+                let binding = Inbox::binding(packet_id, token);
                 if let (Some(durable), Some(binding)) = (&mut self.durable, binding) {
                     durable.keeping.bind(ticket, binding);
                 } else {
@@ -126,14 +125,7 @@ impl Driver {
                 self.subscription_changed(number, outcome)
             }
             Output::Delivered { token, outcome } => {
-                match token.into() {
-                    Origin::Retained(..) => self.finish_retained(token),
-                    Origin::Dealt(place) => self.finish_dealt(place),
-                    Origin::Log(partition, position) if self.durable.is_some() => {
-                        self.taken.finished.push((partition, position));
-                    }
-                    Origin::Log(..) | Origin::Nowhere => {}
-                }
+                self.finish_delivery(token);
                 self.count_outcome(outcome);
             }
             Output::Note(note) => self.count_note(note),
@@ -232,56 +224,31 @@ impl Driver {
         }
     }
 
-    /// A delivery under its packet id, as the session's partition is told of it.
-    fn binding(&self, packet_id: PacketId, token: Token) -> Option<Binding> {
-        let origin = Origin::from(token);
-        let (partition, position) = origin.place();
-        (origin != Origin::Nowhere).then_some(Binding {
-            packet_id,
-            partition,
-            position,
-            share: origin.membership(),
-        })
-    }
-
-    /// A message of a share group needs no more: acknowledged, or discarded [MQTT-4.8.2-6].
-    pub(super) fn finish_dealt(&self, place: DealtPlace) {
-        let is_durable = self.durable.is_some();
-        let mailbox = &self.handle.mailbox;
-        let finished = mailbox.with_deals(|deals| deals.finish(place, is_durable));
+    pub(super) fn finish_delivery(&mut self, token: Token) {
         let shares = &self.node.shares;
-        match finished.flatten() {
-            Some(Finished::Bound) => shares.done_bound(&self.handle, place),
-            Some(Finished::Unbound) => shares.done(place),
+        match self.inbox.handle_done(&*self.handle.mailbox, token) {
             None => {}
+            Some(Done::Dealt(DealDone::Unbound(deal))) => shares.done(deal),
+            Some(Done::Dealt(DealDone::Bound(deal))) => shares.done_bound(&self.handle, deal),
+            Some(Done::Copy) => self.settle_retained(),
         }
     }
 
-    /// A retained message is acknowledged.
-    fn finish_retained(&mut self, token: Token) {
-        if let Some(retained) = &mut self.retained {
-            retained.finish(token);
-            self.settle_retained();
-        }
-    }
-
-    /// If all retained messages are delivered, the session is told so.
+    /// If all retained messages are delivered, tells the session's partition.
     pub(super) fn settle_retained(&mut self) {
-        let Some(retained) = &mut self.retained else {
+        let is_idle = self.end.is_none() && self.subscribing.is_idle();
+        let Some(session) = self.session.session().filter(|_| is_idle) else {
             return;
         };
-        if let (Some(durable), Some(session), None, true) = (
-            &self.durable,
-            self.session.session(),
-            &self.end,
-            self.subscribing.is_idle(),
-        ) && let Some(record) = retained.settle(&durable.client, durable.epoch, session)
-        {
+        let subscriptions = self.inbox.poll_copies_delivered(session);
+        if let (Some(durable), false) = (&self.durable, subscriptions.is_empty()) {
+            let record = Record::Subscribe {
+                client: durable.client.clone(),
+                epoch: durable.epoch,
+                subscriptions,
+            };
             let context = Self::subscribe_context(&self.node, &self.handle, Some(durable));
             self.subscribing.note(context, record);
-        }
-        if retained.is_over() {
-            self.retained = None;
         }
     }
 

@@ -1,13 +1,11 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::task::{Context, Waker};
-
 use magpie_codec::{ProtocolVersion, SubscriptionOptions, Text};
+use magpie_inbox::Inbox;
 
 use super::*;
 use crate::MailboxConfig;
 use crate::handle::{Greeting, Handle};
-use crate::mailbox::Taken;
 
 /// A table and one deliverer.
 struct World {
@@ -80,11 +78,7 @@ fn message(topic: &'static str) -> Arc<Message> {
 }
 
 fn received(handle: &Handle) -> Vec<Delivery> {
-    let mut taken = Taken::default();
-    let _ = handle
-        .mailbox
-        .poll_take(&Context::from_waker(Waker::noop()), &mut taken, true);
-    std::iter::from_fn(|| taken.next()).collect()
+    handle.mailbox.take_all(&mut Inbox::default())
 }
 
 /// [MQTT-3.8.4-8], [MQTT-3.8.4-6 v3.1.1]

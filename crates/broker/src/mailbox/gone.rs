@@ -15,7 +15,7 @@ use super::{Mailbox, Post, wake};
 impl Mailbox {
     /// Counts something that may append messages for this connection until it is dropped.
     pub(crate) fn begin_append(self: &Arc<Self>) -> Append {
-        self.inner.lock().appends += 1;
+        self.contents.lock().appends += 1;
         Append {
             mailbox: Arc::clone(self),
             partition: PartitionId(0),
@@ -26,46 +26,46 @@ impl Mailbox {
 
     /// Drops `gone` when the connection is closed and can append nothing more.
     pub(crate) fn when_gone(&self, gone: Arc<Gone>) {
-        let mut inner = self.inner.lock();
-        if let Some(left) = &inner.left {
+        let mut contents = self.contents.lock();
+        if let Some(left) = &contents.left {
             gone.leave(left);
         }
-        if !(inner.closed && inner.appends == 0) {
-            inner.gone.push(gone);
+        if !(contents.closed && contents.appends == 0) {
+            contents.gone.push(gone);
         }
     }
 
     /// For the task after [`close`](Self::close): what it leaves of its session, for a newer connection that waits for it.
     pub(crate) fn leave(&self, handover: Handover) {
-        let mut inner = self.inner.lock();
-        inner.gone.iter().for_each(|gone| gone.leave(&handover));
-        inner.left = Some(Box::new(handover));
+        let mut contents = self.contents.lock();
+        contents.gone.iter().for_each(|gone| gone.leave(&handover));
+        contents.left = Some(Box::new(handover));
     }
 
     /// For the task after [`close`](Self::close): waits until nothing can be appended any more.
     pub(crate) fn poll_appended(&self, cx: &Context<'_>) -> Poll<()> {
-        let mut inner = self.inner.lock();
-        if inner.appends == 0 {
+        let mut contents = self.contents.lock();
+        if contents.appends == 0 {
             return Poll::Ready(());
         }
-        inner.waker = Some(cx.waker().clone());
+        contents.waker = Some(cx.waker().clone());
         Poll::Pending
     }
 
     fn end_append(&self, post: Option<Post>) {
         let (waker, gone) = {
-            let mut inner = self.inner.lock();
-            inner.appends -= 1;
-            if !inner.closed {
-                inner.posts.extend(post);
+            let mut contents = self.contents.lock();
+            contents.appends -= 1;
+            if !contents.closed {
+                contents.posts.extend(post);
             }
-            let is_gone = inner.closed && inner.appends == 0;
+            let is_gone = contents.closed && contents.appends == 0;
             let gone = if is_gone {
-                std::mem::take(&mut inner.gone)
+                std::mem::take(&mut contents.gone)
             } else {
                 Vec::new()
             };
-            (inner.waker.take(), gone)
+            (contents.waker.take(), gone)
         };
         drop(gone);
         wake(waker);

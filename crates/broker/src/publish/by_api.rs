@@ -111,7 +111,7 @@ pub(crate) async fn publish(
     }
     let mut taken = Taken::default();
     while open > 0 {
-        poll_fn(|cx| handle.mailbox.poll_take(cx, &mut taken, false)).await;
+        poll_fn(|cx| handle.mailbox.poll_posts(cx, &mut taken)).await;
         for (ticket, answer, why_not) in taken.posts.drain(..).flat_map(answers) {
             // A message of the direct class that is retained has two answers.
             let Some(answer) = publisher.last_answer(ticket, answer) else {

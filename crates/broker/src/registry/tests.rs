@@ -24,7 +24,7 @@ fn eviction(handle: &Handle) -> Option<Eviction> {
     let mut taken = Taken::default();
     let _ = handle
         .mailbox
-        .poll_take(&Context::from_waker(Waker::noop()), &mut taken, true);
+        .poll_posts(&Context::from_waker(Waker::noop()), &mut taken);
     taken.eviction
 }
 
@@ -51,7 +51,7 @@ fn supersede_waits_until_the_connection_is_gone() {
     let (tell, mut gone) = oneshot::channel();
     registry.supersede(&client(), Epoch(12), tell);
     assert_eq!(eviction(&old), Some(Eviction::TakenOver));
-    old.mailbox.close(&mut Vec::new());
+    old.mailbox.close();
     assert!(gone.try_recv().is_err());
     drop(append);
     gone.try_recv().unwrap();

@@ -1,17 +1,16 @@
 //! Where subscriptions take effect: the node's table, the places in the logs, and share groups.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use magpie_cluster::Cluster;
 use magpie_codec::{QoS, ReasonCode, RetainHandling, TopicFilter};
+use magpie_inbox::{Inbox, QueueLock, RetainedRead};
 use magpie_session::{Subscription, SubscriptionState};
 use magpie_state::{ClientId, Epoch, PartitionId, Position, Record, StoredSubscription};
 
 use crate::handle::Handle;
 use crate::mailbox::{Post, Settled, Watched};
-use crate::read::Reading;
-use crate::retained::Wanted;
 use crate::shares::Shares;
 use crate::subscribers::{Inserted, Subscribers};
 use crate::task;
@@ -34,7 +33,7 @@ pub(super) struct Inserting {
     /// One that was there has other options now.
     pub(super) has_changed: bool,
     pub(super) commit: Option<Record>,
-    pub(super) retained: VecDeque<Wanted>,
+    pub(super) retained: RetainedRead,
 }
 
 impl SubscribeContext<'_> {
@@ -42,14 +41,14 @@ impl SubscribeContext<'_> {
         self,
         subscriptions: &[Subscription],
         watched: Vec<Watched>,
-        reading: &mut Reading,
+        inbox: &mut Inbox,
     ) -> Inserting {
         let mut inserting = Inserting {
             reasons: Vec::with_capacity(subscriptions.len()),
             new: Vec::new(),
             has_changed: false,
             commit: None,
-            retained: VecDeque::new(),
+            retained: RetainedRead::default(),
         };
         let mut stored = Vec::new();
         for (subscription, watched) in subscriptions.iter().zip(watched) {
@@ -75,14 +74,17 @@ impl SubscribeContext<'_> {
                     inserting.has_changed |= replaced != state;
                 }
             }
-            // Whoever reads the log must know where the subscription begins.
-            if self.handle.mailbox.with_lanes(|_| ()).is_some() {
-                stored.push(self.note(subscription, &inserted, reading));
-            }
+            let new = StoredSubscription {
+                filter: subscription.filter.clone(),
+                options: subscription.options,
+                id: subscription.id,
+                since: ends_of(&inserted.after),
+            };
+            inbox.handle_subscribed(&*self.handle.mailbox, &new, inserted.replaced);
             if wants_retained(subscription) {
-                let wanted = Wanted::new(subscription.clone(), ends_of(&inserted.after));
-                inserting.retained.push_back(wanted);
+                inserting.retained.add(&new);
             }
+            stored.push(new);
         }
         if let (Some((client, epoch)), false) = (self.durable, stored.is_empty()) {
             inserting.commit = Some(Record::Subscribe {
@@ -109,12 +111,8 @@ impl SubscribeContext<'_> {
         if !filter.is_shared() && options.qos > QoS::AtMostOnce {
             // Before the tail can offer anything for it.
             let begun = self.subscribers.positions.begun(filter, &passed);
-            self.handle.mailbox.with_lanes(|lanes| {
-                lanes.raise(&mut passed);
-                for (partition, index) in &begun {
-                    lanes.insert(*partition, Position::end_of(*index));
-                }
-            });
+            let mailbox = &self.handle.mailbox;
+            mailbox.with_queue(|queue| queue.open_lanes(&begun, &mut passed));
         }
         let inserted = self
             .subscribers
@@ -127,38 +125,10 @@ impl SubscribeContext<'_> {
         Ok(inserted)
     }
 
-    /// Begins to keep a subscription's place in the logs; gives what is to be committed of it.
-    fn note(
-        self,
-        subscription: &Subscription,
-        inserted: &Inserted,
-        reading: &mut Reading,
-    ) -> StoredSubscription {
-        let Subscription {
-            filter,
-            options,
-            id,
-            ..
-        } = subscription;
-        let since = ends_of(&inserted.after);
-        let state = SubscriptionState {
-            options: *options,
-            id: *id,
-        };
-        reading.note_since(filter, &state, since.clone(), inserted.replaced);
-        reading.subscriptions_changed();
-        StoredSubscription {
-            filter: filter.clone(),
-            options: *options,
-            id: *id,
-            since,
-        }
-    }
-
     pub(super) fn settle(
         self,
         commit: Option<Record>,
-        retained: VecDeque<Wanted>,
+        retained: RetainedRead,
         owed: HashSet<TopicFilter>,
     ) {
         let (cluster, handle) = (self.cluster.clone(), Arc::clone(self.handle));
@@ -182,10 +152,9 @@ impl SubscribeContext<'_> {
         self,
         filter: &TopicFilter,
         rejoins: bool,
-        reading: &mut Reading,
+        inbox: &mut Inbox,
     ) -> ReasonCode {
-        reading.forget_since(filter);
-        reading.subscriptions_changed();
+        inbox.handle_unsubscribed(filter);
         if !self.subscribers.remove(self.handle, filter) {
             return ReasonCode::NoSubscriptionExisted;
         }

@@ -11,7 +11,7 @@ use magpie_state::Position;
 use tracing::debug;
 
 use super::SubscribeContext;
-use super::watch::{Wanted, concerned};
+use super::watch::{FilterToWatch, concerned};
 use crate::announced::Announced;
 use crate::handle::Handle;
 use crate::mailbox::{Post, Resumed};
@@ -79,7 +79,7 @@ async fn offer(
     cluster: Cluster,
     shares: Arc<Shares>,
     handle: Arc<Handle>,
-    filters: Vec<Wanted>,
+    filters: Vec<FilterToWatch>,
     watch: Watch,
 ) {
     let plain = filters.iter().map(|(filter, _)| filter);

@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures::future;
 use magpie_cluster::{Cluster, Error, Watch};
 use magpie_codec::{ReasonCode, SubscriptionOptions, TopicFilter};
+use magpie_inbox::QueueLock;
 use magpie_state::{PartitionId, Position, Version};
 use tracing::debug;
 
 use crate::handle::Handle;
-use crate::lanes::Lanes;
 use crate::mailbox::{Post, Watched};
 use crate::positions::Indexes;
 use crate::shares::Shares;
@@ -27,13 +27,13 @@ const READ_WITHIN: Duration = Duration::from_millis(250);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// A filter to be watched, and the options of its subscription.
-pub(crate) type Wanted = (TopicFilter, SubscriptionOptions);
+pub(crate) type FilterToWatch = (TopicFilter, SubscriptionOptions);
 
 pub(super) async fn watch_all(
     cluster: Cluster,
     shares: Arc<Shares>,
     handle: Arc<Handle>,
-    filters: Vec<Wanted>,
+    filters: Vec<FilterToWatch>,
     number: u32,
 ) {
     let watched = watch_some(&cluster, &shares, &handle, &filters).await;
@@ -49,7 +49,7 @@ pub(super) async fn watch_some(
     cluster: &Cluster,
     shares: &Shares,
     handle: &Arc<Handle>,
-    filters: &[Wanted],
+    filters: &[FilterToWatch],
 ) -> Vec<Watched> {
     let watch = cluster.watch(filters.iter().map(|(filter, _)| filter));
     let concerned = concerned(cluster, filters.iter().map(|(filter, _)| filter));
@@ -117,8 +117,7 @@ pub(super) async fn pass_all(
 
 /// Waits until the session has read the logs up to these places, all of which the tail has offered.
 async fn read(handle: &Handle, ends: Vec<(PartitionId, Position)>) {
-    let is_read = |lanes: &mut Lanes| lanes.are_past(&ends, |_| Position(u64::MAX));
-    while handle.mailbox.with_lanes(is_read) == Some(false) {
+    while !handle.mailbox.with_queue(|queue| queue.has_read(&ends)) {
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
@@ -143,7 +142,7 @@ pub(super) fn give_back(
     cluster: &Cluster,
     shares: &Shares,
     handle: &Handle,
-    filters: &[Wanted],
+    filters: &[FilterToWatch],
     watched: &[Watched],
 ) {
     for ((filter, _), watched) in filters.iter().zip(watched) {

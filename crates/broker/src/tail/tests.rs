@@ -5,14 +5,14 @@ use std::task::{Context, Waker};
 use magpie_codec::{
     Message, ProtocolVersion, QoS, SubscriptionOptions, Text, TopicFilter, TopicName,
 };
+use magpie_inbox::{Inbox, Question, QueueLock};
+use magpie_session::Session;
 use magpie_state::{ClientId, Cursor, PartitionId, partition_of};
 
 use super::*;
 use crate::MailboxConfig;
 use crate::handle::{Greeting, Handle};
-use crate::lanes::Lanes;
 use crate::mailbox::Taken;
-use crate::origin::Origin;
 
 const TOPIC: &str = "chat/1";
 const PARTITIONS: u16 = 8;
@@ -23,6 +23,8 @@ struct World {
     registry: Registry,
     deliverer: Deliverer,
     partition: PartitionId,
+    /// Of its one client.
+    inbox: Inbox,
 }
 
 impl World {
@@ -32,13 +34,14 @@ impl World {
         Self {
             deliverer: Deliverer::new(Arc::clone(&subscribers), CacheLimits::default(), metrics),
             registry: Registry::new(),
+            inbox: Inbox::default(),
             subscribers,
             partition: partition_of(TOPIC, PARTITIONS),
         }
     }
 
     /// A client that is subscribed; its session lasts, or ends with the connection.
-    fn client(&self, number: u64, id: &'static str, lasts: bool) -> Arc<Handle> {
+    fn client(&mut self, number: u64, id: &'static str, lasts: bool) -> Arc<Handle> {
         let address = magpie_transport::Peer::tcp(([127, 0, 0, 1], 1).into());
         let handle = Arc::new(Handle::new(number, address, &MailboxConfig::default()));
         let client = ClientId(Text::from_static(id));
@@ -51,9 +54,11 @@ impl World {
         self.registry.enter(&client, &handle);
         let filter = TopicFilter::from_static(TOPIC);
         if lasts {
-            let mut lanes = Lanes::new(1000);
-            lanes.insert(self.partition, Position::START);
-            handle.mailbox.set_lanes(lanes);
+            self.inbox.make_lasting(&*handle.mailbox, 1000);
+            let begun = [(self.partition, 0)];
+            handle
+                .mailbox
+                .with_queue(|queue| queue.open_lanes(&begun, &mut []));
         }
         let options = SubscriptionOptions {
             qos: QoS::AtLeastOnce,
@@ -104,30 +109,21 @@ impl World {
         let positions = &self.subscribers.positions;
         let cursors = handle
             .mailbox
-            .with_lanes(|lanes| lanes.cursors(|partition| positions.passed(partition)));
+            .with_queue(|queue| queue.cursors(|partition| positions.passed(partition)));
         let [Cursor { floor, .. }] = <[Cursor; 1]>::try_from(cursors.unwrap()).unwrap();
         floor
     }
-}
 
-fn take(handle: &Handle) -> Taken {
-    let mut taken = Taken::default();
-    let _ = handle
-        .mailbox
-        .poll_take(&Context::from_waker(Waker::noop()), &mut taken, true);
-    taken
-}
-
-/// Acknowledges what it has.
-fn finish(handle: &Handle) -> usize {
-    let mut taken = take(handle);
-    let got: Vec<_> = std::iter::from_fn(|| taken.next()).collect();
-    let places = got.iter().map(|it| Origin::from(it.token).place());
-    taken.finished = places.collect();
-    let _ = handle
-        .mailbox
-        .poll_take(&Context::from_waker(Waker::noop()), &mut taken, true);
-    got.len()
+    /// The client acknowledges what it has; gives how many that is.
+    fn finish(&mut self, handle: &Handle) -> usize {
+        let mailbox = &*handle.mailbox;
+        let got = mailbox.take_all(&mut self.inbox);
+        for delivery in &got {
+            self.inbox.handle_done(mailbox, delivery.token);
+        }
+        mailbox.with_queue(|queue| self.inbox.exchange(queue, false));
+        got.len()
+    }
 }
 
 #[test]
@@ -135,15 +131,23 @@ fn what_the_tail_cannot_offer_is_read_for_sessions_that_last() {
     let mut world = World::new();
     let handle = world.client(1, "lasts", true);
     world.deliver(5);
-    assert_eq!(finish(&handle), 1);
+    assert_eq!(world.finish(&handle), 1);
     world.lose(7, 20);
-    let taken = take(&handle);
-    assert!(taken.has_unread && taken.eviction.is_none());
+    assert!(!handle.mailbox.is_evicted());
     world.deliver(21);
-    assert_eq!(finish(&handle), 0, "in its turn");
+    assert_eq!(world.finish(&handle), 0, "in its turn");
     assert_eq!(world.floor(&handle), Position::end_of(7));
-    let next = handle.mailbox.with_lanes(Lanes::next_to_read).flatten();
-    assert_eq!(next, Some((world.partition, Position::end_of(7))));
+    let question =
+        world
+            .inbox
+            .poll_question(&*handle.mailbox, &Session::default(), PARTITIONS, false);
+    let Some(Question::Log(read)) = question else {
+        panic!("{question:?}")
+    };
+    assert_eq!(
+        (read.partition, read.after),
+        (world.partition, Position::end_of(7))
+    );
 }
 
 #[test]
@@ -152,7 +156,7 @@ fn a_session_whose_connection_is_being_closed_has_nothing_of_a_gap() {
         let mut world = World::new();
         let handle = world.client(1, "lasts", true);
         world.deliver(5);
-        assert_eq!(finish(&handle), 1);
+        assert_eq!(world.finish(&handle), 1);
         if evicted_before {
             handle.mailbox.evict(Eviction::Busy);
         }
@@ -171,9 +175,10 @@ fn whose_session_ends_with_the_connection_is_closed_at_a_gap_and_gets_nothing_be
     world.deliver(5);
     world.lose(5, 20);
     world.deliver(21);
-    let mut taken = take(&handle);
+    let (cx, mut taken) = (Context::from_waker(Waker::noop()), Taken::default());
+    assert!(handle.mailbox.poll_posts(&cx, &mut taken).is_ready());
     assert_eq!(taken.eviction, Some(Eviction::Busy));
-    assert_eq!(std::iter::from_fn(|| taken.next()).count(), 1);
+    assert_eq!(world.finish(&handle), 1);
 }
 
 #[test]
@@ -188,6 +193,6 @@ fn who_subscribes_after_a_gap_begins_behind_it() {
         .begun(&TopicFilter::from_static(TOPIC), &[]);
     assert_eq!(begun, [(world.partition, 20)]);
     world.deliver(21);
-    assert_eq!(finish(&handle), 1);
+    assert_eq!(world.finish(&handle), 1);
     assert_eq!(world.floor(&handle), Position::end_of(21));
 }

@@ -1,23 +1,29 @@
 //! Where a session is in the log of each partition: what was handed to its connection, and what of that is done.
 //!
 //! A lane is either **live**, and takes messages from the tail as they come, or it is **read** from the log, because the session was
-//! away or its mailbox was full. The tail offers every message in log order, and a read says how far it is complete, so that one number
+//! away or its queue was full. The tail offers every message in log order, and a read says how far it is complete, so that one number
 //! settles the change from one to the other: the highest position that was offered and not taken. A lane is live again once it was read up
 //! to there: nothing is lost, doubled or reordered in between.
 //!
 //! ```text
-//!  resume ──► Resuming ──activate──► Behind ──read up to what was missed──► Live
+//! restore ──► Resuming ──activate──► Behind ──read up to what was missed──► Live
 //!                                      ▲                                     │
-//!                                      └── the mailbox is full, or the tail ──┘
+//!                                      └── the queue is full, or the tail ───┘
 //!                                          has a gap
 //! ```
 //!
-//! A session that ends with its connection has no lanes until its mailbox is full for the first time. Nobody asks them how far it is, so they do not
+//! A restored lane cannot be live at once. The tails learn of its subscriptions one by one, so for a moment they offer the messages of one and
+//! pass over those of another. Taking such an offer would move `handed` past a message that the client never got.
+//!
+//! A session that ends with its connection has no lanes until its queue is full for the first time. Nobody asks them how far it is, so they do not
 //! remember what is done.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use magpie_state::{Cursor, PartitionId, Position};
+
+use crate::origin::{Positions, position_in};
 
 /// The lanes of one session; one per partition that its subscriptions concern.
 #[derive(Debug)]
@@ -26,8 +32,8 @@ pub(crate) struct Lanes {
     lanes: Vec<Lane>,
     /// Lanes are read in turn: the one to look at first.
     turn: usize,
-    /// A lane with so many messages pending, since the first of them is not acknowledged, gets nothing more until it is: what is done behind
-    /// that one is remembered message by message.
+    /// A lane with so many pending messages gets no more until the first one is acknowledged. What is done behind an open message is
+    /// remembered and stored one by one, so it needs a limit.
     ahead_max: usize,
     /// The session outlives its connection.
     lasts: bool,
@@ -57,7 +63,7 @@ enum Source {
 
 /// What became of a message that the tail offered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Offered {
+pub(crate) enum Verdict {
     /// To be queued; it counts as handed over from here on.
     Taken,
     /// It was handed over before, by a read.
@@ -92,35 +98,33 @@ impl Lanes {
         self.lasts
     }
 
-    /// The lanes of a session that goes on. They are read from their floors on, and not live before [`activate`](Self::activate) told
+    /// Adds the lanes of a stored session. They are read from their floors on, and not live before [`activate`](Self::activate) told
     /// from where on the tail offers everything. `since`: where the subscriptions begin, for partitions that no cursor tells of.
     /// `inflight` are the positions of what was sent and not acknowledged.
-    pub(crate) fn resume(
-        cursors: &[Cursor],
-        since: &[(PartitionId, Position)],
-        mut inflight: Vec<(PartitionId, Position)>,
-        ahead_max: usize,
-    ) -> Self {
-        let mut lanes = Self::new(ahead_max);
+    pub(crate) fn restore<'a>(
+        &mut self,
+        cursors: impl Iterator<Item = &'a Cursor>,
+        since: impl IntoIterator<Item = (PartitionId, Position)>,
+        mut inflight: Positions,
+    ) {
         for cursor in cursors {
-            let lane = lanes.lane_or_insert(cursor.partition, || {
+            let lane = self.lane_or_insert(cursor.partition, || {
                 Lane::unread(cursor.partition, cursor.floor)
             });
             lane.pending = cursor.done.iter().map(|done| (*done, true)).collect();
         }
         for (partition, floor) in since {
-            lanes.lane_or_insert(*partition, || Lane::unread(*partition, *floor));
+            self.lane_or_insert(partition, || Lane::unread(partition, floor));
         }
         // Where no subscription is left, the lane begins before the first of them.
         inflight.sort_unstable();
         for (partition, position) in inflight {
             let before = Position(position.0.saturating_sub(1));
-            let lane = lanes.lane_or_insert(partition, || Lane::unread(partition, before));
+            let lane = self.lane_or_insert(partition, || Lane::unread(partition, before));
             if position > lane.handed {
                 lane.hold(position);
             }
         }
-        lanes
     }
 
     /// A new subscription that concerns `partition` was inserted, and gets what is above `after`. A lane that is new is live.
@@ -135,23 +139,21 @@ impl Lanes {
     pub(crate) fn activate(&mut self, after: &[(PartitionId, Position)]) {
         for lane in &mut self.lanes {
             if let Source::Resuming { missed, .. } = lane.source {
-                let after = after.iter().find(|(of, _)| *of == lane.partition);
-                let after = after.map_or(Position::START, |(_, after)| *after);
                 // The tail may have offered more since the first of them was inserted.
-                let missed = missed.max(after);
+                let missed = missed.max(position_in(after, lane.partition));
                 lane.source = Source::Behind { missed };
                 lane.settle();
             }
         }
     }
 
-    /// The tail offers a message of QoS 1 or 2. `has_room`: whether the mailbox can take it.
+    /// The tail offers a message of QoS 1 or 2. `has_room`: whether the queue can take it.
     pub(crate) fn offer(
         &mut self,
         partition: PartitionId,
         position: Position,
         has_room: bool,
-    ) -> Offered {
+    ) -> Verdict {
         let (ahead_max, lasts) = (self.ahead_max, self.lasts);
         // What comes before it in the log was offered before it.
         let before = Position(position.0 - 1);
@@ -160,35 +162,35 @@ impl Lanes {
         }
         let Some(lane) = self.lane_mut(partition) else {
             // The subscription has gone again.
-            return Offered::Known;
+            return Verdict::Known;
         };
         if position <= lane.handed {
-            return Offered::Known;
+            return Verdict::Known;
         }
         let is_barred = lane.is_barred(ahead_max);
         match &mut lane.source {
             Source::Behind { missed } => {
                 *missed = position.max(*missed);
-                Offered::Deferred
+                Verdict::Deferred
             }
             Source::Resuming { missed, is_read } => {
                 *missed = position.max(*missed);
                 // Another partition may have no leader for long: until all subscriptions are known to the tail, the log is read.
                 *is_read = false;
-                Offered::Deferred
+                Verdict::Deferred
             }
             Source::Live if has_room && !is_barred => {
                 lane.handed = position;
                 if !lasts || lane.hold(position) {
-                    Offered::Taken
+                    Verdict::Taken
                 } else {
-                    Offered::Known
+                    Verdict::Known
                 }
             }
             Source::Live => {
                 lane.handed = before;
                 lane.source = Source::Behind { missed: position };
-                Offered::Deferred
+                Verdict::Deferred
             }
         }
     }
@@ -210,13 +212,17 @@ impl Lanes {
         }
     }
 
-    /// A lane that must be read, each in turn, and the position to read from.
-    pub(crate) fn next_to_read(&mut self) -> Option<(PartitionId, Position)> {
+    /// A lane that must be read, each in turn, from where, and up to where at least.
+    pub(crate) fn next_to_read(&mut self) -> Option<(PartitionId, Range<Position>)> {
         let turn = self.turn.min(self.lanes.len());
         let mut in_turn = (turn..self.lanes.len()).chain(0..turn);
         let at = in_turn.find(|at| self.lanes[*at].must_read(self.ahead_max))?;
         self.turn = at + 1;
-        Some((self.lanes[at].partition, self.lanes[at].handed))
+        let lane = &self.lanes[at];
+        let (Source::Behind { missed } | Source::Resuming { missed, .. }) = lane.source else {
+            return None;
+        };
+        Some((lane.partition, lane.handed..missed))
     }
 
     /// Raises log indexes to what was handed over: a read may have been ahead of the tail, and what it has passed is not taken again, also not for a
@@ -300,15 +306,6 @@ impl Lanes {
             lane.trim();
             was_ahead && lane.must_read(ahead_max)
         })
-    }
-
-    /// [`finish`](Self::finish) for all of these, which are removed; whether it is true for one.
-    pub(crate) fn finish_all(&mut self, finished: &mut Vec<(PartitionId, Position)>) -> bool {
-        let mut may_read = false;
-        for (partition, position) in finished.drain(..) {
-            may_read |= self.finish(partition, position);
-        }
-        may_read
     }
 
     /// Whether everything up to `passed` (by partition; what all tails have offered) is done, and no lane is being read.
@@ -447,13 +444,3 @@ impl Lane {
         }
     }
 }
-
-#[cfg(test)]
-impl Lanes {
-    fn pending_count(&self) -> usize {
-        self.lanes.iter().map(|lane| lane.pending.len()).sum()
-    }
-}
-
-#[cfg(test)]
-mod tests;

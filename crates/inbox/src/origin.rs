@@ -1,27 +1,40 @@
-//! Where a delivery comes from: what the conversation knows as a [`Token`], and the session's partition as a place.
+//! Where a delivery comes from. Only this file knows how that is written in a [`Token`], and in a stored session.
 
+use magpie_codec::{PacketId, QoS};
 use magpie_session::Token;
-use magpie_state::{Inflight, MembershipId, PartitionId, Position};
+use magpie_state::{Inflight, MembershipId, PartitionId, Position, Stage};
 
-/// In the number of a partition, for what is in no log. Far above every number that there is.
+/// Marks in the stored number of a partition, far above the real ones. They are part of the data format.
 const RETAINED: u16 = 0x8000;
 const NOWHERE: u16 = u16::MAX;
 
 /// Where a delivery comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Origin {
+pub enum Origin {
     /// The log of a partition.
     Log(PartitionId, Position),
     /// A copy of a retained message, which came at that place of the log.
     Retained(PartitionId, Position),
     /// A share group has dealt it.
-    Dealt(DealtPlace),
-    /// No session is to remember it.
+    Dealt(Deal),
+    /// It came the direct way, and cannot be read again.
     Nowhere,
 }
 
 /// Which delivery of a share group it is, cluster-wide: the message, and the membership that has it.
-pub(crate) type DealtPlace = (PartitionId, MembershipId, Position);
+pub type Deal = (PartitionId, MembershipId, Position);
+
+/// A position in each of some partitions.
+pub type Positions = Vec<(PartitionId, Position)>;
+
+/// The start of the log, for a partition that is not listed.
+pub(crate) fn position_in(
+    positions: &[(PartitionId, Position)],
+    partition: PartitionId,
+) -> Position {
+    let listed = positions.iter().find(|(of, _)| *of == partition);
+    listed.map_or(Position::START, |(_, position)| *position)
+}
 
 impl Origin {
     /// Of a message that is stored as sent.
@@ -30,6 +43,29 @@ impl Origin {
         match inflight.share {
             Some(membership) => Self::Dealt((partition, membership, position)),
             None => Self::at(partition, position),
+        }
+    }
+
+    /// The reverse of [`of`](Self::of).
+    pub(crate) const fn stored(self, packet_id: PacketId, qos: QoS, stage: Stage) -> Inflight {
+        let (partition, position) = self.place();
+        Inflight {
+            packet_id,
+            partition,
+            position,
+            qos,
+            stage,
+            share: self.membership(),
+        }
+    }
+
+    /// Where its message was published.
+    pub(crate) const fn in_log(self) -> Option<(PartitionId, Position)> {
+        match self {
+            Self::Log(partition, position)
+            | Self::Retained(partition, position)
+            | Self::Dealt((partition, _, position)) => Some((partition, position)),
+            Self::Nowhere => None,
         }
     }
 
@@ -55,7 +91,6 @@ impl Origin {
         }
     }
 
-    /// Who has it of a share group.
     pub(crate) const fn membership(self) -> Option<MembershipId> {
         match self {
             Self::Dealt((_, membership, _)) => Some(membership),
@@ -65,6 +100,7 @@ impl Origin {
 }
 
 impl From<Token> for Origin {
+    #[inline]
     fn from(token: Token) -> Self {
         let (partition, position) = (PartitionId(token.partition), Position(token.position));
         match token.membership {
@@ -75,6 +111,7 @@ impl From<Token> for Origin {
 }
 
 impl From<Origin> for Token {
+    #[inline]
     fn from(origin: Origin) -> Self {
         let (partition, position) = origin.place();
         Self {

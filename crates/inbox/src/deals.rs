@@ -3,7 +3,7 @@
 //! ```text
 //!  dealt ──► Queued ──► Sent ──► Done ──► (forgotten, when the group and the session's partition know)
 //!    │          ▲
-//!    │ no room  │ fetched
+//!    │ no room  │ read
 //!    └──► Waiting
 //! ```
 //! No lane and no cursor tells of these: the group keeps the place of each until it is done.
@@ -15,7 +15,7 @@ use magpie_codec::{QoS, TopicFilter};
 use magpie_state::partition::Dealt;
 use magpie_state::{MembershipId, PartitionId, Position};
 
-use crate::origin::DealtPlace;
+use crate::origin::Deal;
 
 /// Memberships that have ended and are remembered: what a group dealt before it knew of the end comes soon after it.
 const ENDED_MAX: usize = 4096;
@@ -23,11 +23,9 @@ const ENDED_MAX: usize = 4096;
 /// What a connection was dealt by share groups.
 #[derive(Debug, Default)]
 pub(crate) struct Deals {
-    known: HashMap<DealtPlace, Known, foldhash::fast::RandomState>,
-    /// For which there was no room, in the order in which they came. Some may be gone.
-    waiting: VecDeque<DealtPlace>,
-    /// Whether some are being fetched.
-    is_fetching: bool,
+    known: HashMap<Deal, Known, foldhash::fast::RandomState>,
+    /// The deals that found no room, oldest first. Entries that wait no longer go at the next read.
+    waiting: VecDeque<Deal>,
     /// Those that have dealt something to this connection.
     memberships: HashMap<Membership, Member, foldhash::fast::RandomState>,
     /// In the order of their ends.
@@ -57,36 +55,36 @@ enum Stage {
     Done,
 }
 
-/// A message to be fetched.
+/// A deal whose message waits in the log.
 #[derive(Debug, Clone)]
-pub(crate) struct Wanted {
-    pub(crate) place: DealtPlace,
+pub(crate) struct Deferred {
+    pub(crate) deal: Deal,
     pub(crate) qos: QoS,
     pub(crate) filter: TopicFilter,
 }
 
-impl Wanted {
+impl Deferred {
     pub(crate) const fn position(&self) -> Position {
-        self.place.2
+        self.deal.2
     }
 }
 
 impl Deals {
     /// An earlier connection of the session sent this at QoS 2; `is_done`: to the end.
-    pub(crate) fn restore(&mut self, place: DealtPlace, is_done: bool) {
+    pub(crate) fn restore(&mut self, deal: Deal, is_done: bool) {
         let stage = if is_done { Stage::Done } else { Stage::Sent };
         let qos = QoS::ExactlyOnce;
-        self.known.insert(place, Known { qos, stage });
+        self.known.insert(deal, Known { qos, stage });
     }
 
     /// A group has dealt a message to this connection. False if that is known, or not wanted any more.
-    pub(crate) fn offer(&mut self, place: DealtPlace, dealt: &Dealt) -> bool {
-        let member = self.memberships.entry(membership_of(place));
+    pub(crate) fn offer(&mut self, deal: Deal, dealt: &Dealt) -> bool {
+        let member = self.memberships.entry(membership_of(deal));
         let member = member.or_insert_with(|| Member {
             filter: dealt.filter.clone(),
             has_left: false,
         });
-        match self.known.entry(place) {
+        match self.known.entry(deal) {
             Entry::Vacant(entry) if !member.has_left => {
                 entry.insert(Known {
                     qos: dealt.qos,
@@ -99,10 +97,10 @@ impl Deals {
     }
 
     /// There is no room for it now.
-    pub(crate) fn defer(&mut self, place: DealtPlace) {
-        if let Some(known) = self.known.get_mut(&place) {
+    pub(crate) fn defer(&mut self, deal: Deal) {
+        if let Some(known) = self.known.get_mut(&deal) {
             known.stage = Stage::Waiting;
-            self.waiting.push_back(place);
+            self.waiting.push_back(deal);
         }
     }
 
@@ -111,45 +109,35 @@ impl Deals {
         !self.waiting.is_empty()
     }
 
-    /// The next messages to be fetched, of one partition, in the order of its log, if their subscription is there. A fetch that was begun
-    /// is to be [ended](Self::fetched).
-    pub(crate) fn next_to_fetch(
+    /// The next messages to be read, of one partition, in the order of its log, if their subscription is there.
+    pub(crate) fn next_to_read(
         &mut self,
         count_max: usize,
         is_subscribed: impl Fn(&TopicFilter) -> bool,
-    ) -> Option<(PartitionId, Vec<Wanted>)> {
-        if self.is_fetching {
-            return None;
-        }
+    ) -> Option<(PartitionId, Vec<Deferred>)> {
         let (known, memberships) = (&self.known, &self.memberships);
         let waits = |known: &Known| known.stage == Stage::Waiting;
         self.waiting
-            .retain(|place| known.get(place).is_some_and(waits));
-        let wanted = self.waiting.iter().filter_map(|place| {
-            let filter = &memberships.get(&membership_of(*place))?.filter;
-            is_subscribed(filter).then(|| Wanted {
-                place: *place,
-                qos: known[place].qos,
+            .retain(|deal| known.get(deal).is_some_and(waits));
+        let wanted = self.waiting.iter().filter_map(|deal| {
+            let filter = &memberships.get(&membership_of(*deal))?.filter;
+            is_subscribed(filter).then(|| Deferred {
+                deal: *deal,
+                qos: known[deal].qos,
                 filter: filter.clone(),
             })
         });
         let mut wanted = wanted.peekable();
-        let (partition, ..) = wanted.peek()?.place;
-        let of_partition = wanted.filter(|wanted| wanted.place.0 == partition);
+        let (partition, ..) = wanted.peek()?.deal;
+        let of_partition = wanted.filter(|wanted| wanted.deal.0 == partition);
         let mut wanted: Vec<_> = of_partition.take(count_max).collect();
-        wanted.sort_unstable_by_key(Wanted::position);
-        self.is_fetching = true;
+        wanted.sort_unstable_by_key(Deferred::position);
         Some((partition, wanted))
     }
 
-    /// A fetch has come to its end.
-    pub(crate) fn fetched(&mut self) {
-        self.is_fetching = false;
-    }
-
-    /// What was fetched is queued. False if it is not wanted any more.
-    pub(crate) fn queue(&mut self, place: DealtPlace) -> bool {
-        let known = self.known.get_mut(&place);
+    /// What was read is queued. False if it is not wanted any more.
+    pub(crate) fn queue(&mut self, deal: Deal) -> bool {
+        let known = self.known.get_mut(&deal);
         let Some(known) = known.filter(|known| known.stage == Stage::Waiting) else {
             return false;
         };
@@ -158,50 +146,50 @@ impl Deals {
     }
 
     /// It is handed to the conversation.
-    pub(crate) fn note_sent(&mut self, place: DealtPlace) {
-        if let Some(known) = self.known.get_mut(&place) {
+    pub(crate) fn note_sent(&mut self, deal: Deal) {
+        if let Some(known) = self.known.get_mut(&deal) {
             known.stage = Stage::Sent;
         }
     }
 
-    /// It needs no more. What is bound to a packet id (`is_bound`) is remembered until it is [settled](Self::settled).
+    /// A deal is done. What is bound to a packet id (`is_bound`) is remembered until it is [settled](Self::settled).
     /// `None`: it was not known any more, and nobody is to be told.
-    pub(crate) fn finish(&mut self, place: DealtPlace, is_bound: bool) -> Option<Finished> {
-        let known = self.known.get_mut(&place)?;
+    pub(crate) fn finish(&mut self, deal: Deal, is_bound: bool) -> Option<DealDone> {
+        let known = self.known.get_mut(&deal)?;
         if is_bound && known.qos == QoS::ExactlyOnce {
             known.stage = Stage::Done;
-            return Some(Finished::Bound);
+            return Some(DealDone::Bound(deal));
         }
-        self.known.remove(&place);
-        Some(Finished::Unbound)
+        self.known.remove(&deal);
+        Some(DealDone::Unbound(deal))
     }
 
     /// Its group knows that it is done, and the session's partition that this is so.
-    pub(crate) fn settled(&mut self, place: DealtPlace) {
-        self.known.remove(&place);
+    pub(crate) fn settled(&mut self, deal: Deal) {
+        self.known.remove(&deal);
     }
 
     /// Those of QoS 2 that are done, and that not everybody may know of.
-    pub(crate) fn unsettled(&self) -> Vec<DealtPlace> {
+    pub(crate) fn unsettled(&self) -> Vec<Deal> {
         self.of_qos_2(|_, stage| stage == Stage::Done)
     }
 
     /// Those of QoS 2 that reached the conversation: the connection ends, and nothing more will.
-    pub(crate) fn sent(&self) -> Vec<DealtPlace> {
+    pub(crate) fn sent(&self) -> Vec<Deal> {
         self.of_qos_2(|_, stage| matches!(stage, Stage::Sent | Stage::Done))
     }
 
     /// A subscription has ended: what waits for it is not wanted any more. Gives those of QoS 2 that reached the conversation, or
     /// still will.
-    pub(crate) fn leave(&mut self, filter: &TopicFilter) -> Vec<DealtPlace> {
+    pub(crate) fn leave(&mut self, filter: &TopicFilter) -> Vec<Deal> {
         let is_of = |member: &Member| member.filter == *filter;
         let memberships = &self.memberships;
-        let member = |place: &DealtPlace| memberships.get(&membership_of(*place));
-        self.known.retain(|place, known| {
-            known.stage != Stage::Waiting || !member(place).is_some_and(is_of)
+        let member = |deal: &Deal| memberships.get(&membership_of(*deal));
+        self.known.retain(|deal, known| {
+            known.stage != Stage::Waiting || !member(deal).is_some_and(is_of)
         });
         // What an earlier connection was sent may be of this filter as well as of any other.
-        let sent = self.of_qos_2(|place, _| member(place).is_none_or(is_of));
+        let sent = self.of_qos_2(|deal, _| member(deal).is_none_or(is_of));
         for (membership, member) in &mut self.memberships {
             if member.filter == *filter && !std::mem::replace(&mut member.has_left, true) {
                 self.ended.push_back(*membership);
@@ -215,24 +203,24 @@ impl Deals {
         sent
     }
 
-    fn of_qos_2(&self, is_wanted: impl Fn(&DealtPlace, Stage) -> bool) -> Vec<DealtPlace> {
+    fn of_qos_2(&self, is_wanted: impl Fn(&Deal, Stage) -> bool) -> Vec<Deal> {
         let known = self.known.iter();
         let of_qos_2 = known.filter(|(_, known)| known.qos == QoS::ExactlyOnce);
-        let wanted = of_qos_2.filter(|(place, known)| is_wanted(place, known.stage));
-        wanted.map(|(place, _)| *place).collect()
+        let wanted = of_qos_2.filter(|(deal, known)| is_wanted(deal, known.stage));
+        wanted.map(|(deal, _)| *deal).collect()
     }
 }
 
-/// Who is to be told that a message needs no more.
+/// A deal that is done, and who must be told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Finished {
-    /// Its group.
-    Unbound,
-    /// Its group, and then the session's partition, which has it under a packet id.
-    Bound,
+pub enum DealDone {
+    /// Only its group knows of it.
+    Unbound(Deal),
+    /// The session's partition has it under a packet id, and is told after the group.
+    Bound(Deal),
 }
 
-const fn membership_of((partition, membership, _): DealtPlace) -> Membership {
+const fn membership_of((partition, membership, _): Deal) -> Membership {
     (partition, membership)
 }
 
@@ -254,14 +242,14 @@ mod tests {
         }
     }
 
-    fn place(membership: u64, position: u64) -> DealtPlace {
+    fn deal(membership: u64, position: u64) -> Deal {
         (HERE, MembershipId(Position(membership)), Position(position))
     }
 
     /// Whether it was taken.
     fn offer(deals: &mut Deals, membership: u64, position: u64, qos: QoS) -> bool {
         let dealt = dealt(membership, position, qos);
-        deals.offer(place(membership, position), &dealt)
+        deals.offer(deal(membership, position), &dealt)
     }
 
     #[test]
@@ -270,49 +258,56 @@ mod tests {
         assert!(offer(&mut deals, 1, 9, QoS::AtLeastOnce));
         assert!(offer(&mut deals, 2, 9, QoS::AtLeastOnce));
         assert!(!offer(&mut deals, 1, 9, QoS::AtLeastOnce));
-        deals.note_sent(place(1, 9));
-        assert_eq!(deals.finish(place(1, 9), true), Some(Finished::Unbound));
-        assert_eq!(deals.finish(place(1, 9), true), None);
-        assert_eq!(deals.finish(place(2, 9), true), Some(Finished::Unbound));
+        deals.note_sent(deal(1, 9));
+        assert_eq!(
+            deals.finish(deal(1, 9), true),
+            Some(DealDone::Unbound(deal(1, 9)))
+        );
+        assert_eq!(deals.finish(deal(1, 9), true), None);
+        assert_eq!(
+            deals.finish(deal(2, 9), true),
+            Some(DealDone::Unbound(deal(2, 9)))
+        );
     }
 
     #[test]
     fn what_was_bound_is_known_until_it_is_settled() {
         let mut deals = Deals::default();
-        deals.restore(place(1, 9), false);
-        deals.restore(place(1, 10), true);
+        deals.restore(deal(1, 9), false);
+        deals.restore(deal(1, 10), true);
         // The group tells again what the session has.
         for position in [9, 10] {
             assert!(!offer(&mut deals, 1, position, QoS::ExactlyOnce));
         }
-        assert_eq!(deals.unsettled(), [place(1, 10)]);
+        assert_eq!(deals.unsettled(), [deal(1, 10)]);
         let mut told = deals.sent();
         told.sort_unstable();
-        assert_eq!(told, [place(1, 9), place(1, 10)]);
-        assert_eq!(deals.finish(place(1, 9), true), Some(Finished::Bound));
+        assert_eq!(told, [deal(1, 9), deal(1, 10)]);
+        assert_eq!(
+            deals.finish(deal(1, 9), true),
+            Some(DealDone::Bound(deal(1, 9)))
+        );
         assert!(!offer(&mut deals, 1, 9, QoS::ExactlyOnce));
-        deals.settled(place(1, 9));
-        deals.settled(place(1, 10));
+        deals.settled(deal(1, 9));
+        deals.settled(deal(1, 10));
         assert_eq!(deals.unsettled().len() + deals.known.len(), 0);
     }
 
     #[test]
-    fn what_waits_is_fetched_in_order_when_it_is_subscribed_to() {
+    fn what_waits_is_read_in_order_when_it_is_subscribed_to() {
         let mut deals = Deals::default();
         for position in [12, 11, 13] {
             assert!(offer(&mut deals, 1, position, QoS::AtLeastOnce));
-            deals.defer(place(1, position));
+            deals.defer(deal(1, position));
         }
-        assert!(deals.next_to_fetch(2, |_| false).is_none());
-        let (partition, wanted) = deals.next_to_fetch(2, |_| true).unwrap();
+        assert!(deals.next_to_read(2, |_| false).is_none());
+        let (partition, wanted) = deals.next_to_read(2, |_| true).unwrap();
         let positions: Vec<_> = wanted.iter().map(|wanted| wanted.position().0).collect();
         assert_eq!((partition, &positions[..]), (HERE, &[11, 12][..]));
-        assert!(deals.next_to_fetch(2, |_| true).is_none(), "one at a time");
-        assert!(wanted.iter().all(|wanted| deals.queue(wanted.place)));
-        assert!(!deals.queue(wanted[0].place));
-        deals.fetched();
+        assert!(wanted.iter().all(|wanted| deals.queue(wanted.deal)));
+        assert!(!deals.queue(wanted[0].deal));
         assert_eq!(deals.leave(&wanted[0].filter), [], "of QoS 1");
-        assert!(deals.next_to_fetch(2, |_| true).is_none());
+        assert!(deals.next_to_read(2, |_| true).is_none());
         assert!(!deals.has_waiting());
         assert!(!offer(&mut deals, 1, 14, QoS::AtLeastOnce), "it has left");
         assert!(offer(&mut deals, 2, 14, QoS::AtLeastOnce));
@@ -326,8 +321,11 @@ mod tests {
         assert!(offer(&mut deals, 1, 1, QoS::ExactlyOnce));
         for membership in 2..2 * ENDED_MAX as u64 {
             assert!(offer(&mut deals, membership, membership, QoS::AtLeastOnce));
-            let finished = deals.finish(place(membership, membership), false);
-            assert_eq!(finished, Some(Finished::Unbound));
+            let finished = deals.finish(deal(membership, membership), false);
+            assert_eq!(
+                finished,
+                Some(DealDone::Unbound(deal(membership, membership)))
+            );
             if membership % 64 == 0 {
                 deals.leave(&filter);
                 let late = offer(&mut deals, membership, membership + 1, QoS::AtLeastOnce);
@@ -335,7 +333,7 @@ mod tests {
             }
         }
         assert_eq!(deals.sent(), [], "the first one was not handed over");
-        assert_eq!(deals.leave(&filter), [place(1, 1)]);
+        assert_eq!(deals.leave(&filter), [deal(1, 1)]);
         assert_eq!(deals.memberships.len(), ENDED_MAX);
     }
 
@@ -346,24 +344,24 @@ mod tests {
         for position in [1, 2, 3] {
             assert!(offer(&mut deals, 1, position, QoS::ExactlyOnce));
         }
-        let (sent, waits) = (place(1, 1), place(1, 3));
+        let (sent, waits) = (deal(1, 1), deal(1, 3));
         deals.note_sent(sent);
         deals.defer(waits);
         // Of an earlier connection, and nobody has said of which filter.
-        deals.restore(place(7, 9), false);
+        deals.restore(deal(7, 9), false);
         let other = Dealt {
             filter: TopicFilter::from_static("$share/g/b"),
             ..dealt(5, 4, QoS::ExactlyOnce)
         };
-        assert!(deals.offer(place(5, 4), &other));
-        deals.note_sent(place(5, 4));
+        assert!(deals.offer(deal(5, 4), &other));
+        deals.note_sent(deal(5, 4));
         let mut told = deals.leave(&TopicFilter::from_static("$share/g/a"));
         told.sort_unstable();
-        assert_eq!(told, [place(1, 1), place(1, 2), place(7, 9)]);
+        assert_eq!(told, [deal(1, 1), deal(1, 2), deal(7, 9)]);
         assert_eq!(deals.finish(waits, true), None);
         // The connection ends before the queued one is handed over.
         let mut told = deals.sent();
         told.sort_unstable();
-        assert_eq!(told, [place(1, 1), place(5, 4), place(7, 9)]);
+        assert_eq!(told, [deal(1, 1), deal(5, 4), deal(7, 9)]);
     }
 }

@@ -1,0 +1,160 @@
+//! Copies of retained messages on their way to a client: read a part at a time, as fast as the client takes them.
+//!
+//! A stored subscription uses its Retain Handling to say whether copies are *owed*: [`RetainHandling::Send`] from the SUBSCRIBE until all are
+//! acknowledged, [`RetainHandling::DoNotSend`] from then on. If the connection breaks in between, the next one reads them again, and leaves out
+//! those that the session has stored as sent or done.
+
+use std::collections::{HashSet, VecDeque};
+use std::mem;
+use std::sync::Arc;
+
+use magpie_codec::{QoS, RetainHandling, TopicFilter};
+use magpie_session::{Delivery, Session};
+use magpie_state::StoredSubscription;
+use magpie_state::partition::StoredSession;
+
+use crate::history::has_lanes;
+use crate::origin::Origin;
+use crate::retained_read::{RetainedRead, Scan};
+
+/// Acknowledged copies that are remembered. The next connection may repeat the others.
+const DONE_MAX: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(crate) struct Copies {
+    /// What is left to read: one for each filter at most, so the limit of subscriptions bounds it.
+    scans: VecDeque<Scan>,
+    is_reading: bool,
+    /// Read, and not handed on.
+    ready: VecDeque<Delivery>,
+    /// How many of QoS 1 and 2 are read and not acknowledged.
+    open: usize,
+    done: Vec<Origin>,
+    owed: HashSet<TopicFilter>,
+}
+
+impl Copies {
+    /// Goes on where an earlier connection ended. `open` copies are sent again under their packet ids, so they are not read again; nor are
+    /// those that are `done`, or in `sent`.
+    pub(crate) fn restore(
+        stored: &StoredSession,
+        sent: HashSet<Origin>,
+        done: Vec<Origin>,
+        open: usize,
+    ) -> Option<Box<Self>> {
+        let sent = Arc::new(sent);
+        let scans = owed_in(stored).map(|it| Scan::again(it, &stored.cursors, &sent));
+        let copies = Self {
+            scans: scans.collect(),
+            owed: owed_in(stored).map(|it| it.filter.clone()).collect(),
+            open,
+            done,
+            ..Self::default()
+        };
+        (!copies.are_delivered()).then(|| Box::new(copies))
+    }
+
+    /// Takes the first read of a SUBSCRIBE.
+    pub(crate) fn add(&mut self, read: RetainedRead) {
+        if !read.scans.is_empty() {
+            // Any of them may be asked for again.
+            self.done.clear();
+        }
+        self.owed.extend(read.owed);
+        self.make_ready(read.deliveries);
+        self.append(read.scans);
+    }
+
+    /// The next read, once the client has taken the last one. It comes back by [`take`](Self::take).
+    pub(crate) fn next_read(&mut self, session: &Session) -> Option<RetainedRead> {
+        if self.is_reading || !self.ready.is_empty() {
+            return None;
+        }
+        let is_subscribed = |scan: &Scan| session.subscription(&scan.filter).is_some();
+        self.scans.retain(is_subscribed);
+        self.is_reading = !self.scans.is_empty();
+        let scans = mem::take(&mut self.scans);
+        self.is_reading.then(|| RetainedRead::of(scans))
+    }
+
+    pub(crate) fn take(&mut self, read: RetainedRead) {
+        self.is_reading = false;
+        self.make_ready(read.deliveries);
+        let newer = mem::replace(&mut self.scans, read.scans);
+        self.append(newer);
+    }
+
+    /// A filter that is asked for again starts over.
+    fn append(&mut self, newer: VecDeque<Scan>) {
+        let again: HashSet<_> = newer.iter().map(|scan| &scan.filter).collect();
+        self.scans.retain(|older| !again.contains(&older.filter));
+        self.scans.extend(newer);
+    }
+
+    fn make_ready(&mut self, deliveries: Vec<Delivery>) {
+        let is_open = |delivery: &&Delivery| delivery.qos > QoS::AtMostOnce;
+        self.open += deliveries.iter().filter(is_open).count();
+        if !self.done.is_empty() {
+            let again: HashSet<Origin> = deliveries.iter().map(|it| it.token.into()).collect();
+            self.done.retain(|done| !again.contains(done));
+        }
+        self.ready.extend(deliveries);
+    }
+
+    /// Whether other messages have to wait.
+    pub(crate) fn come_first(&self) -> bool {
+        !self.ready.is_empty() || !self.scans.is_empty() || self.is_reading
+    }
+
+    pub(crate) fn next_if(&mut self, accepts: impl FnOnce(QoS) -> bool) -> Option<Delivery> {
+        self.ready.pop_front_if(|next| accepts(next.qos))
+    }
+
+    /// A copy is acknowledged, or has expired.
+    pub(crate) fn finish(&mut self, copy: Origin) {
+        self.open = self.open.saturating_sub(1);
+        if !self.owed.is_empty() && self.done.len() < DONE_MAX {
+            self.done.push(copy);
+        }
+    }
+
+    pub(crate) const fn owed(&self) -> &HashSet<TopicFilter> {
+        &self.owed
+    }
+
+    /// Those that the next connection need not send.
+    pub(crate) fn done(&self) -> impl Iterator<Item = Origin> {
+        // A message for two subscriptions has two copies, and the second may still be here. At QoS 1 both come again; at QoS 2 the first must not.
+        let ready = self.ready.iter().filter(|it| it.qos == QoS::AtLeastOnce);
+        let ready: HashSet<Origin> = ready.map(|it| it.token.into()).collect();
+        let done = self.done.iter().copied();
+        done.filter(move |origin| !ready.contains(origin))
+    }
+
+    pub(crate) fn are_delivered(&self) -> bool {
+        !self.come_first() && self.open == 0
+    }
+
+    /// The subscriptions that were owed copies, as they are stored when they have them.
+    pub(crate) fn into_stored(self, session: &Session) -> Vec<StoredSubscription> {
+        let stored = self.owed.into_iter().filter_map(|filter| {
+            let mut state = *session.subscription(&filter)?;
+            state.options.retain_handling = RetainHandling::DoNotSend;
+            has_lanes(&filter, state.options.qos).then(|| StoredSubscription {
+                filter,
+                options: state.options,
+                id: state.id,
+                // The partition keeps where it began.
+                since: Vec::new(),
+            })
+        });
+        stored.collect()
+    }
+}
+
+/// The subscriptions of a stored session that are owed copies.
+pub(crate) fn owed_in(stored: &StoredSession) -> impl Iterator<Item = &StoredSubscription> {
+    stored.subscriptions.iter().filter(|it| {
+        has_lanes(&it.filter, it.options.qos) && it.options.retain_handling == RetainHandling::Send
+    })
+}

@@ -1,0 +1,81 @@
+//! How a client gets a message: with which QoS, flag and identifiers, and until when.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use magpie_codec::{Message, QoS};
+use magpie_session::{Delivery, SubscriptionState};
+use magpie_state::{LogMessage, StoredSubscription};
+use smallvec::SmallVec;
+
+use crate::origin::Origin;
+
+/// The matching subscriptions of one client, merged: it gets each message once (section 3.3.4 leaves the choice).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Grant {
+    /// The highest among the subscriptions.
+    pub qos: QoS,
+    /// Whether any of them keeps the publisher's RETAIN flag.
+    pub retain_as_published: bool,
+    /// The Subscription Identifiers of those that have one.
+    pub ids: SmallVec<[u32; 1]>,
+}
+
+impl Grant {
+    /// Merges subscriptions; `None` if there are none.
+    pub fn of(subscriptions: impl IntoIterator<Item = SubscriptionState>) -> Option<Self> {
+        let mut merged: Option<Self> = None;
+        for SubscriptionState { options, id } in subscriptions {
+            let grant = merged.get_or_insert_default();
+            // [MQTT-3.3.4-2], [MQTT-3.3.4-3], [MQTT-3.3.4-4], [MQTT-3.3.5-1 v3.1.1]
+            grant.qos = grant.qos.max(options.qos);
+            grant.retain_as_published |= options.retain_as_published;
+            grant.ids.extend(id);
+        }
+        merged
+    }
+
+    /// The delivery of a stored message. `qos` is not always the grant's: a share group or an earlier connection may have fixed it.
+    #[must_use]
+    pub fn delivery(self, item: &LogMessage, qos: QoS, origin: Origin, now: Now) -> Delivery {
+        // [MQTT-3.3.1-8 v3.1.1]
+        let is_copy = matches!(origin, Origin::Retained(..));
+        Delivery {
+            message: Arc::clone(&item.message),
+            qos,
+            // [MQTT-3.3.1-12], [MQTT-3.3.1-13]
+            retain: is_copy || (item.retain && self.retain_as_published),
+            subscription_ids: self.ids,
+            token: origin.into(),
+            expires_at: now.expiry_of(&item.message, item.published_ms),
+        }
+    }
+}
+
+/// One moment on both clocks of the node.
+#[derive(Debug, Clone, Copy)]
+pub struct Now {
+    /// On the monotonic clock, which the conversation goes by.
+    pub instant: Instant,
+    /// Milliseconds since 1970, as messages are stamped.
+    pub wall_ms: u64,
+}
+
+impl Now {
+    /// When a message that was accepted at `published_ms` expires, if ever. One with an interval of 0 has a second to reach the clients that are
+    /// connected.
+    #[must_use]
+    pub fn expiry_of(self, message: &Message, published_ms: u64) -> Option<Instant> {
+        let seconds = message.properties.as_ref()?.expiry_interval_s?;
+        let expires_ms = published_ms.saturating_add(u64::from(seconds.max(1)) * 1000);
+        let left = Duration::from_millis(expires_ms.saturating_sub(self.wall_ms));
+        self.instant.checked_add(left)
+    }
+}
+
+pub(crate) const fn state_of(stored: &StoredSubscription) -> SubscriptionState {
+    SubscriptionState {
+        options: stored.options,
+        id: stored.id,
+    }
+}

@@ -1,0 +1,360 @@
+//! The half of an inbox that belongs to the connection's task.
+
+use std::collections::{HashSet, VecDeque};
+use std::mem;
+
+use magpie_codec::{QoS, TopicFilter};
+use magpie_session::{Delivery, Session, SubscriptionState, Token};
+use magpie_state::{ClientId, PartitionId, Position, StoredSubscription};
+
+use crate::copies::Copies;
+use crate::deals::DealDone;
+use crate::grant::{Grant, Now};
+use crate::history::History;
+use crate::origin::{Deal, Origin, Positions};
+use crate::question::{Answer, DealtRead, LogRead, Page, Question};
+use crate::queue::{Queue, QueueLock};
+use crate::retained_read::RetainedRead;
+use crate::weight::{Weight, compact};
+
+/// A lane is read when the queue has this much room.
+const LOG_ROOM: Weight = Weight {
+    messages: 1024,
+    bytes: 2 * LogRead::BYTES,
+};
+
+/// So many deals are read at once. Their size is not known before, so half of the queue's bytes must be free.
+const DEALT_ROOM: Weight = Weight {
+    messages: 64,
+    bytes: usize::MAX,
+};
+
+/// Gives a connection its next delivery, and asks for what is not in memory. It asks only while there is room, so a slow client costs no
+/// more memory than the limit of its queue and one answer.
+///
+/// The task goes in rounds: [`exchange`](Self::exchange); whatever `handle_*` has come up; [`poll_delivery`](Self::poll_delivery) and
+/// [`poll_question`](Self::poll_question) until `None`. It may sleep after a round in which nothing happened, until a message is offered.
+#[derive(Debug, Default)]
+pub struct Inbox {
+    /// Taken from the queue all at once, so that a burst of messages takes the lock once.
+    batch: VecDeque<Delivery>,
+    is_batch_compact: bool,
+    /// Handed on since the last exchange.
+    freed: Weight,
+    /// Messages of the log that were acknowledged since the last exchange.
+    finished: Positions,
+    /// The session outlives its connection.
+    pub(crate) lasts: bool,
+    /// Something may wait in the log. Saves the lock in rounds of a client that keeps up.
+    has_unread: bool,
+    is_reading_log: bool,
+    is_reading_dealt: bool,
+    /// Counts the changes of subscriptions. A read for older ones may lack messages, and is repeated.
+    version: u32,
+    pub(crate) history: History,
+    /// Present while retained messages are under way.
+    pub(crate) copies: Option<Box<Copies>>,
+}
+
+/// What the connection has to do about a delivery that is done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Done {
+    /// Tell the share group.
+    Dealt(DealDone),
+    /// Call [`Inbox::poll_copies_delivered`]: it may have been the last.
+    Copy,
+}
+
+/// The log was trimmed before the client had read it. The connection must end, so that the client knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Gap;
+
+impl Inbox {
+    /// Tells the queue what was handed on and acknowledged. Takes its deliveries if they are wanted and none are left here. True if there is
+    /// something new to deliver or to ask.
+    #[inline]
+    pub fn exchange(&mut self, queue: &mut Queue, wants_deliveries: bool) -> bool {
+        queue.held -= mem::take(&mut self.freed);
+        let mut has_unread = mem::take(&mut queue.has_deferred);
+        for (partition, position) in self.finished.drain(..) {
+            let lanes = queue.lanes.as_mut();
+            has_unread |= lanes.is_some_and(|lanes| lanes.finish(partition, position));
+        }
+        self.has_unread |= has_unread;
+        let takes = wants_deliveries && self.is_drained() && !queue.deliveries.is_empty();
+        if takes {
+            mem::swap(&mut queue.deliveries, &mut self.batch);
+            (queue.compacted, self.is_batch_compact) = (0, false);
+        }
+        takes || has_unread
+    }
+
+    /// Whether all deliveries that were taken from the queue are handed on.
+    #[inline]
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        self.batch.is_empty()
+    }
+
+    /// The next delivery, if the client `accepts` its QoS now. Retained messages come first, since they are older than anything else for their
+    /// subscription.
+    #[inline]
+    pub fn poll_delivery(
+        &mut self,
+        queue: &impl QueueLock,
+        accepts: impl FnOnce(QoS) -> bool,
+    ) -> Option<Delivery> {
+        if let Some(copies) = self.copies.as_mut().filter(|it| it.come_first()) {
+            return copies.next_if(accepts);
+        }
+        let delivery = self.batch.pop_front_if(|next| accepts(next.qos))?;
+        self.freed += Weight::of(&delivery);
+        if let Origin::Dealt(deal) = delivery.token.into() {
+            // At once: other tasks ask the queue which deals the client may have.
+            queue.with_queue(|queue| queue.deals.as_mut().map(|deals| deals.note_sent(deal)));
+        }
+        Some(delivery)
+    }
+
+    /// A delivery of QoS 1 or 2 is acknowledged or discarded [MQTT-4.8.2-6], or a deal of QoS 0 is sent.
+    #[inline]
+    pub fn handle_done(&mut self, queue: &impl QueueLock, token: Token) -> Option<Done> {
+        match token.into() {
+            Origin::Log(partition, position) if self.lasts => {
+                self.finished.push((partition, position));
+                None
+            }
+            Origin::Log(..) | Origin::Nowhere => None,
+            copy @ Origin::Retained(..) => {
+                self.copies.as_mut()?.finish(copy);
+                Some(Done::Copy)
+            }
+            Origin::Dealt(deal) => queue
+                .with_queue(|queue| queue.deals.as_mut()?.finish(deal, self.lasts))
+                .map(Done::Dealt),
+        }
+    }
+
+    /// What is to be read now. `is_subscribing`: the tails know of a change of subscriptions that `session` does not have yet, so a read of
+    /// the log would ask for the wrong filters.
+    pub fn poll_question(
+        &mut self,
+        queue: &impl QueueLock,
+        session: &Session,
+        partitions: u16,
+        is_subscribing: bool,
+    ) -> Option<Question> {
+        if let Some(read) = self.copies.as_mut().and_then(|it| it.next_read(session)) {
+            return Some(Question::Retained(read));
+        }
+        if !self.has_unread {
+            return None;
+        }
+        let mut question = queue.with_queue(|queue| {
+            self.has_unread = queue.has_unread();
+            match self.ask_for_deals(queue, session) {
+                None if !is_subscribing => self.ask_for_lane(queue),
+                question => question,
+            }
+        })?;
+        if let Question::Log(read) = &mut question {
+            let from = (read.partition, read.after);
+            read.filters = self.history.filters(session, from, partitions);
+        }
+        Some(question)
+    }
+
+    fn ask_for_deals(&mut self, queue: &mut Queue, session: &Session) -> Option<Question> {
+        if self.is_reading_dealt || !queue.has_room_to_read(DEALT_ROOM) {
+            return None;
+        }
+        let is_subscribed = |filter: &_| session.subscription(filter).is_some();
+        let deals = queue.deals.as_mut()?;
+        let (partition, deferred) = deals.next_to_read(DEALT_ROOM.messages, is_subscribed)?;
+        self.is_reading_dealt = true;
+        Some(Question::Dealt(DealtRead {
+            partition,
+            deferred,
+        }))
+    }
+
+    fn ask_for_lane(&mut self, queue: &mut Queue) -> Option<Question> {
+        if self.is_reading_log || !queue.has_room_to_read(LOG_ROOM) {
+            return None;
+        }
+        let (partition, unread) = queue.lanes.as_mut()?.next_to_read()?;
+        self.is_reading_log = true;
+        Some(Question::Log(LogRead {
+            partition,
+            filters: Vec::new(),
+            after: unread.start,
+            expected: unread.end,
+            version: self.version,
+        }))
+    }
+
+    /// Takes what was read. Gives the deals whose messages a limit has removed: their groups must be told that they are done.
+    ///
+    /// # Errors
+    /// [`Gap`], only for a session that ends with its connection.
+    pub fn handle_answer(
+        &mut self,
+        queue: &impl QueueLock,
+        answer: Answer,
+        client: &ClientId,
+        session: &Session,
+        now: Now,
+    ) -> Result<Vec<Deal>, Gap> {
+        self.has_unread = true;
+        match answer {
+            Answer::Log(read, page) => {
+                self.is_reading_log = false;
+                if let Some(page) = page.filter(|_| read.version == self.version) {
+                    if !page.is_whole && !self.lasts {
+                        return Err(Gap);
+                    }
+                    let (history, partition) = (&self.history, read.partition);
+                    let found = history.deliveries(client, session, partition, &page.items, now);
+                    queue.with_queue(|queue| self.take_lane(queue, partition, found, &page));
+                }
+            }
+            Answer::Dealt(read, page) => {
+                self.is_reading_dealt = false;
+                if let Some(page) = page {
+                    return Ok(queue.with_queue(|it| take_deals(it, &read, &page, session, now)));
+                }
+            }
+            Answer::Retained(mut read) => {
+                self.leave_out_live(queue, &mut read);
+                if let Some(copies) = &mut self.copies {
+                    copies.take(read);
+                }
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    fn take_lane(
+        &mut self,
+        queue: &mut Queue,
+        partition: PartitionId,
+        mut found: Vec<(Position, Delivery)>,
+        page: &Page,
+    ) {
+        let Some(lanes) = &mut queue.lanes else {
+            return;
+        };
+        found.retain(|(position, _)| lanes.take_read(partition, *position));
+        lanes.read_upto(partition, page.upto, page.items.is_empty());
+        if !lanes.must_read() {
+            let are_past = |positions: &Positions| lanes.are_past(positions, |_| Position::START);
+            self.history.forget(are_past);
+        }
+        for (_, delivery) in found {
+            queue.push(delivery);
+        }
+    }
+
+    /// The tails have begun to offer messages for a subscription. `replaced`: the one that had its filter before.
+    pub fn handle_subscribed(
+        &mut self,
+        queue: &impl QueueLock,
+        new: &StoredSubscription,
+        replaced: Option<SubscriptionState>,
+    ) {
+        // A client without lanes has taken everything so far, and will never read what is older.
+        if queue.with_queue(|queue| queue.lanes.is_none()) {
+            return;
+        }
+        self.version = self.version.wrapping_add(1);
+        match replaced {
+            None => self.history.begin(&new.filter, new.since.clone()),
+            // Many clients subscribe again whenever they connect.
+            Some(old) if (old.options, old.id) == (new.options, new.id) => {}
+            Some(old) => self.history.change(&new.filter, old, new.since.clone()),
+        }
+    }
+
+    /// The tails offer nothing more for a subscription.
+    pub fn handle_unsubscribed(&mut self, filter: &TopicFilter) {
+        self.version = self.version.wrapping_add(1);
+        self.history.end(filter);
+    }
+
+    /// A SUBSCRIBE is answered, and `read` has its first retained messages. The inbox asks for the rest.
+    pub fn handle_retained(&mut self, queue: &impl QueueLock, mut read: RetainedRead) {
+        self.leave_out_live(queue, &mut read);
+        if !read.is_empty() {
+            self.copies.get_or_insert_default().add(read);
+        }
+    }
+
+    /// A retained message that has just come the direct way is not sent twice.
+    fn leave_out_live(&self, queue: &impl QueueLock, read: &mut RetainedRead) {
+        if read.may_repeat() {
+            queue.with_queue(|queue| read.leave_out(self.batch.iter().chain(&queue.deliveries)));
+        }
+    }
+
+    /// The filters that are stored as still waiting for retained messages.
+    #[must_use]
+    pub fn owed_copies(&self) -> HashSet<TopicFilter> {
+        let copies = self.copies.iter();
+        copies.flat_map(|it| it.owed()).cloned().collect()
+    }
+
+    /// Once all retained messages are acknowledged, gives the subscriptions to be stored as having them. Call it only while no SUBSCRIBE or
+    /// UNSUBSCRIBE is under way: storing these would undo it.
+    pub fn poll_copies_delivered(&mut self, session: &Session) -> Vec<StoredSubscription> {
+        let delivered = self.copies.take_if(|copies| copies.are_delivered());
+        delivered.map_or_else(Vec::new, |copies| copies.into_stored(session))
+    }
+
+    /// Whether [`shrink`](Self::shrink) may free something.
+    #[inline]
+    #[must_use]
+    pub fn has_capacity(&self) -> bool {
+        self.batch.capacity() > 0
+    }
+
+    /// Frees what an idle connection does not need. `passed`: how far the tails have offered everything.
+    pub fn shrink(&mut self, queue: &impl QueueLock, passed: impl Fn(PartitionId) -> Position) {
+        if !mem::replace(&mut self.is_batch_compact, true) {
+            compact(self.batch.iter_mut());
+        }
+        self.batch.shrink_to(0);
+        self.finished.shrink_to(0);
+        queue.with_queue(|queue| {
+            queue.shrink();
+            if let Some(lanes) = &queue.lanes {
+                self.history.forget(|it| lanes.are_past(it, &passed));
+            }
+        });
+    }
+}
+
+/// Queues the deals that were read, and gives those that the log does not have any more.
+fn take_deals(
+    queue: &mut Queue,
+    read: &DealtRead,
+    page: &Page,
+    session: &Session,
+    now: Now,
+) -> Vec<Deal> {
+    let mut removed = Vec::new();
+    for wanted in read.deferred.iter().filter(|it| it.position() <= page.upto) {
+        let Some(deals) = &mut queue.deals else { break };
+        let items = &page.items;
+        let Ok(at) = items.binary_search_by_key(&wanted.position(), |item| item.position) else {
+            removed.extend(deals.finish(wanted.deal, false).map(|_| wanted.deal));
+            continue;
+        };
+        // If the client has unsubscribed meanwhile, the group has taken it back.
+        if let Some(grant) = Grant::of(session.subscription(&wanted.filter).copied())
+            && deals.queue(wanted.deal)
+        {
+            queue.push(grant.delivery(&items[at], wanted.qos, Origin::Dealt(wanted.deal), now));
+        }
+    }
+    removed
+}

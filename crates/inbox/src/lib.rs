@@ -1,0 +1,41 @@
+//! What is to be delivered to one client, in which order, and what of it is done.
+//!
+//! This crate knows no socket, clock, task or disk. Messages, answers and the time come in; deliveries, questions and progress go out.
+//! It has two halves, since two parties work on it:
+//!
+//! ```text
+//!  tails, share groups,          ┌───────┐  exchange   ┌───────┐ ── poll_delivery ─► the conversation
+//!  direct messages ── offer ───► │ Queue │ ◄─────────► │ Inbox │ ◄─ handle_done ────
+//!                                └───────┘             └───────┘ ── poll_question ─► the partitions
+//!                             everybody's, under    the connection's ◄─ handle_answer ──
+//!                                one lock                 own
+//! ```
+//!
+//! The [`Queue`] decides whether a message is taken now or left in the log. The [`Inbox`] hands messages on, and asks for what was left in the log
+//! and for retained messages. [`Inbox::close`] and [`Inbox::restore`] carry both from one connection of a session to the next.
+
+mod copies;
+mod deals;
+mod grant;
+mod history;
+mod inbox;
+mod lanes;
+mod origin;
+mod question;
+mod queue;
+mod retained_read;
+mod stored;
+mod weight;
+
+pub use deals::DealDone;
+pub use grant::{Grant, Now};
+pub use inbox::{Done, Gap, Inbox};
+pub use origin::{Deal, Origin, Positions};
+pub use question::{Answer, DealtRead, LogRead, Page, Question};
+pub use queue::{Offered, Queue, QueueLock};
+pub use retained_read::{PageQuery, RetainedRead};
+pub use stored::Resends;
+pub use weight::{Compactor, SLICE_BYTES_MIN, Weight};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,261 @@
+//! The inbox of a session that outlives its connection: what is stored of it, and how the next connection goes on from that.
+
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+
+use magpie_codec::{PacketId, QoS, TopicFilter};
+use magpie_session::{Published, Restored, RestoredStage, Session, Token, Unacknowledged};
+use magpie_state::partition::StoredSession;
+use magpie_state::{
+    Binding, ClientId, Inflight, LogMessage, PartitionId, Position, SessionProgress, Stage,
+    StoredSubscription, partitions_of,
+};
+
+use crate::copies::{Copies, owed_in};
+use crate::deals::Deals;
+use crate::grant::{Grant, Now, state_of};
+use crate::history::has_lanes;
+use crate::inbox::Inbox;
+use crate::lanes::Lanes;
+use crate::origin::{Origin, position_in};
+use crate::queue::QueueLock;
+use crate::weight::Weight;
+
+impl Inbox {
+    /// From now on the session outlives its connection. A client that leaves a message unacknowledged gets at most `ahead_max` from that
+    /// partition until it acknowledges.
+    pub fn make_lasting(&mut self, queue: &impl QueueLock, ahead_max: usize) {
+        self.lasts = true;
+        queue.with_queue(|queue| queue.lanes = Some(Box::new(Lanes::new(ahead_max))));
+    }
+
+    /// Goes on with a stored session, after [`make_lasting`](Self::make_lasting); gives the conversation's part of it. All messages come from
+    /// the log until [`Queue::activate`](crate::Queue::activate).
+    pub fn restore(
+        &mut self,
+        queue: &impl QueueLock,
+        client: &ClientId,
+        stored: &StoredSession,
+        resends: &Resends,
+        partitions: u16,
+        now: Now,
+    ) -> Session {
+        let (mut restored, mut open, mut deals) = (Vec::new(), Vec::new(), None::<Box<Deals>>);
+        let (mut copies_sent, mut copies_done, mut copies_open) = (HashSet::new(), Vec::new(), 0);
+        for inflight in &stored.inflight {
+            let origin = Origin::of(inflight);
+            let item = resends.message_of(origin);
+            let stage = match (inflight.stage, item) {
+                (Stage::Published, Some(item)) => Some(RestoredStage::Published(send_again(
+                    client, stored, inflight, item, now,
+                ))),
+                // A limit has removed it. The client may have it, and then waits for PUBREL under its id.
+                (Stage::Published, None) => {
+                    (inflight.qos == QoS::ExactlyOnce).then_some(RestoredStage::Released)
+                }
+                (Stage::Released, _) => Some(RestoredStage::Released),
+                (Stage::Done, _) => None,
+            };
+            let is_done = inflight.stage == Stage::Done;
+            match origin {
+                Origin::Log(partition, at) if stage.is_some() => open.push((partition, at)),
+                Origin::Log(..) | Origin::Nowhere => {}
+                Origin::Dealt(deal) => deals.get_or_insert_default().restore(deal, is_done),
+                Origin::Retained(..) => {
+                    // One that was not found comes again as any other retained message.
+                    let is_sent = inflight.stage != Stage::Published || item.is_some();
+                    copies_sent.extend(is_sent.then_some(origin));
+                    copies_done.extend(is_done.then_some(origin));
+                    copies_open += usize::from(stage.is_some());
+                }
+            }
+            restored.extend(stage.map(|stage| Restored {
+                packet_id: inflight.packet_id,
+                token: origin.into(),
+                stage,
+            }));
+        }
+        self.copies = Copies::restore(stored, copies_sent, copies_done, copies_open);
+        for it in &stored.subscriptions {
+            self.history.begin(&it.filter, it.since.clone());
+        }
+        let since = beginnings(&stored.subscriptions, partitions);
+        // The state may have a cursor for copies too, which names no log.
+        let cursors = (stored.cursors.iter())
+            .filter(|it| matches!(Origin::at(it.partition, it.floor), Origin::Log(..)));
+        queue.with_queue(|queue| {
+            if let Some(lanes) = &mut queue.lanes {
+                lanes.restore(cursors, since, open);
+            }
+            (queue.deals, queue.has_deferred) = (deals, true);
+        });
+        let subscriptions = stored.subscriptions.iter();
+        let subscriptions = subscriptions.map(|it| (it.filter.clone(), state_of(it)));
+        Session::restore(stored.session_expiry_s, subscriptions, restored)
+    }
+
+    /// The connection has ended: empties the queue, and gives what is to be stored if the session lasts. `passed`: how far the tails have
+    /// offered everything.
+    pub fn close(
+        mut self,
+        queue: &impl QueueLock,
+        session: Option<&Session>,
+        passed: impl Fn(PartitionId) -> Position,
+    ) -> Option<SessionProgress> {
+        let (cursors, deals) = queue.with_queue(|queue| {
+            self.exchange(queue, false);
+            queue.stop();
+            (queue.deliveries, queue.held) = (VecDeque::new(), Weight::default());
+            let cursors = queue.cursors(passed);
+            queue.lanes = None;
+            Some((cursors?, queue.unsettled_deals()))
+        })?;
+        let copies = self.copies.iter().flat_map(|copies| copies.done());
+        // No cursor tells of these, so they would come again. They have no packet id any more.
+        let done = (deals.into_iter().map(Origin::Dealt).chain(copies))
+            .map(|origin| origin.stored(PacketId::MIN, QoS::ExactlyOnce, Stage::Done));
+        let inflight = session?.inflight().filter_map(stored).chain(done).collect();
+        Some(SessionProgress { cursors, inflight })
+    }
+
+    /// What must be stored before a delivery of QoS 2 is sent under this packet id. `None` if the message is in no log.
+    #[must_use]
+    pub fn binding(packet_id: PacketId, token: Token) -> Option<Binding> {
+        let origin = Origin::from(token);
+        let (partition, position) = origin.place();
+        (origin != Origin::Nowhere).then_some(Binding {
+            packet_id,
+            partition,
+            position,
+            share: origin.membership(),
+        })
+    }
+
+    /// What must be stored with an UNSUBSCRIBE: the unacknowledged messages of QoS 1 that only a subscription would bring again. Those of QoS 2
+    /// are bound already, and deals return to their group.
+    #[must_use]
+    pub fn unbound(session: &Session) -> Vec<Inflight> {
+        let sent = session.inflight().filter(|it| it.qos == QoS::AtLeastOnce);
+        let of_log = sent.filter(|it| matches!(it.token.into(), Origin::Log(..)));
+        of_log.filter_map(stored).collect()
+    }
+}
+
+/// The messages that a stored session has to send again under their packet ids. They are read before it is restored.
+#[derive(Debug, Default)]
+pub struct Resends {
+    found: HashMap<(PartitionId, Position), LogMessage>,
+}
+
+impl Resends {
+    /// The positions of the messages that were not found so far, ascending; with `only_copies`, those of retained ones.
+    #[must_use]
+    pub fn missing(
+        &self,
+        stored: &StoredSession,
+        only_copies: bool,
+    ) -> BTreeMap<PartitionId, Vec<Position>> {
+        let unacknowledged = (stored.inflight.iter()).filter(|it| it.stage == Stage::Published);
+        let mut places: Vec<_> = (unacknowledged.map(Origin::of))
+            .filter(|origin| !only_copies || matches!(origin, Origin::Retained(..)))
+            .filter_map(Origin::in_log)
+            .filter(|place| !self.found.contains_key(place))
+            .collect();
+        places.sort_unstable();
+        places.dedup();
+        let mut missing = BTreeMap::<_, Vec<_>>::new();
+        for (partition, position) in places {
+            missing.entry(partition).or_default().push(position);
+        }
+        missing
+    }
+
+    /// The filters under which a copy that has left the log may still be found among the retained messages.
+    pub fn filters_of_copies(stored: &StoredSession) -> impl Iterator<Item = &TopicFilter> {
+        owed_in(stored).map(|subscription| &subscription.filter)
+    }
+
+    /// Takes a message that was missing.
+    pub fn insert(&mut self, partition: PartitionId, item: LogMessage) {
+        self.found.insert((partition, item.position), item);
+    }
+
+    /// Drops the messages that the client may not have.
+    pub fn retain(&mut self, mut may_have: impl FnMut(&LogMessage) -> bool) {
+        self.found.retain(|_, item| may_have(item));
+    }
+
+    fn message_of(&self, origin: Origin) -> Option<&LogMessage> {
+        self.found.get(&origin.in_log()?)
+    }
+}
+
+/// Where the oldest subscription begins in each log. Nothing before is for the session.
+fn beginnings(
+    subscriptions: &[StoredSubscription],
+    partitions: u16,
+) -> BTreeMap<PartitionId, Position> {
+    let mut beginnings = BTreeMap::new();
+    for it in (subscriptions.iter()).filter(|it| has_lanes(&it.filter, it.options.qos)) {
+        for partition in partitions_of(&it.filter, partitions) {
+            let since = position_in(&it.since, partition);
+            let first = beginnings.entry(partition).or_insert(since);
+            *first = since.min(*first);
+        }
+    }
+    beginnings
+}
+
+/// A message comes again as it came the first time: with the identifiers of the subscriptions that brought it then.
+pub(crate) fn send_again(
+    client: &ClientId,
+    stored: &StoredSession,
+    inflight: &Inflight,
+    item: &LogMessage,
+    now: Now,
+) -> Published {
+    let origin = Origin::of(inflight);
+    let is_copy = matches!(origin, Origin::Retained(..));
+    let is_dealt = matches!(origin, Origin::Dealt(_));
+    let brought_it = stored.subscriptions.iter().filter(|it| {
+        let is_older = |(partition, position)| position_in(&it.since, partition) < position;
+        // A copy is for a subscription that is newer than its message.
+        origin.in_log().is_some_and(is_older) != is_copy
+            && it.filter.is_shared() == is_dealt
+            && !(it.options.no_local && item.publisher == *client)
+            && it.filter.matches(&item.message.topic)
+    });
+    let mut states: Vec<_> = brought_it.map(state_of).collect();
+    // A deal or a copy was for one of them, and nobody knows which: no identifier is better than a wrong one.
+    if (is_dealt || is_copy) && states.len() > 1 {
+        states.clear();
+    }
+    let grant = Grant::of(states).unwrap_or_default();
+    let delivery = grant.delivery(item, inflight.qos, origin, now);
+    Published {
+        message: delivery.message,
+        qos: delivery.qos,
+        retain: delivery.retain,
+        subscription_ids: delivery.subscription_ids,
+        expires_at: delivery.expires_at,
+    }
+}
+
+fn stored(sent: Unacknowledged) -> Option<Inflight> {
+    let stage = match sent.stage {
+        magpie_session::Stage::Published => Stage::Published,
+        magpie_session::Stage::Released => Stage::Released,
+    };
+    let origin = Origin::from(sent.token);
+    let stored = origin.stored(sent.packet_id, sent.qos, stage);
+    match origin {
+        // A deal returns to its group, and a direct message cannot be read again.
+        Origin::Dealt(_) | Origin::Nowhere if sent.qos < QoS::ExactlyOnce => None,
+        // The client may know the packet id, and must release it before it stands for another message.
+        Origin::Nowhere => Some(Inflight {
+            stage: Stage::Released,
+            position: Position(u64::from(sent.packet_id.number())),
+            ..stored
+        }),
+        Origin::Dealt(_) | Origin::Log(..) | Origin::Retained(..) => Some(stored),
+    }
+}

@@ -1,0 +1,439 @@
+//! The inbox through its public methods, between a list that stands for the logs and a client that notes what it gets.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+mod copies;
+mod groups;
+mod log;
+mod memory;
+mod random;
+
+use std::cell::RefCell;
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Instant;
+
+use magpie_codec::{Message, PacketId, QoS, SubscriptionOptions, Text, TopicFilter, TopicName};
+use magpie_session::{Delivery, Published, Restored, RestoredStage, Session};
+use magpie_state::partition::{Dealt, StoredSession};
+use magpie_state::{
+    ClientId, Epoch, LogMessage, MembershipId, PartitionId, Position, SessionProgress,
+    StoredSubscription, partition_of,
+};
+
+use crate::grant::state_of;
+use crate::*;
+
+const PARTITIONS: u16 = 4;
+const QOS1: QoS = QoS::AtLeastOnce;
+const NOTHING: [u64; 0] = [];
+const GROUP: &str = "$share/g/jobs";
+
+impl QueueLock for RefCell<Queue> {
+    fn with_queue<T>(&self, with: impl FnOnce(&mut Queue) -> T) -> T {
+        with(&mut self.borrow_mut())
+    }
+}
+
+/// One client and all that is around its inbox. Messages are numbered from 1 on; the number is also the index in the log of their partition.
+struct World {
+    log: Vec<LogMessage>,
+    /// The tails have offered, or lost, the messages up to this one.
+    passed: u64,
+    /// The logs hold the messages up to this one only for sessions that last.
+    trimmed: u64,
+    subscriptions: Vec<StoredSubscription>,
+    room: usize,
+    ahead_max: usize,
+    queue: RefCell<Queue>,
+    inbox: Inbox,
+    /// What the client has and has not acknowledged.
+    open: Vec<Delivery>,
+}
+
+impl World {
+    /// A session that ends with its connection. Its queue has `room` for so many messages.
+    fn clean(room: usize) -> Self {
+        Self {
+            log: Vec::new(),
+            passed: 0,
+            trimmed: 0,
+            subscriptions: Vec::new(),
+            room,
+            ahead_max: 0,
+            queue: queue(room, usize::MAX),
+            inbox: Inbox::default(),
+            open: Vec::new(),
+        }
+    }
+
+    fn lasting(room: usize, ahead_max: usize) -> Self {
+        let mut world = Self {
+            ahead_max,
+            ..Self::clean(room)
+        };
+        world.inbox.make_lasting(&world.queue, ahead_max);
+        world
+    }
+
+    fn subscribed(mut self, filter: &'static str) -> Self {
+        self.subscribe(filter, options(QOS1), None);
+        self
+    }
+
+    fn subscribe(&mut self, filter: &'static str, options: SubscriptionOptions, id: Option<u32>) {
+        let filter = TopicFilter::from_static(filter);
+        let begun: Vec<_> = magpie_state::partitions_of(&filter, PARTITIONS)
+            .map(|it| (it, self.passed))
+            .collect();
+        let mut since = begun.clone();
+        if !filter.is_shared() && options.qos > QoS::AtMostOnce {
+            self.queue.get_mut().open_lanes(&begun, &mut since);
+        }
+        let since = since
+            .iter()
+            .map(|(of, index)| (*of, Position::end_of(*index)))
+            .collect();
+        let mut new = StoredSubscription {
+            filter,
+            options,
+            id,
+            since,
+        };
+        let old = self
+            .subscriptions
+            .extract_if(.., |it| it.filter == new.filter)
+            .next();
+        self.inbox
+            .handle_subscribed(&self.queue, &new, old.as_ref().map(state_of));
+        let mut read = RetainedRead::default();
+        if !new.filter.is_shared() {
+            read.add(&new);
+        }
+        self.fill(&mut read, usize::MAX);
+        read.mark_owed(std::slice::from_mut(&mut new), &HashSet::new());
+        self.inbox.handle_retained(&self.queue, read);
+        new.since = old.map_or(new.since, |old| old.since);
+        self.subscriptions.push(new);
+    }
+
+    /// Commits messages, which the tails have not offered yet.
+    fn commit(&mut self, topic: &'static str, count: usize) {
+        for _ in 0..count {
+            let position = Position::at(self.end() + 1, 0);
+            self.log.push(LogMessage {
+                position,
+                publisher: client(),
+                qos: QOS1,
+                retain: false,
+                published_ms: 0,
+                message: message(topic),
+            });
+        }
+    }
+
+    fn publish(&mut self, topic: &'static str, count: usize) {
+        self.commit(topic, count);
+        self.offer(usize::MAX);
+    }
+
+    /// The tails offer their next messages.
+    fn offer(&mut self, count: usize) {
+        for item in self.log.iter().skip(self.passed as usize).take(count) {
+            self.passed += 1;
+            let matching = self.subscriptions.iter().filter(|it| {
+                let mut since = it.since.iter();
+                let is_newer = since.any(|(of, since)| *of == home(item) && *since < item.position);
+                is_newer && !it.filter.is_shared() && it.filter.matches(&item.message.topic)
+            });
+            if let Some(grant) = Grant::of(matching.map(state_of)) {
+                let delivery =
+                    grant.delivery(item, QOS1, Origin::Log(home(item), item.position), now());
+                self.queue
+                    .get_mut()
+                    .offer(delivery, &mut Compactor::default());
+            }
+        }
+    }
+
+    /// The tails cannot offer their next messages.
+    fn lose(&mut self, count: u64) {
+        let after = self.passed;
+        self.passed = self.end().min(after + count);
+        for (partition, upto) in everywhere(self.passed) {
+            self.queue
+                .get_mut()
+                .miss(partition, Position::end_of(after), upto);
+        }
+    }
+
+    /// The share group deals a message of the log to the client.
+    fn deal(&mut self, number: u64, qos: QoS) -> Deal {
+        let item = &self.log[number as usize - 1];
+        let (membership, position) = (MembershipId(Position(1)), item.position);
+        let deal = (home(item), membership, position);
+        let dealt = Dealt {
+            member: 1,
+            membership,
+            filter: TopicFilter::from_static(GROUP),
+            position,
+            qos,
+        };
+        let delivery = Grant::default().delivery(item, qos, Origin::Dealt(deal), now());
+        self.queue
+            .get_mut()
+            .offer_dealt(deal.0, &dealt, Some(delivery));
+        deal
+    }
+
+    fn ask(&mut self) -> Option<Question> {
+        self.inbox.exchange(self.queue.get_mut(), false);
+        self.inbox
+            .poll_question(&self.queue, &self.session(), PARTITIONS, false)
+    }
+
+    /// What the partitions would answer now, with at most so many messages; with 0, the read fails.
+    fn read(&self, question: Question, most: usize) -> Answer {
+        let page = |partition, after: Position, wanted: &dyn Fn(&LogMessage) -> bool| {
+            let items = self
+                .log
+                .iter()
+                .filter(|it| home(it) == partition && it.position > after && wanted(it));
+            let items: Vec<_> = items.take(most).cloned().collect();
+            let upto = match items.len() == most {
+                true => items.last()?.position,
+                false => Position::end_of(self.end()),
+            };
+            Some(Page {
+                items,
+                upto,
+                is_whole: after.index() >= self.trimmed,
+            })
+        };
+        match question {
+            Question::Log(read) => {
+                let matches = |it: &LogMessage| {
+                    read.filters
+                        .iter()
+                        .any(|filter| filter.matches(&it.message.topic))
+                };
+                let page = page(read.partition, read.after, &matches);
+                Answer::Log(read, page)
+            }
+            Question::Dealt(read) => {
+                let is_named = |it: &LogMessage| read.positions().contains(&it.position);
+                let page = page(read.partition, Position::end_of(self.trimmed), &is_named);
+                Answer::Dealt(read, page)
+            }
+            Question::Retained(mut read) => {
+                self.fill(&mut read, most);
+                Answer::Retained(read)
+            }
+        }
+    }
+
+    /// Reads so many pages of retained messages, one for each partition. No message replaces another.
+    fn fill(&self, read: &mut RetainedRead, pages: usize) {
+        for _ in 0..pages {
+            let Some(query) = read.poll_page() else {
+                return;
+            };
+            let items = self.log.iter().filter(|it| {
+                it.retain && home(it) == query.partition && query.filter.matches(&it.message.topic)
+            });
+            let items: Vec<_> = items.map(|it| (it.clone(), false)).collect();
+            read.handle_page(&client(), items, None, now());
+        }
+    }
+
+    fn answer(&mut self, answer: Answer) -> Result<Vec<Deal>, Gap> {
+        self.inbox
+            .handle_answer(&self.queue, answer, &client(), &self.session(), now())
+    }
+
+    /// The next question, read now and not answered yet.
+    fn start_read(&mut self, most: usize) -> Answer {
+        let question = self.ask().expect("a question");
+        self.read(question, most)
+    }
+
+    /// The client takes at most so many of the messages in memory.
+    fn take(&mut self, most: usize) -> Vec<u64> {
+        let next = || {
+            self.inbox.exchange(self.queue.get_mut(), true);
+            let delivery = self.inbox.poll_delivery(&self.queue, |_| true)?;
+            self.open.push(delivery);
+            self.open.last().map(number)
+        };
+        std::iter::from_fn(next).take(most).collect()
+    }
+
+    /// The client takes all that it can get. The log is read one message at a time.
+    fn receive(&mut self) -> Vec<u64> {
+        let mut came = Vec::new();
+        for _ in 0..10_000 {
+            came.extend(self.take(usize::MAX));
+            let Some(question) = self.ask() else {
+                return came;
+            };
+            self.answer(self.read(question, 1)).unwrap();
+        }
+        panic!("it asks for ever");
+    }
+
+    fn acknowledge(&mut self, which: u64) -> Option<Done> {
+        let at = self.open.iter().position(|it| number(it) == which).unwrap();
+        let done = self
+            .inbox
+            .handle_done(&self.queue, self.open.remove(at).token);
+        self.inbox.exchange(self.queue.get_mut(), false);
+        done
+    }
+
+    /// The connection ends in good order, and a new one goes on. What was open is sent again, and stays open.
+    fn reconnect(&mut self) {
+        let progress = self.close();
+        self.restore(progress);
+    }
+
+    fn close(&mut self) -> SessionProgress {
+        let inbox = std::mem::take(&mut self.inbox);
+        inbox
+            .close(&self.queue, Some(&self.session()), |_| {
+                Position::end_of(self.passed)
+            })
+            .unwrap()
+    }
+
+    /// The node dies right after a report of progress, and a new connection goes on from that.
+    fn crash(&mut self) {
+        let cursors = self
+            .queue
+            .get_mut()
+            .cursors(|_| Position::end_of(self.passed))
+            .unwrap();
+        self.restore(SessionProgress {
+            cursors,
+            inflight: Vec::new(),
+        });
+    }
+
+    fn restore(&mut self, progress: SessionProgress) {
+        let stored = self.stored(progress);
+        let mut resends = Resends::default();
+        for (partition, positions) in resends.missing(&stored, false) {
+            for position in positions.iter().filter(|it| it.index() > self.trimmed) {
+                resends.insert(partition, self.log[position.index() as usize - 1].clone());
+            }
+        }
+        (self.queue, self.inbox) = (queue(self.room, usize::MAX), Inbox::default());
+        self.inbox.make_lasting(&self.queue, self.ahead_max);
+        let session =
+            self.inbox
+                .restore(&self.queue, &client(), &stored, &resends, PARTITIONS, now());
+        self.open
+            .retain(|it| session.inflight().any(|sent| sent.token == it.token));
+    }
+
+    fn stored(&self, progress: SessionProgress) -> StoredSession {
+        StoredSession {
+            session: Epoch(1),
+            attached: None,
+            session_expiry_s: 60,
+            subscriptions: self.subscriptions.clone(),
+            cursors: progress.cursors,
+            inflight: progress.inflight,
+            lost: 0,
+            owner: None,
+        }
+    }
+
+    fn activate(&mut self) {
+        self.queue.get_mut().activate(&everywhere(self.passed));
+    }
+
+    fn session(&self) -> Session {
+        let open = (1..).zip(self.open.clone()).map(|(id, it)| Restored {
+            packet_id: PacketId::new(id).unwrap(),
+            token: it.token,
+            stage: RestoredStage::Published(Published {
+                message: it.message,
+                qos: it.qos,
+                retain: it.retain,
+                subscription_ids: it.subscription_ids,
+                expires_at: None,
+            }),
+        });
+        let subscriptions = self
+            .subscriptions
+            .iter()
+            .map(|it| (it.filter.clone(), state_of(it)));
+        Session::restore(60, subscriptions, open.collect())
+    }
+
+    fn unacknowledged(&self) -> Vec<u64> {
+        self.open.iter().map(number).collect()
+    }
+
+    fn end(&self) -> u64 {
+        self.log.len() as u64
+    }
+}
+
+fn queue(messages: usize, bytes: usize) -> RefCell<Queue> {
+    RefCell::new(Queue::new(Weight { messages, bytes }))
+}
+
+fn options(qos: QoS) -> SubscriptionOptions {
+    SubscriptionOptions {
+        qos,
+        ..SubscriptionOptions::default()
+    }
+}
+
+fn message(topic: &'static str) -> Arc<Message> {
+    Arc::new(Message {
+        topic: TopicName::from_static(topic),
+        payload: "12345678".into(),
+        properties: None,
+        stamp: None,
+    })
+}
+
+fn number(delivery: &Delivery) -> u64 {
+    Origin::from(delivery.token).place().1.index()
+}
+
+fn home(item: &LogMessage) -> PartitionId {
+    partition_of(item.message.topic.as_str(), PARTITIONS)
+}
+
+/// A topic in another partition than `t/a`.
+fn elsewhere() -> &'static str {
+    let is_elsewhere =
+        |topic: &&str| partition_of(topic, PARTITIONS) != partition_of("t/a", PARTITIONS);
+    ["t/b", "t/c", "t/d", "t/e"]
+        .into_iter()
+        .find(is_elsewhere)
+        .unwrap()
+}
+
+fn everywhere(index: u64) -> Positions {
+    (0..PARTITIONS)
+        .map(|it| (PartitionId(it), Position::end_of(index)))
+        .collect()
+}
+
+fn client() -> ClientId {
+    ClientId(Text::from_static("ann"))
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "there is no other way to an instant"
+)]
+fn now() -> Now {
+    Now {
+        instant: Instant::now(),
+        wall_ms: 0,
+    }
+}
