@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_state::control::MemberState;
-use magpie_state::{NodeId, StreamId};
+use magpie_state::{NodeId, NodeLife};
 use tonic::{Code, Request, Response, Status};
 
 use crate::answerer::{Answerer, Unanswered};
@@ -122,7 +122,7 @@ impl Cluster {
             member.map(|member| member.incarnation)
         });
         incarnation
-            .is_some_and(|incarnation| membership.is_reachable(StreamId { node, incarnation }))
+            .is_some_and(|incarnation| membership.is_reachable(NodeLife { node, incarnation }))
     }
 
     /// Answers here, a few questions at a time.

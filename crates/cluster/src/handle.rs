@@ -8,7 +8,7 @@ use magpie_access::{Change, Changed, Policy};
 use magpie_codec::{ClusterMark, TopicFilter, TopicName};
 use magpie_router::FilterMap;
 use magpie_state::control::ControlState;
-use magpie_state::{NodeId, PartitionId, StreamId, Version};
+use magpie_state::{NodeId, NodeLife, PartitionId, Version};
 use magpie_storage::{Log, Space};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -43,7 +43,7 @@ pub struct Cluster {
 }
 
 pub(crate) struct Inner {
-    pub(crate) stream: StreamId,
+    pub(crate) life: NodeLife,
     pub(crate) membership: Membership,
     pub(crate) tls: Option<Arc<NodeTls>>,
     pub(crate) routes: Routes,
@@ -234,7 +234,7 @@ impl Cluster {
     /// This node.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
-        self.inner.stream.node
+        self.inner.life.node
     }
 
     /// What tells ids of this cluster's messages from those of others.
@@ -341,7 +341,7 @@ impl Cluster {
 
     /// The other nodes that are to get a message, and whether their plain subscribers are meant.
     fn targets(&self, state: &ControlState, message: &Direct) -> Targets {
-        let ours = self.inner.stream.node;
+        let ours = self.inner.life.node;
         let mut targets = Targets::new();
         if message.plain {
             let nodes = state.routes().nodes_for(&message.message.topic);
@@ -373,7 +373,7 @@ impl Cluster {
                         let incarnation = member.incarnation;
                         self.inner
                             .membership
-                            .is_reachable(StreamId { node, incarnation })
+                            .is_reachable(NodeLife { node, incarnation })
                     })
                 };
                 let node = route.pick(is_reachable);

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
 use magpie_state::partition::{PartitionState, SessionSummary, StoredSession};
 use magpie_state::{
-    ClientId, Epoch, Incarnation, NodeId, PartitionId, Position, Publish, Record, StreamId,
+    ClientId, Epoch, Incarnation, NodeId, NodeLife, PartitionId, Position, Publish, Record,
 };
 use tonic::{Request, Status};
 
@@ -354,7 +354,7 @@ fn row(session: SessionSummary) -> proto::SessionRow {
 
 fn summary(row: proto::SessionRow) -> Option<SessionSummary> {
     let attached = row.attached.map(|attachment| {
-        let holder = StreamId {
+        let holder = NodeLife {
             node: NodeId(attachment.node),
             incarnation: Incarnation {
                 counter: attachment.counter,

@@ -38,7 +38,7 @@ use std::sync::{Arc, OnceLock};
 use magpie_access::Policy;
 use magpie_state::control::{ControlState, Member, MemberState, Settings};
 use magpie_state::partition::PartitionState;
-use magpie_state::{Incarnation, NodeId, PartitionId, StreamId, Version};
+use magpie_state::{Incarnation, NodeId, NodeLife, PartitionId, Version};
 use magpie_storage::{KeyValue, Log};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
@@ -131,7 +131,7 @@ struct Inner {
     /// This node's streams into all partitions, once it has them.
     streams: OnceLock<Vec<Stream>>,
     /// Lives that no partition takes anything from.
-    refused: Mutex<BTreeSet<StreamId>>,
+    refused: Mutex<BTreeSet<NodeLife>>,
     /// Lives of the members as this node knows them, for the doorkeeper.
     lives: Arc<arc_swap::ArcSwap<BTreeMap<NodeId, (Incarnation, MemberState)>>>,
 }
@@ -223,8 +223,8 @@ impl Membership {
     }
 
     /// This node in this life.
-    pub(crate) fn stream(&self) -> StreamId {
-        StreamId {
+    pub(crate) fn life(&self) -> NodeLife {
+        NodeLife {
             node: self.inner.identity.node,
             incarnation: self.inner.identity.incarnation,
         }
@@ -262,9 +262,9 @@ impl Membership {
     }
 
     /// Whether that life of a node answered lately.
-    pub(crate) fn is_reachable(&self, stream: StreamId) -> bool {
+    pub(crate) fn is_reachable(&self, life: NodeLife) -> bool {
         let age = self.inner.config.quorum_lost_after;
-        stream == self.stream() || self.inner.peers.is_reachable(stream, age)
+        life == self.life() || self.inner.peers.is_reachable(life, age)
     }
 
     /// Whether a node may lead a partition: by the placement it has a replica or, while replicas move, it says that it still has one.
@@ -277,13 +277,13 @@ impl Membership {
     }
 
     /// Whether this node knows that a life is over. Cheap enough to be asked for every batch.
-    pub(crate) fn is_over(&self, stream: StreamId) -> bool {
+    pub(crate) fn is_over(&self, life: NodeLife) -> bool {
         let lives = self.inner.lives.load();
         lives
-            .get(&stream.node)
-            .is_some_and(|(known, state)| match stream.incarnation == *known {
+            .get(&life.node)
+            .is_some_and(|(known, state)| match life.incarnation == *known {
                 true => *state == MemberState::Down,
-                false => stream.incarnation.counter <= known.counter,
+                false => life.incarnation.counter <= known.counter,
             })
     }
 

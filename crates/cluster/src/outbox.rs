@@ -18,7 +18,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use magpie_state::partition::{
     AppendAnswer, OutboxBatch, PartitionAnswer, PartitionCommand, PartitionState,
 };
-use magpie_state::{NodeId, PartitionId, Publish, Record, StreamId};
+use magpie_state::{NodeId, NodeLife, PartitionId, Publish, Record};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -214,7 +214,7 @@ impl Outbox {
             .groups
             .partition(self.target)
             .ok_or(Left::Broken)?;
-        let stream = StreamId::outbox(self.source);
+        let stream = NodeLife::outbox(self.source);
         let mut answers = Vec::with_capacity(batches.len());
         for batch in batches {
             let (answer, answered) = tokio::sync::oneshot::channel();

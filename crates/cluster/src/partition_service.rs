@@ -3,7 +3,7 @@
 use std::pin::Pin;
 
 use futures::Stream as FutureStream;
-use magpie_state::{NodeId, PartitionId, StreamId};
+use magpie_state::{NodeId, NodeLife, PartitionId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -154,7 +154,7 @@ impl PartitionService {
     /// One sender's stream, until either side leaves.
     async fn take_batches(
         self,
-        stream: StreamId,
+        stream: NodeLife,
         mut batches: Streaming<proto::AppendBatch>,
         answers: mpsc::Sender<Result<proto::AppendAnswer, Status>>,
     ) {
@@ -233,18 +233,18 @@ impl PartitionService {
 
 impl PartitionService {
     /// The stream of a partition's outbox, if `sender` is one of those that may lead it.
-    fn outbox_of(&self, source: u32, sender: NodeId) -> Option<StreamId> {
+    fn outbox_of(&self, source: u32, sender: NodeId) -> Option<NodeLife> {
         let source = partition_id(source).ok()?;
         self.membership
             .may_lead(source, sender)
-            .then(|| StreamId::outbox(source))
+            .then(|| NodeLife::outbox(source))
     }
 }
 
 /// The node, in which life, that makes a call; the guard has checked it.
-fn sender_of<T>(request: &Request<T>) -> Result<StreamId, Status> {
+fn sender_of<T>(request: &Request<T>) -> Result<NodeLife, Status> {
     let peer = Peer::of(request)?;
-    Ok(StreamId {
+    Ok(NodeLife {
         node: peer.node,
         incarnation: peer.incarnation,
     })

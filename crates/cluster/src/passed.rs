@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use magpie_state::{NodeId, PartitionId, StreamId};
+use magpie_state::{NodeId, NodeLife, PartitionId};
 use tonic::{Request, Status};
 
 use crate::handle::Cluster;
@@ -16,9 +16,9 @@ impl Cluster {
     /// Returns when what `partition` committed up to `index` is in the mailboxes of all nodes that answer, at the latest after 200 ms.
     pub(crate) async fn passed_everywhere(&self, partition: PartitionId, index: u64) {
         let membership = &self.inner.membership;
-        let members: Vec<StreamId> = membership.state(|state| {
+        let members: Vec<NodeLife> = membership.state(|state| {
             let members = state.members().values();
-            let lives = members.map(|member| StreamId {
+            let lives = members.map(|member| NodeLife {
                 node: member.id,
                 incarnation: member.incarnation,
             });

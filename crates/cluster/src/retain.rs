@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::future::join_all;
 use magpie_codec::{TopicFilter, TopicName};
-use magpie_state::{NodeId, PartitionId, StreamId};
+use magpie_state::{NodeId, NodeLife, PartitionId};
 use tonic::{Request, Status};
 
 use crate::handle::Cluster;
@@ -89,11 +89,11 @@ impl Cluster {
                     let node = member.id;
                     self.inner
                         .membership
-                        .is_reachable(StreamId { node, incarnation })
+                        .is_reachable(NodeLife { node, incarnation })
                 });
                 let others = members.map(|member| member.id);
                 others
-                    .filter(|node| *node != self.inner.stream.node)
+                    .filter(|node| *node != self.inner.life.node)
                     .collect()
             });
             let here = self.settle_here(&partitions, filters);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use magpie_codec::TopicFilter;
 use magpie_state::control::{ControlAnswer, ControlCommand, MemberState, RouteChange};
-use magpie_state::{NodeId, StreamId};
+use magpie_state::{NodeId, NodeLife};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -35,7 +35,7 @@ pub(crate) struct Routes {
 }
 
 struct Inner {
-    stream: StreamId,
+    life: NodeLife,
     membership: Membership,
     channels: Channels,
     linger: Duration,
@@ -74,14 +74,14 @@ struct Route {
 
 impl Routes {
     pub(crate) fn start(
-        stream: StreamId,
+        life: NodeLife,
         membership: Membership,
         channels: Channels,
         linger: Duration,
         stop: CancellationToken,
     ) -> Self {
         let inner = Inner {
-            stream,
+            life,
             membership,
             channels,
             linger,
@@ -245,7 +245,7 @@ impl Routes {
 
     /// Index of the control log, and the ordinals of the changes that did not fit.
     async fn tell(&self, changes: &[RouteChange]) -> Option<(u64, Vec<u32>)> {
-        let StreamId { node, incarnation } = self.inner.stream;
+        let NodeLife { node, incarnation } = self.inner.life;
         let command = ControlCommand::Routes {
             node,
             incarnation,
@@ -296,7 +296,7 @@ impl Routes {
 
     /// Resolves when every other live member has applied an index of the control log.
     async fn applied_everywhere(&self, index: u64) {
-        let ours = self.inner.stream.node;
+        let ours = self.inner.life.node;
         let others: Vec<NodeId> = self.inner.membership.state(|state| {
             let live = state
                 .members()

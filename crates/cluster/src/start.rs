@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use magpie_codec::TopicFilter;
 use magpie_state::control::Settings;
-use magpie_state::{PartitionId, StreamId};
+use magpie_state::{NodeLife, PartitionId};
 use magpie_storage::{DataDir, KeyValue, Log, RealDisk, SledStore};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
@@ -67,7 +67,7 @@ const SERVED_WITHIN: Duration = Duration::from_secs(1);
 /// The parts that exist before the cluster is known.
 struct Parts {
     config: Arc<Config>,
-    stream: StreamId,
+    life: NodeLife,
     groups: Groups,
     leaders: Leaders,
     channels: Channels,
@@ -90,7 +90,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     let stop = CancellationToken::new();
     let fatal = FatalSwitch::default();
     let disk = open_disk(&config).await?;
-    let stream = StreamId {
+    let life = NodeLife {
         node: disk.identity.node,
         incarnation: disk.identity.incarnation,
     };
@@ -150,7 +150,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     })?;
     let parts = Parts {
         config: Arc::clone(&config),
-        stream,
+        life,
         groups,
         leaders: leaders.clone(),
         channels: channels.clone(),
@@ -170,10 +170,10 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     );
     let cluster = Cluster {
         inner: Arc::new(Inner {
-            stream,
+            life,
             tls,
             routes: Routes::start(
-                stream,
+                life,
                 membership.clone(),
                 channels,
                 config.route_linger,
@@ -265,7 +265,7 @@ impl Parts {
             stop: self.stop.clone(),
         };
         let links = LinkService::new(
-            self.stream.node,
+            self.life.node,
             self.membership.clone(),
             self.events.clone(),
             cluster.clone(),
@@ -311,7 +311,7 @@ impl Parts {
             })
         };
         let streams = StreamParts {
-            stream: self.stream,
+            life: self.life,
             groups: self.groups.clone(),
             leaders: self.leaders.clone(),
             channels: self.channels.clone(),
@@ -321,7 +321,7 @@ impl Parts {
             stop: self.stop.clone(),
         };
         let reads = ReadIndexParts {
-            node: self.stream.node,
+            node: self.life.node,
             groups: self.groups.clone(),
             leaders: self.leaders.clone(),
             channels: self.channels.clone(),
@@ -349,7 +349,7 @@ impl Parts {
             read_indexes,
             tails: partitions().map(|partition| self.tail(partition)).collect(),
             takeover: Takeover::new(TakeoverParts {
-                stream: self.stream,
+                life: self.life,
                 streams: streams.clone(),
                 membership: self.membership.clone(),
                 groups: self.groups.clone(),
@@ -367,7 +367,7 @@ impl Parts {
 
     fn shares(&self, partitions: u16) -> ShareParts {
         ShareParts {
-            node: self.stream.node,
+            node: self.life.node,
             groups: self.groups.clone(),
             leaders: self.leaders.clone(),
             channels: self.channels.clone(),
@@ -381,7 +381,7 @@ impl Parts {
 
     fn outbox(&self, cluster: Cluster) -> OutboxParts {
         OutboxParts {
-            node: self.stream.node,
+            node: self.life.node,
             groups: self.groups.clone(),
             leaders: self.leaders.clone(),
             channels: self.channels.clone(),
@@ -396,7 +396,7 @@ impl Parts {
         let (sender, passed) = watch::channel(0);
         let parts = TailParts {
             partition,
-            stream: self.stream,
+            life: self.life,
             groups: self.groups.clone(),
             leaders: self.leaders.clone(),
             channels: self.channels.clone(),

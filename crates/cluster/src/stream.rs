@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use magpie_state::partition::Attached;
-use magpie_state::{ClientId, PartitionId, Record, StreamId};
+use magpie_state::{ClientId, NodeLife, PartitionId, Record};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -105,7 +105,7 @@ pub(crate) struct Stream {
 #[derive(Clone)]
 pub(crate) struct StreamParts {
     /// This node, in this life.
-    pub(crate) stream: StreamId,
+    pub(crate) life: NodeLife,
     pub(crate) groups: Groups,
     pub(crate) leaders: Leaders,
     pub(crate) channels: Channels,

@@ -14,7 +14,7 @@ mod serve;
 
 use std::time::Duration;
 
-use magpie_state::{NodeId, PartitionId, StreamId};
+use magpie_state::{NodeId, NodeLife, PartitionId};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -57,7 +57,7 @@ enum Source {
 pub(crate) struct TailParts {
     pub(crate) partition: PartitionId,
     /// This node, in this life.
-    pub(crate) stream: StreamId,
+    pub(crate) life: NodeLife,
     pub(crate) groups: Groups,
     pub(crate) leaders: Leaders,
     pub(crate) channels: Channels,
@@ -196,7 +196,7 @@ impl Tail {
         }
         let from = self.position.map_or(0, |position| position + 1);
         let leader = self.parts.leaders.leader(group_of(partition));
-        let elsewhere = leader.filter(|leader| *leader != self.parts.stream.node);
+        let elsewhere = leader.filter(|leader| *leader != self.parts.life.node);
         // Without a known leader elsewhere there is nobody to ask yet. A leader that is this node has no gap by its own log.
         if let Some(leader) = elsewhere {
             let channel = self.parts.channels.forwarding(leader);

@@ -32,7 +32,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use magpie_codec::Text;
 use magpie_state::partition::Superseded;
-use magpie_state::{ClientId, Departure, Epoch, PartitionId, Record, SessionProgress, StreamId};
+use magpie_state::{ClientId, Departure, Epoch, NodeLife, PartitionId, Record, SessionProgress};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
@@ -70,7 +70,7 @@ pub(crate) struct Takeover {
 /// What takeovers need to know of their node.
 pub(crate) struct TakeoverParts {
     /// This node, in this life.
-    pub(crate) stream: StreamId,
+    pub(crate) life: NodeLife,
     /// Into each partition.
     pub(crate) streams: Vec<Stream>,
     pub(crate) membership: Membership,
@@ -279,7 +279,7 @@ impl Takeover {
         attaching: &Attaching,
     ) -> Result<Option<Box<SessionProgress>>, Error> {
         let holder = superseded.holder;
-        let ours = self.inner.parts.stream;
+        let ours = self.inner.parts.life;
         if holder.node == ours.node && holder != ours {
             // An earlier life of this very node: the process is gone, and its stream was ended by this one's first batch.
             self.fence(client, epoch, holder).await?;
@@ -318,7 +318,7 @@ impl Takeover {
         &self,
         client: &ClientId,
         epoch: Epoch,
-        holder: StreamId,
+        holder: NodeLife,
         first: impl Future<Output = Told>,
         told: &mut Option<Told>,
     ) {
@@ -337,7 +337,7 @@ impl Takeover {
     }
 
     /// Keeps appends of the previous connection out of every partition; tries until it has, or until the life that may send them is over.
-    async fn fence(&self, client: &ClientId, epoch: Epoch, against: StreamId) -> Result<(), Error> {
+    async fn fence(&self, client: &ClientId, epoch: Epoch, against: NodeLife) -> Result<(), Error> {
         let record = [Record::Fence {
             client: client.clone(),
             epoch,
@@ -358,7 +358,7 @@ impl Takeover {
     }
 
     /// Returns when a life is over, and every leader has had time to hear of it: then it takes nothing more from there.
-    async fn over(&self, life: StreamId) {
+    async fn over(&self, life: NodeLife) {
         let membership = &self.inner.parts.membership;
         let mut applied = membership.applied();
         if applied
@@ -373,7 +373,7 @@ impl Takeover {
     }
 
     /// The previous node still holds a connection that can do nothing any more: it is told to end it until it has, or is over.
-    async fn tell_until_gone(&self, client: ClientId, epoch: Epoch, holder: StreamId) {
+    async fn tell_until_gone(&self, client: ClientId, epoch: Epoch, holder: NodeLife) {
         let parts = &self.inner.parts;
         loop {
             if parts.membership.state(|state| state.is_over(holder)) {
@@ -389,8 +389,8 @@ impl Takeover {
         }
     }
 
-    async fn tell(&self, client: &ClientId, epoch: Epoch, holder: StreamId, fenced: bool) -> Told {
-        if holder == self.inner.parts.stream {
+    async fn tell(&self, client: &ClientId, epoch: Epoch, holder: NodeLife, fenced: bool) -> Told {
+        if holder == self.inner.parts.life {
             return self.end_held(client, epoch, fenced).await;
         }
         let channel = self.inner.parts.channels.to(holder.node, Purpose::Waiting);

@@ -19,7 +19,7 @@ pub use placement::plan;
 pub use raise::Raise;
 
 use crate::{
-    ClusterId, DecodeError, Incarnation, NodeId, PartitionId, Row, StateMachine, StreamId, Version,
+    ClusterId, DecodeError, Incarnation, NodeId, NodeLife, PartitionId, Row, StateMachine, Version,
 };
 
 /// How much the table of routes takes: the same on every node, since each decides for itself what is refused. At about 150 bytes a filter
@@ -121,20 +121,20 @@ impl ControlState {
     /// Whether this life of a node is over, as far as this state knows: declared down, followed by another, or no member. A life that
     /// this state has not heard of yet is not over.
     #[must_use]
-    pub fn is_over(&self, stream: StreamId) -> bool {
-        self.members.get(&stream.node).map_or_else(
-            || self.former.contains(&stream.node),
+    pub fn is_over(&self, life: NodeLife) -> bool {
+        self.members.get(&life.node).map_or_else(
+            || self.former.contains(&life.node),
             |member| {
                 let known = member.incarnation;
-                stream.incarnation.counter < known.counter
-                    || (stream.incarnation == known && member.state == MemberState::Down)
+                life.incarnation.counter < known.counter
+                    || (life.incarnation == known && member.state == MemberState::Down)
             },
         )
     }
 
     /// What an announcement of `life`, whose data directory knows `previous` as the life before, would be answered: whether it may go on.
     #[must_use]
-    pub fn judge(&self, life: StreamId, previous: Incarnation) -> ControlAnswer {
+    pub fn judge(&self, life: NodeLife, previous: Incarnation) -> ControlAnswer {
         if self.former.contains(&life.node) {
             return ControlAnswer::Left;
         }
@@ -293,7 +293,7 @@ impl ControlState {
 
     /// A member started: its new life and its addresses.
     fn announce(&mut self, member: Member, previous: Incarnation) -> ControlAnswer {
-        let life = StreamId {
+        let life = NodeLife {
             node: member.id,
             incarnation: member.incarnation,
         };

@@ -49,22 +49,25 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// The origin of an exactly-once stream into a partition: one life of one node.
+/// One life of one node. Attachments, share members and routes belong to a life, and end with it.
+///
+/// A life has one exactly-once stream into each partition, so it also names that stream. Fields called `stream` use it in this sense, and may
+/// hold the stand-in for a partition's [outbox](Self::outbox).
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub struct StreamId {
-    /// The node that sends.
+pub struct NodeLife {
+    /// Stays the same when the node restarts.
     pub node: NodeId,
-    /// Its life. A later life is a new stream, whose sequence starts at 1.
+    /// Changes at each start. A later life has a new stream, whose sequence starts at 1.
     pub incarnation: Incarnation,
 }
 
 /// The node ids above this one stand for partitions, as senders of their outboxes. Nodes draw lower ones.
 const OUTBOX_NODES: u64 = u64::MAX << 16;
 
-impl StreamId {
-    /// The stream of what a partition wants another to do. It never ends, and no fence stops it.
+impl NodeLife {
+    /// The stand-in that names the stream of a partition's outbox. It never ends, and no fence stops it.
     #[must_use]
     pub const fn outbox(source: PartitionId) -> Self {
         Self {
@@ -76,7 +79,7 @@ impl StreamId {
         }
     }
 
-    /// Whether a partition sends this stream, and not a node.
+    /// Whether this stands for a partition's outbox, and not for a node.
     #[must_use]
     pub const fn is_outbox(self) -> bool {
         self.node.0 >= OUTBOX_NODES && self.incarnation.counter == 1 && self.incarnation.nonce == 0
@@ -232,12 +235,12 @@ mod tests {
 
     #[test]
     fn outboxes_are_no_nodes() {
-        assert!(StreamId::outbox(PartitionId(0)).is_outbox());
-        assert!(StreamId::outbox(PartitionId(u16::MAX)).is_outbox());
-        assert!(!StreamId::default().is_outbox());
+        assert!(NodeLife::outbox(PartitionId(0)).is_outbox());
+        assert!(NodeLife::outbox(PartitionId(u16::MAX)).is_outbox());
+        assert!(!NodeLife::default().is_outbox());
         assert_ne!(
-            StreamId::outbox(PartitionId(1)),
-            StreamId::outbox(PartitionId(2))
+            NodeLife::outbox(PartitionId(1)),
+            NodeLife::outbox(PartitionId(2))
         );
     }
 

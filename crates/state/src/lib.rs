@@ -15,8 +15,8 @@ mod version;
 mod wire;
 
 pub use ident::{
-    ClientId, ClusterId, Epoch, Incarnation, MembershipId, NodeId, PartitionId, Position,
-    ShareGroupId, StreamId, partition_of, partitions_of,
+    ClientId, ClusterId, Epoch, Incarnation, MembershipId, NodeId, NodeLife, PartitionId, Position,
+    ShareGroupId, partition_of, partitions_of,
 };
 pub use log_message::LogMessage;
 pub use machine::{Carry, Row, RowValue, StateMachine};

@@ -46,8 +46,8 @@ use crate::wire::{finish, read_u8, read_u32};
 use magpie_codec::{TopicFilter, TopicName};
 
 use crate::{
-    ClientId, DecodeError, Epoch, PartitionId, Position, Row, RowValue, ShareGroupId, StateMachine,
-    StreamId, Version,
+    ClientId, DecodeError, Epoch, NodeLife, PartitionId, Position, Row, RowValue, ShareGroupId,
+    StateMachine, Version,
 };
 
 /// State of one partition, on each of its replicas.
@@ -116,7 +116,7 @@ impl PartitionState {
 
     /// The newest attachment of `client`: its epoch and the node that holds the connection.
     #[must_use]
-    pub fn attachment(&self, client: &ClientId) -> Option<(Epoch, StreamId)> {
+    pub fn attachment(&self, client: &ClientId) -> Option<(Epoch, NodeLife)> {
         self.sessions.attached(client)
     }
 
@@ -127,14 +127,14 @@ impl PartitionState {
     }
 
     /// Streams that have written here and are not ended; what leaders compare with the members that are alive.
-    pub fn live_streams(&self) -> impl Iterator<Item = StreamId> + '_ {
+    pub fn live_streams(&self) -> impl Iterator<Item = NodeLife> + '_ {
         self.streams.live()
     }
 
     /// Every stream that something in this state belongs to, so that none is missed when a node's life ends: streams that have
     /// written, holders of attachments, members of share groups, and those that a fence waits for.
     #[must_use]
-    pub fn holders(&self) -> HashSet<StreamId> {
+    pub fn holders(&self) -> HashSet<NodeLife> {
         let writers = self.streams.live().chain(self.sessions.holders());
         writers
             .chain(self.fences.awaited())
@@ -144,8 +144,8 @@ impl PartitionState {
 
     /// Whether that life still holds connections here.
     #[must_use]
-    pub fn holds_connections(&self, stream: StreamId) -> bool {
-        self.sessions.holders().any(|holder| holder == stream)
+    pub fn holds_connections(&self, life: NodeLife) -> bool {
+        self.sessions.holders().any(|holder| holder == life)
     }
 
     /// The stored Session of `client`, or the attachment that is all there is of one that ends with its connection.
@@ -317,12 +317,12 @@ impl PartitionState {
         self.share_groups.with_returned()
     }
 
-    /// What was dealt to connections of `stream` by entries above `after`, and is neither done nor returned, in the order of dealing: at
+    /// What was dealt to connections of `life` by entries above `after`, and is neither done nor returned, in the order of dealing: at
     /// least `limit` if there are so many, to the end of an entry. With the index of that entry, `after` if there is none; and whether there
     /// is more.
     #[must_use]
-    pub fn dealt_to(&self, stream: StreamId, after: u64, limit: usize) -> (Vec<Dealt>, u64, bool) {
-        self.share_groups.dealt_to(stream, after, limit)
+    pub fn dealt_to(&self, life: NodeLife, after: u64, limit: usize) -> (Vec<Dealt>, u64, bool) {
+        self.share_groups.dealt_to(life, after, limit)
     }
 
     /// Messages to `topic` above this are needed by a share group, since it has not got so far; `None`: by none.
@@ -369,7 +369,7 @@ impl StateMachine for PartitionState {
                     Err(error) => PartitionAnswer::Unreadable(error),
                 };
             }
-            PartitionCommand::EndStream { stream } => self.end_stream(stream),
+            PartitionCommand::EndStream { stream } => self.end_life(stream),
             PartitionCommand::ForgetSkipped { below } => self.skipped.forget(below, changed),
             PartitionCommand::Configure {
                 partition,
@@ -588,14 +588,14 @@ impl PartitionState {
 
     /// A life of a node is over: nothing more is taken from it, and what it held is let go; of connections so many at once, so that nobody waits
     /// for long. Leaders tell it again while the life is one of the [holders](Self::holders).
-    fn end_stream(&mut self, stream: StreamId) {
-        if stream.is_outbox() {
+    fn end_life(&mut self, life: NodeLife) {
+        if life.is_outbox() {
             return;
         }
-        self.streams.end(stream, &mut self.changed);
-        self.sessions.end_stream(stream, &mut self.changed);
-        self.fences.end_stream(stream, &mut self.changed);
-        self.share_groups.end_stream(stream, &mut self.changed);
+        self.streams.end(life, &mut self.changed);
+        self.sessions.end_life(life, &mut self.changed);
+        self.fences.end_life(life, &mut self.changed);
+        self.share_groups.end_life(life, &mut self.changed);
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) use subscription::put_subscription;
 pub use will::StoredWill;
 
 use crate::wire::read_u8;
-use crate::{ClientId, DecodeError, Epoch, MembershipId, PartitionId, Position, StreamId, Version};
+use crate::{ClientId, DecodeError, Epoch, MembershipId, NodeLife, PartitionId, Position, Version};
 
 /// The most records in one batch; part of the stored format, since an [`Epoch`] and a [`Position`] hold a record's ordinal in 16 bits.
 pub const RECORDS_PER_BATCH_MAX: u32 = 1 << 16;
@@ -159,7 +159,7 @@ pub enum Record {
         /// The newest attachment.
         epoch: Epoch,
         /// The life of the node that may still send such appends. The fence stands until that life sends an unfence, or is ended.
-        against: StreamId,
+        against: NodeLife,
     },
     /// The node that sends this stream has closed every connection of `client` below `epoch`: its fence is not needed any more.
     Unfence {
@@ -173,7 +173,7 @@ pub enum Record {
     /// gets what it held then, finds that nothing can come from before.
     Refuse {
         /// Which life.
-        stream: StreamId,
+        life: NodeLife,
     },
     /// A limit has removed messages of another partition, which sends this by its outbox. In each partition of sessions.
     Lost {

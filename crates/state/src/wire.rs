@@ -8,7 +8,7 @@ use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::{ClientId, Epoch, Incarnation, NodeId, PartitionId, Position, StreamId};
+use crate::{ClientId, Epoch, Incarnation, NodeId, NodeLife, PartitionId, Position};
 
 /// Bytes that are no command or row of this version. Checksums are verified before anything comes here: a later version has written them, or
 /// a bug has.
@@ -137,17 +137,17 @@ pub(crate) fn put_bytes(out: &mut impl BufMut, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-/// The 24 bytes of a stream's name.
-pub(crate) fn put_stream(out: &mut impl BufMut, stream: StreamId) {
-    out.put_u64_le(stream.node.0);
-    out.put_u64_le(stream.incarnation.counter);
-    out.put_u64_le(stream.incarnation.nonce);
+/// The 24 bytes that name a life of a node.
+pub(crate) fn put_life(out: &mut impl BufMut, life: NodeLife) {
+    out.put_u64_le(life.node.0);
+    out.put_u64_le(life.incarnation.counter);
+    out.put_u64_le(life.incarnation.nonce);
 }
 
-/// The reverse of [`put_stream`].
-pub(crate) fn read_stream(buf: &mut Bytes, what: &'static str) -> Result<StreamId, DecodeError> {
+/// The reverse of [`put_life`].
+pub(crate) fn read_life(buf: &mut Bytes, what: &'static str) -> Result<NodeLife, DecodeError> {
     let node = NodeId(read_u64(buf, what)?);
-    Ok(StreamId {
+    Ok(NodeLife {
         node,
         incarnation: read_incarnation(buf, what)?,
     })

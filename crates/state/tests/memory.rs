@@ -9,8 +9,8 @@ use bytes::BytesMut;
 use magpie_codec::{QoS, SubscriptionOptions, Text, TopicFilter, TopicName};
 use magpie_state::partition::{Append, PartitionCommand, PartitionState};
 use magpie_state::{
-    ClientId, Epoch, Incarnation, NodeId, PartitionId, Position, Record, StateMachine as _,
-    StoredSubscription, StreamId,
+    ClientId, Epoch, Incarnation, NodeId, NodeLife, PartitionId, Position, Record,
+    StateMachine as _, StoredSubscription,
 };
 
 /// Counts what is allocated, as an allocator with size classes of 16 bytes and a word of its own for each block would take it.
@@ -55,7 +55,7 @@ struct Phones {
 }
 
 impl Phones {
-    const STREAM: StreamId = StreamId {
+    const STREAM: NodeLife = NodeLife {
         node: NodeId(1),
         incarnation: Incarnation {
             counter: 1,

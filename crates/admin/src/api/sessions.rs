@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use magpie_cluster::{Cluster, MemberStatus};
 use magpie_codec::Text;
 use magpie_state::partition::{SessionSummary, StoredSession};
-use magpie_state::{ClientId, Epoch, Stage, StreamId};
+use magpie_state::{ClientId, Epoch, NodeLife, Stage};
 use serde::Serialize;
 
 use super::page::Page;
@@ -192,7 +192,7 @@ impl Details {
 
 /// Epoch of the connection, and the node that holds it.
 fn attached(
-    attached: Option<(Epoch, StreamId)>,
+    attached: Option<(Epoch, NodeLife)>,
     members: &[MemberStatus],
 ) -> (Option<u64>, Option<String>) {
     let Some((epoch, holder)) = attached else {

@@ -6,7 +6,7 @@ pub(crate) mod harness;
 use bytes::Bytes;
 use magpie_codec::{QoS, TopicFilter};
 use magpie_state::partition::{AppendAnswer, PartitionCommand, PartitionState};
-use magpie_state::{Epoch, Incarnation, NodeId, Position, Publish, Record, StreamId};
+use magpie_state::{Epoch, Incarnation, NodeId, NodeLife, Position, Publish, Record};
 
 use harness::{Replica, Replicas, client, publish, publishes};
 
@@ -182,7 +182,7 @@ fn fenced() -> Record {
     Record::Fence {
         client: client("fenced"),
         epoch: Epoch(9),
-        against: StreamId {
+        against: NodeLife {
             node: NodeId(98),
             incarnation: Incarnation {
                 counter: 1,

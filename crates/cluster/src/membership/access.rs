@@ -32,7 +32,7 @@ impl Membership {
     /// Compiles the policy anew if anything has changed, where nobody waits for it but who waits for the change.
     pub(super) async fn follow_policy(&self) {
         let known = Arc::clone(&self.inner.policy.borrow());
-        let here = self.stream();
+        let here = self.life();
         let (has_life, tables) = self.state(|state| {
             let tables = state.access();
             let known_life = state.members().get(&here.node);

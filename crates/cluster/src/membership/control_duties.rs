@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use magpie_state::control::{ControlCommand, ControlState, Member, MemberState, plan};
-use magpie_state::{NodeId, PartitionId, StreamId};
+use magpie_state::{NodeId, NodeLife, PartitionId};
 use tokio::time::Instant;
 
 use super::Membership;
@@ -82,11 +82,11 @@ impl Membership {
     }
 
     async fn declare_down(&self, silence: &mut Silence) {
-        let lives: Vec<StreamId> = self.state(|state| {
+        let lives: Vec<NodeLife> = self.state(|state| {
             let up = state.members().values();
             let up =
                 up.filter(|member| member.state == MemberState::Up && member.id != self.node());
-            up.map(|member| StreamId {
+            up.map(|member| NodeLife {
                 node: member.id,
                 incarnation: member.incarnation,
             })
@@ -99,7 +99,7 @@ impl Membership {
         let grace = config.down_after / 2 + config.quorum_lost_after;
         for life in silence.too_long(&lives, heard, asks_since, grace, config.down_after) {
             tracing::warn!(node = %life.node, life = %life.incarnation, "member declared down");
-            let StreamId { node, incarnation } = life;
+            let NodeLife { node, incarnation } = life;
             self.command(ControlCommand::Down { node, incarnation })
                 .await;
         }

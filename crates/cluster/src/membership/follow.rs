@@ -110,7 +110,7 @@ impl Membership {
 
     /// What the state says about this node may be the end of this life.
     fn look_at_self(&self) {
-        let here = self.stream();
+        let here = self.life();
         let (known, is_former) = self.state(|state| {
             let known = state.members().get(&here.node);
             let known = known.map(|member| (member.incarnation, member.state));

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use magpie_state::control::MemberState;
 use magpie_state::partition::PartitionState;
-use magpie_state::{NodeId, StreamId};
+use magpie_state::{NodeId, NodeLife};
 use parking_lot::Mutex;
 
 use super::Membership;
@@ -96,7 +96,7 @@ impl Membership {
         let members = self.state(|state| {
             let up = state.members().values();
             let up = up.filter(|member| member.state == MemberState::Up);
-            let life = |member: &magpie_state::control::Member| StreamId {
+            let life = |member: &magpie_state::control::Member| NodeLife {
                 node: member.id,
                 incarnation: member.incarnation,
             };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use magpie_state::control::MemberState;
 use magpie_state::partition::{PartitionCommand, PartitionState};
-use magpie_state::{NodeId, PartitionId, Record, StreamId, Version};
+use magpie_state::{NodeId, NodeLife, PartitionId, Record, Version};
 use tokio::time::Instant;
 
 use super::{Membership, compare};
@@ -237,21 +237,21 @@ impl Membership {
             return;
         }
         let holders = group.with_state(PartitionState::holders);
-        let over: Vec<StreamId> = self.state(|state| {
+        let over: Vec<NodeLife> = self.state(|state| {
             let holders = holders.into_iter();
-            holders.filter(|stream| state.is_over(*stream)).collect()
+            holders.filter(|life| state.is_over(*life)).collect()
         });
-        for stream in over {
-            self.refuse_everywhere(stream).await;
-            tracing::debug!(group = %group.group(), node = %stream.node, life = %stream.incarnation, "ending a stream");
-            let command = PartitionCommand::EndStream { stream }.encode();
+        for life in over {
+            self.refuse_everywhere(life).await;
+            tracing::debug!(group = %group.group(), node = %life.node, life = %life.incarnation, "ending a stream");
+            let command = PartitionCommand::EndStream { stream: life }.encode();
             // One with many connections is ended in steps.
             loop {
                 let proposal = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.clone()));
                 if !proposal.await.is_ok_and(|outcome| outcome.is_ok()) {
                     return;
                 }
-                if !group.with_state(|state| state.holds_connections(stream)) {
+                if !group.with_state(|state| state.holds_connections(life)) {
                     break;
                 }
             }
@@ -261,15 +261,15 @@ impl Membership {
 
     /// Before what a life held is given to others, no partition takes anything from it any more: a late batch of it could land behind
     /// what they do. A partition that does not answer in time has no leader that could take one.
-    async fn refuse_everywhere(&self, stream: StreamId) {
+    async fn refuse_everywhere(&self, life: NodeLife) {
         let known = |this: &Self| {
             let refused = &this.inner.refused;
-            refused.lock().contains(&stream)
+            refused.lock().contains(&life)
         };
         let Some(streams) = self.inner.streams.get().filter(|_| !known(self)) else {
             return;
         };
-        let record = [Record::Refuse { stream }];
+        let record = [Record::Refuse { life }];
         let refusals = streams.iter().map(|into| into.commit(&record));
         let refused =
             tokio::time::timeout(CHANGE_WITHIN, futures::future::join_all(refusals)).await;
@@ -279,7 +279,7 @@ impl Membership {
             if refused.len() == REFUSED_MAX {
                 refused.pop_first();
             }
-            refused.insert(stream);
+            refused.insert(life);
         }
     }
 

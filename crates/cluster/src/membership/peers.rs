@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_state::{NodeId, StreamId};
+use magpie_state::{NodeId, NodeLife};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -36,7 +36,7 @@ pub(super) struct Answer {
     /// When the question was sent.
     pub(super) asked: Instant,
     /// Which life of the member answered.
-    pub(super) stream: StreamId,
+    pub(super) life: NodeLife,
     /// How far its clock is ahead of ours, in milliseconds.
     pub(super) clock_ahead_ms: i64,
     /// The groups that it has a replica of.
@@ -52,7 +52,7 @@ pub(super) struct Answer {
     /// Which build it runs; empty: it does not say.
     pub(super) build: String,
     /// What the life before it answered last. Filled in here.
-    pub(super) former: Option<(StreamId, Instant)>,
+    pub(super) former: Option<(NodeLife, Instant)>,
 }
 
 /// What the leader of a group said about its members.
@@ -90,9 +90,9 @@ impl Peers {
         known.asking.remove(&node);
         if let Some(mut answer) = answer {
             let before = known.answers.remove(&node);
-            answer.former = before.and_then(|before| match before.stream == answer.stream {
+            answer.former = before.and_then(|before| match before.life == answer.life {
                 true => before.former,
-                false => Some((before.stream, before.asked)),
+                false => Some((before.life, before.asked)),
             });
             known.answers.insert(node, answer);
         }
@@ -126,12 +126,12 @@ impl Peers {
     }
 
     /// Whether that life of a node answered a question sent within the last `age`.
-    pub(super) fn is_reachable(&self, stream: StreamId, age: Duration) -> bool {
+    pub(super) fn is_reachable(&self, life: NodeLife, age: Duration) -> bool {
         self.known
             .lock()
             .answers
-            .get(&stream.node)
-            .is_some_and(|answer| answer.stream == stream && answer.asked.elapsed() <= age)
+            .get(&life.node)
+            .is_some_and(|answer| answer.life == life && answer.asked.elapsed() <= age)
     }
 
     /// Whether `node` answered a question sent within the last `age`.
@@ -165,21 +165,21 @@ impl Peers {
     }
 
     /// When the question was sent that this life of a node answered last.
-    pub(super) fn heard(&self, stream: StreamId) -> Option<Instant> {
+    pub(super) fn heard(&self, life: NodeLife) -> Option<Instant> {
         let known = self.known.lock();
-        let answer = known.answers.get(&stream.node)?;
-        if answer.stream == stream {
+        let answer = known.answers.get(&life.node)?;
+        if answer.life == life {
             return Some(answer.asked);
         }
-        let former = answer.former.filter(|(life, _)| *life == stream);
+        let former = answer.former.filter(|(former, _)| *former == life);
         former.map(|(_, asked)| asked)
     }
 
     /// What this life of a node carries, if it answered within the last `age`.
-    pub(super) fn load_of(&self, stream: StreamId, age: Duration) -> Option<Load> {
+    pub(super) fn load_of(&self, life: NodeLife, age: Duration) -> Option<Load> {
         let known = self.known.lock();
-        let answer = known.answers.get(&stream.node)?;
-        (answer.stream == stream && answer.asked.elapsed() <= age).then_some(answer.load)
+        let answer = known.answers.get(&life.node)?;
+        (answer.life == life && answer.asked.elapsed() <= age).then_some(answer.load)
     }
 
     /// What `node` said last of the versions that it knows.
@@ -262,14 +262,14 @@ mod tests {
     /// A node that was restarted answers before it has announced itself. Its former life has been silent since its own last answer, and not for ever.
     #[tokio::test(start_paused = true)]
     async fn the_last_answer_of_a_former_life_is_remembered() {
-        let life = |counter| StreamId {
+        let life = |counter| NodeLife {
             node: NodeId(7),
             incarnation: Incarnation { counter, nonce: 0 },
         };
         let peers = Peers::default();
         let answer = |counter| Answer {
             asked: Instant::now(),
-            stream: life(counter),
+            life: life(counter),
             clock_ahead_ms: 0,
             hosted: HashSet::new(),
             is_draining: false,

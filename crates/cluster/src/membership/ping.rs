@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use magpie_state::{Incarnation, NodeId, StreamId};
+use magpie_state::{Incarnation, NodeId, NodeLife};
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -90,7 +90,7 @@ impl Membership {
         let here_ms = wall_ms() as i64 - (asked.elapsed().as_millis() / 2) as i64;
         Answer {
             asked,
-            stream: StreamId {
+            life: NodeLife {
                 node,
                 incarnation: Incarnation {
                     counter: reply.counter,

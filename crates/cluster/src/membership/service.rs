@@ -1,7 +1,7 @@
 //! The server's side: what this node answers to strangers and to members.
 
 use magpie_state::control::{ControlAnswer, ControlCommand, Member, MemberState};
-use magpie_state::{ClusterId, Incarnation, NodeId, StreamId, Version};
+use magpie_state::{ClusterId, Incarnation, NodeId, NodeLife, Version};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status};
 
@@ -240,7 +240,7 @@ impl Formation for Membership {
         request: Request<proto::AnnounceRequest>,
     ) -> Result<Response<proto::ProposeReply>, Status> {
         let (member, previous) = self.announced_by(request)?;
-        let life = StreamId {
+        let life = NodeLife {
             node: member.id,
             incarnation: member.incarnation,
         };

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use magpie_state::StreamId;
+use magpie_state::NodeLife;
 use tokio::time::Instant;
 
 /// What the leader of the control group knows of the silence of others. It counts what this node heard before it led, too: else the clients of a
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 pub(super) struct Silence {
     leads_since: Instant,
     /// When a life was seen first, for those that have never answered this node.
-    seen: HashMap<StreamId, Instant>,
+    seen: HashMap<NodeLife, Instant>,
 }
 
 impl Silence {
@@ -29,12 +29,12 @@ impl Silence {
     /// itself, and then hears others again. One that it alone does not hear closes its clients meanwhile, since no leader proves itself to it.
     pub(super) fn too_long(
         &mut self,
-        lives: &[StreamId],
-        heard: impl Fn(StreamId) -> Option<Instant>,
+        lives: &[NodeLife],
+        heard: impl Fn(NodeLife) -> Option<Instant>,
         asks_since: Instant,
         grace: Duration,
         down_after: Duration,
-    ) -> Vec<StreamId> {
+    ) -> Vec<NodeLife> {
         self.seen.retain(|life, _| lives.contains(life));
         let silent = lives.iter().copied().filter(|life| {
             let seen = *self.seen.entry(*life).or_insert_with(Instant::now);
@@ -54,7 +54,7 @@ mod tests {
 
     use super::*;
 
-    const LIFE: StreamId = StreamId {
+    const LIFE: NodeLife = NodeLife {
         node: NodeId(7),
         incarnation: Incarnation {
             counter: 1,

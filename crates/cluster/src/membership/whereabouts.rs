@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use magpie_state::control::Member;
-use magpie_state::{NodeId, StreamId};
+use magpie_state::{NodeId, NodeLife};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -93,7 +93,7 @@ impl Membership {
 
     /// A member that this node misses says where it is. That counts for more than what others say.
     pub(super) fn meet(&self, member: &Member) {
-        let life = StreamId {
+        let life = NodeLife {
             node: member.id,
             incarnation: member.incarnation,
         };

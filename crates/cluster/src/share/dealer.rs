@@ -231,7 +231,7 @@ impl Dealer {
                 let taking = group.members().filter_map(|member| {
                     let room = window.saturating_sub(member.open_count());
                     let at = member.at().filter(|_| room > 0)?;
-                    membership.is_reachable(at.stream).then_some(Taker {
+                    membership.is_reachable(at.life).then_some(Taker {
                         member: member.id(),
                         room,
                     })

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use magpie_codec::{QoS, TopicFilter};
 use magpie_state::partition::{Dealt, PartitionState};
-use magpie_state::{MembershipId, NodeId, PartitionId, Position, StreamId};
+use magpie_state::{MembershipId, NodeId, NodeLife, PartitionId, Position};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
@@ -91,7 +91,7 @@ impl DealtTail {
             if let Some(group) = inner.groups.current(partition) {
                 self.remote = None;
                 tokio::select! {
-                    dealt = next_of(&group, inner.stream, self.after) => return Some(dealt),
+                    dealt = next_of(&group, inner.life, self.after) => return Some(dealt),
                     () = group.stopped() => {}
                     _ = moved.changed() => {}
                 }
@@ -116,7 +116,7 @@ impl DealtTail {
         let group = group_of(self.partition);
         if self.remote.is_none() {
             let leader = inner.leaders.leader(group);
-            let leader = leader.filter(|leader| *leader != inner.stream.node)?;
+            let leader = leader.filter(|leader| *leader != inner.life.node)?;
             let channel = inner.channels.forwarding(leader);
             let mut client = proto::partitions_client::PartitionsClient::new(channel)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -179,12 +179,12 @@ impl DealtTail {
 }
 
 /// What was dealt to a node above an index, waiting for it.
-async fn next_of(group: &Partition, stream: StreamId, after: u64) -> (Vec<Dealt>, u64) {
+async fn next_of(group: &Partition, life: NodeLife, after: u64) -> (Vec<Dealt>, u64) {
     let mut applied = group.watch_applied();
     loop {
         applied.mark_unchanged();
         let (dealt, upto, _) =
-            group.with_state(|state: &PartitionState| state.dealt_to(stream, after, DEALS));
+            group.with_state(|state: &PartitionState| state.dealt_to(life, after, DEALS));
         if !dealt.is_empty() {
             return (dealt, upto);
         }
@@ -198,7 +198,7 @@ async fn next_of(group: &Partition, stream: StreamId, after: u64) -> (Vec<Dealt>
 /// Serves a node without a replica until either side leaves.
 pub(crate) fn serve_dealt(
     group: Partition,
-    reader: StreamId,
+    reader: NodeLife,
     mut after: u64,
     stop: CancellationToken,
 ) -> mpsc::Receiver<Result<proto::DealtChunk, Status>> {

@@ -4,7 +4,7 @@ use magpie_failpoint::fail_point;
 use magpie_state::partition::{
     Append, AppendAnswer, PartitionAnswer, PartitionCommand, PartitionState,
 };
-use magpie_state::{DecodeError, PartitionId, Record, StreamId};
+use magpie_state::{DecodeError, NodeLife, PartitionId, Record};
 
 use crate::proto;
 use crate::raft::{ProposeError, RaftGroup};
@@ -29,7 +29,7 @@ pub(crate) struct LastWords {
 }
 
 /// Whether this version knows what is in a batch of another node. To be asked before it is proposed: in the log it would stop every replica.
-pub(crate) fn check(stream: StreamId, batch: &proto::AppendBatch) -> Result<(), DecodeError> {
+pub(crate) fn check(stream: NodeLife, batch: &proto::AppendBatch) -> Result<(), DecodeError> {
     let append = Append {
         stream,
         seq: batch.seq,
@@ -43,7 +43,7 @@ pub(crate) fn check(stream: StreamId, batch: &proto::AppendBatch) -> Result<(), 
 /// Proposes a batch of `stream` on the leader.
 pub(crate) async fn propose_append(
     group: &RaftGroup<PartitionState>,
-    stream: StreamId,
+    stream: NodeLife,
     batch: proto::AppendBatch,
     done: impl FnOnce(Result<Appended, ProposeError>) + Send + 'static,
 ) {

@@ -158,7 +158,7 @@ impl Sender {
     /// A link to the leader, if one is known and can be reached.
     async fn connect(&mut self) -> Option<(NodeId, Link)> {
         let leader = self.parts.leaders.leader(group_of(self.partition))?;
-        if leader == self.parts.stream.node {
+        if leader == self.parts.life.node {
             let group = self.parts.groups.partition(self.partition)?;
             let (answers, answered) = mpsc::channel(2 * WINDOW);
             return Some((
@@ -335,7 +335,7 @@ impl Sender {
             Link::There { batches, .. } => batches.send(message).await.is_ok(),
             Link::Here { group, answers, .. } => {
                 let (seq, answers) = (message.seq, answers.clone());
-                propose_append(group, self.parts.stream, message, move |outcome| {
+                propose_append(group, self.parts.life, message, move |outcome| {
                     let answer = match outcome {
                         Ok(Appended {
                             index,
@@ -570,7 +570,7 @@ fn exceptions(outcome: &Outcome) -> Vec<(u32, Exception)> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use magpie_state::{Incarnation, StreamId};
+    use magpie_state::{Incarnation, NodeLife};
     use tokio::sync::Semaphore;
     use tokio::time::sleep;
     use tokio_util::sync::CancellationToken;
@@ -585,16 +585,16 @@ mod tests {
 
     /// A sender with one batch on the way.
     fn sender(leaders: Leaders) -> Sender {
-        let stream = StreamId {
+        let life = NodeLife {
             node: NodeId(1),
             incarnation: Incarnation {
                 counter: 1,
                 nonce: 1,
             },
         };
-        let identity = Identity::new(stream.node, stream.incarnation, Secret::new(b"secret"));
+        let identity = Identity::new(life.node, life.incarnation, Secret::new(b"secret"));
         let parts = StreamParts {
-            stream,
+            life,
             groups: Groups::default(),
             leaders,
             channels: Channels::new(identity, Directory::default()),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use magpie_codec::Text;
 use magpie_state::partition::PartitionState;
-use magpie_state::{ClientId, StreamId};
+use magpie_state::{ClientId, NodeLife};
 use tokio::sync::oneshot;
 use tonic::{Code, Request, Status};
 
@@ -41,7 +41,7 @@ impl Takeover {
         let Some(holder) = holder.filter(|it| parts.membership.is_reachable(*it)) else {
             return;
         };
-        if holder == parts.stream {
+        if holder == parts.life {
             return self.has_left(client).await;
         }
         let channel = parts.channels.to(holder.node, Purpose::Waiting);
@@ -59,7 +59,7 @@ impl Takeover {
     }
 
     /// Who holds the client's connection: as a replica here knows, or else the leader.
-    async fn holder(&self, client: &ClientId) -> Option<StreamId> {
+    async fn holder(&self, client: &ClientId) -> Option<NodeLife> {
         let group = self.inner.parts.groups.current(self.partition_of(client));
         let attachment = match group {
             Some(group) => group.with_state(|state: &PartitionState| state.attachment(client)),

@@ -88,7 +88,7 @@ impl Takeover {
         let mut leaders = parts.leaders.changes();
         loop {
             let is_sent = match parts.leaders.leader(group_of(way.source)) {
-                Some(leader) if leader == parts.stream.node => {
+                Some(leader) if leader == parts.life.node => {
                     parts.sent.wait(&parts.groups, way).await
                 }
                 Some(leader) => self.is_sent_by(leader, way).await,

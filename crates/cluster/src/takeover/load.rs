@@ -91,7 +91,7 @@ impl Takeover {
     ) -> Option<Option<StoredSession>> {
         let parts = &self.inner.parts;
         let leader = parts.leaders.leader(group_of(self.partition_of(client)))?;
-        if leader == parts.stream.node {
+        if leader == parts.life.node {
             return None;
         }
         let channel = parts.channels.forwarding(leader);

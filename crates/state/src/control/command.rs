@@ -11,9 +11,9 @@ use super::member::{Member, Settings};
 use super::raise::Raise;
 
 use crate::wire::{
-    finish, from_json, put_stream, put_text, read_filter, read_stream, read_u8, read_u32,
+    finish, from_json, put_life, put_text, read_filter, read_life, read_u8, read_u32,
 };
-use crate::{ClusterId, DecodeError, Incarnation, NodeId, PartitionId, StreamId, Version};
+use crate::{ClusterId, DecodeError, Incarnation, NodeId, NodeLife, PartitionId, Version};
 
 /// A command of the control group's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -196,7 +196,7 @@ impl ControlCommand {
                 changes,
             } => {
                 out.put_u8(ROUTES);
-                put_stream(&mut out, StreamId { node, incarnation });
+                put_life(&mut out, NodeLife { node, incarnation });
                 out.put_u32_le(u32::try_from(changes.len()).expect("bounded by the batch"));
                 for RouteChange { filter, members } in &changes {
                     put_text(&mut out, filter.as_str());
@@ -259,7 +259,7 @@ impl ControlCommand {
                 Ok(Self::from(rare))
             }
             ROUTES => {
-                let StreamId { node, incarnation } = read_stream(buf, "node")?;
+                let NodeLife { node, incarnation } = read_life(buf, "node")?;
                 let mut changes = Vec::new();
                 for _ in 0..read_u32(buf, "route changes")? {
                     let filter = read_filter(buf, "route")?;

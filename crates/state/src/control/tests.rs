@@ -246,7 +246,7 @@ fn a_wiped_node_takes_the_place_of_its_former_self_only_when_that_is_down() {
     assert_eq!(settle(&mut state), 0, "nothing else moves");
     assert_eq!(loads(&state)[&9], before);
     assert!(state.is_former(NodeId(3)));
-    assert!(state.is_over(StreamId {
+    assert!(state.is_over(NodeLife {
         node: NodeId(3),
         incarnation: member(3, 1).incarnation
     }));
@@ -318,7 +318,7 @@ fn only_the_first_replicas_found_a_partition_and_only_once() {
 #[test]
 fn a_life_declared_down_comes_back_only_as_a_new_one() {
     let mut state = formed(3);
-    let stream = |counter| StreamId {
+    let life = |counter| NodeLife {
         node: NodeId(2),
         incarnation: member(2, counter).incarnation,
     };
@@ -329,7 +329,7 @@ fn a_life_declared_down_comes_back_only_as_a_new_one() {
             incarnation: member(2, 7).incarnation,
         },
     );
-    assert!(!state.is_over(stream(1)), "another life was meant");
+    assert!(!state.is_over(life(1)), "another life was meant");
     apply(
         &mut state,
         ControlCommand::Down {
@@ -337,7 +337,7 @@ fn a_life_declared_down_comes_back_only_as_a_new_one() {
             incarnation: member(2, 1).incarnation,
         },
     );
-    assert!(state.is_over(stream(1)));
+    assert!(state.is_over(life(1)));
     assert_eq!(
         apply(&mut state, announce(member(2, 1))),
         ControlAnswer::Down
@@ -346,8 +346,8 @@ fn a_life_declared_down_comes_back_only_as_a_new_one() {
         apply(&mut state, announce(member(2, 2))),
         ControlAnswer::Done
     );
-    assert!(state.is_over(stream(1)) && !state.is_over(stream(2)));
-    assert!(!state.is_over(stream(3)), "not heard of yet");
+    assert!(state.is_over(life(1)) && !state.is_over(life(2)));
+    assert!(!state.is_over(life(3)), "not heard of yet");
 }
 
 #[test]

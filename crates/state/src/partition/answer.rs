@@ -4,9 +4,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::record::read_position;
 use crate::wire::{
-    put_count, put_stream, read_flags, read_list, read_stream, read_u8, read_u32, read_u64,
+    put_count, put_life, read_flags, read_life, read_list, read_u8, read_u32, read_u64,
 };
-use crate::{DecodeError, Epoch, Position, StreamId};
+use crate::{DecodeError, Epoch, NodeLife, Position};
 
 /// Answer to any command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,7 +84,7 @@ pub struct Superseded {
     /// Its epoch.
     pub epoch: Epoch,
     /// The node, in which life, that held it.
-    pub holder: StreamId,
+    pub holder: NodeLife,
 }
 
 impl Outcome {
@@ -141,7 +141,7 @@ impl Outcome {
             );
             if let Some(Superseded { epoch, holder }) = superseded {
                 out.put_u64_le(epoch.0);
-                put_stream(out, *holder);
+                put_life(out, *holder);
             }
             if *owned > 0 {
                 out.put_u32_le(*owned);
@@ -164,7 +164,7 @@ impl Outcome {
                 0 => None,
                 _ => Some(Superseded {
                     epoch: Epoch(read_u64(buf, "superseded epoch")?),
-                    holder: read_stream(buf, "superseded holder")?,
+                    holder: read_life(buf, "superseded holder")?,
                 }),
             };
             let owned = match flags & 4 {

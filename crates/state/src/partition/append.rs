@@ -13,14 +13,14 @@ use super::share_groups::{Joining, ShareMemberId};
 use super::streams::Turn;
 
 use crate::record::skim;
-use crate::wire::{finish, put_stream, read_bool, read_stream, read_u32, read_u64};
-use crate::{DecodeError, Dedup, Epoch, Position, Publish, Record, StreamId};
+use crate::wire::{finish, put_life, read_bool, read_life, read_u32, read_u64};
+use crate::{DecodeError, Dedup, Epoch, NodeLife, Position, Publish, Record};
 
 /// A batch of records, number `seq` of its stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
     /// Which node, in which life.
-    pub stream: StreamId,
+    pub stream: NodeLife,
     /// Sequence number within the stream, from 1, without gaps.
     pub seq: u64,
     /// Whether `apply` must read the records: one is other than a publish, or [must be read](Record::must_read).
@@ -79,7 +79,7 @@ impl Append {
 
     /// Appends the batch's bytes, without the command's kind.
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        put_stream(out, self.stream);
+        put_life(out, self.stream);
         out.put_u64_le(self.seq);
         out.put_u8(u8::from(self.has_control));
         out.put_u32_le(self.count);
@@ -88,7 +88,7 @@ impl Append {
 
     /// Takes a batch, to the end of `buf`.
     pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        let stream = read_stream(buf, "stream")?;
+        let stream = read_life(buf, "stream")?;
         let seq = read_u64(buf, "sequence number")?;
         let has_control = read_bool(buf, "batch flags")?;
         let count = read_u32(buf, "record count")?;
@@ -121,7 +121,7 @@ impl PartitionState {
     fn take(&mut self, index: u64, append: &Append) -> Result<Outcome, DecodeError> {
         if let Some(older) = self.streams.older_life(append.stream) {
             // A superseded incarnation counts as down.
-            self.end_stream(older);
+            self.end_life(older);
         }
         let mut outcome = Outcome::default();
         // The usual batch, all publishes and no fence to check them against, is not read.
@@ -149,7 +149,7 @@ impl PartitionState {
         &mut self,
         index: u64,
         ordinal: u32,
-        stream: StreamId,
+        stream: NodeLife,
         record: Record,
         outcome: &mut Outcome,
     ) {
@@ -285,8 +285,8 @@ impl PartitionState {
                 }
             }
             Record::Unfence { client, epoch } => self.fences.lower(&client, epoch, stream, changed),
-            Record::Refuse { stream } if stream.is_outbox() => {}
-            Record::Refuse { stream } => self.streams.end(stream, changed),
+            Record::Refuse { life } if life.is_outbox() => {}
+            Record::Refuse { life } => self.streams.end(life, changed),
             Record::Settle {
                 client,
                 epoch,
@@ -299,7 +299,10 @@ impl PartitionState {
                 session,
                 in_order,
             } => {
-                let at = ShareMemberId { stream, member };
+                let at = ShareMemberId {
+                    life: stream,
+                    member,
+                };
                 let joining = Joining {
                     at,
                     qos,
@@ -315,12 +318,18 @@ impl PartitionState {
                 session,
                 sent,
             } => {
-                let at = ShareMemberId { stream, member };
+                let at = ShareMemberId {
+                    life: stream,
+                    member,
+                };
                 self.share_groups
                     .leave(&filter, at, session.as_ref(), sent.as_deref(), changed);
             }
             Record::PartShare { member, sent } => {
-                let at = ShareMemberId { stream, member };
+                let at = ShareMemberId {
+                    life: stream,
+                    member,
+                };
                 self.share_groups.part(at, sent.as_deref(), changed);
             }
             Record::ShareDone { done } => {
@@ -334,7 +343,7 @@ impl PartitionState {
     fn take_publish(
         &mut self,
         position: Position,
-        stream: StreamId,
+        stream: NodeLife,
         publish: &Publish,
         outcome: &mut Outcome,
     ) {

@@ -8,11 +8,11 @@ use super::limits::PartitionLimits;
 use super::sessions::{Awaited, Loss};
 use crate::record::{put_lost_topics, read_lost_topics, read_membership, read_position};
 use crate::wire::{
-    finish, put_count, put_stream, put_text, read_bool, read_epoch, read_list, read_qos,
-    read_stream, read_topic, read_u8, read_u16, read_u32, read_u64,
+    finish, put_count, put_life, put_text, read_bool, read_epoch, read_life, read_list, read_qos,
+    read_topic, read_u8, read_u16, read_u32, read_u64,
 };
 use crate::{
-    DecodeError, Epoch, LostTopic, MembershipId, PartitionId, Position, ShareGroupId, StreamId,
+    DecodeError, Epoch, LostTopic, MembershipId, NodeLife, PartitionId, Position, ShareGroupId,
     Version,
 };
 
@@ -25,7 +25,7 @@ pub enum PartitionCommand {
     /// [holders](super::PartitionState::holders).
     EndStream {
         /// Stream of that life.
-        stream: StreamId,
+        stream: NodeLife,
     },
     /// Log entries below an index are purged everywhere; what readers must skip below it need not be remembered.
     ForgetSkipped {
@@ -231,7 +231,7 @@ impl PartitionCommand {
             }
             Self::EndStream { stream } => {
                 out.put_u8(END_STREAM);
-                put_stream(&mut out, *stream);
+                put_life(&mut out, *stream);
             }
             Self::ForgetSkipped { below } => {
                 out.put_u8(FORGET_SKIPPED);
@@ -345,7 +345,7 @@ impl PartitionCommand {
         let command = match read_u8(buf, "command kind")? {
             APPEND => Self::Append(Append::decode(buf)?),
             END_STREAM => Self::EndStream {
-                stream: read_stream(buf, "stream")?,
+                stream: read_life(buf, "stream")?,
             },
             FORGET_SKIPPED => Self::ForgetSkipped {
                 below: read_u64(buf, "index")?,

@@ -16,7 +16,7 @@ const BATCH_BYTES: usize = 256 << 10;
 /// Stands for targets that are not known, since it is not known how many partitions there are. No partition has this number.
 pub(super) const UNROUTED: PartitionId = PartitionId(u16::MAX);
 
-/// A batch of the outbox, to be appended in `target` as number `seq` of [the outbox's stream](crate::StreamId::outbox), with
+/// A batch of the outbox, to be appended in `target` as number `seq` of [the outbox's stream](crate::NodeLife::outbox), with
 /// `has_control` set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutboxBatch {

@@ -39,7 +39,7 @@ use super::events::{Event, Happening};
 use super::stored_session::{SessionSummary, StoredSession};
 use super::table as tables;
 use crate::wire::read_u64;
-use crate::{ClientId, Cursor, DecodeError, Epoch, PartitionId, Position, Stage, StreamId};
+use crate::{ClientId, Cursor, DecodeError, Epoch, NodeLife, PartitionId, Position, Stage};
 
 /// All Sessions of a partition. Numbers of Sessions, and what is derived from them, are this replica's own; nothing that is answered or
 /// stored depends on them.
@@ -107,13 +107,13 @@ impl Sessions {
         self.cohorts.attached()
     }
 
-    pub(super) fn attached(&self, client: &ClientId) -> Option<(Epoch, StreamId)> {
+    pub(super) fn attached(&self, client: &ClientId) -> Option<(Epoch, NodeLife)> {
         self.table.at(self.table.find(&client.0)?).attached()
     }
 
     /// Lives whose end matters here.
-    pub(super) fn holders(&self) -> impl Iterator<Item = StreamId> + '_ {
-        self.cohorts.streams()
+    pub(super) fn holders(&self) -> impl Iterator<Item = NodeLife> + '_ {
+        self.cohorts.lives()
     }
 
     pub(super) fn has_timers(&self) -> bool {

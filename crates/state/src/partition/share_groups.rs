@@ -30,13 +30,13 @@ use self::group::Fate;
 pub use self::group::{ShareGroup, ShareMember};
 use super::{Changed, GroupDeals, OrderedDeals};
 use crate::record::ShareSession;
-use crate::{ClientId, DecodeError, Epoch, MembershipId, Position, ShareGroupId, StreamId};
+use crate::{ClientId, DecodeError, Epoch, MembershipId, NodeLife, Position, ShareGroupId};
 
 /// A connection of a node, cluster-wide, as a member of share groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShareMemberId {
     /// The node, in which life.
-    pub stream: StreamId,
+    pub life: NodeLife,
     /// Number of the connection there.
     pub member: u64,
 }
@@ -103,11 +103,11 @@ impl ShareGroups {
 
     pub(super) fn dealt_to(
         &self,
-        stream: StreamId,
+        life: NodeLife,
         after: u64,
         limit: usize,
     ) -> (Vec<Dealt>, u64, bool) {
-        self.derived.dealt_to(&self.groups, stream, after, limit)
+        self.derived.dealt_to(&self.groups, life, after, limit)
     }
 
     pub(super) fn needed_above(&self, topic: &TopicName) -> Option<Position> {
@@ -133,8 +133,8 @@ impl ShareGroups {
     }
 
     /// Lives whose end matters here.
-    pub(super) fn holders(&self) -> impl Iterator<Item = StreamId> + '_ {
-        self.derived.by_place.keys().map(|at| at.stream)
+    pub(super) fn holders(&self) -> impl Iterator<Item = NodeLife> + '_ {
+        self.derived.by_place.keys().map(|at| at.life)
     }
 
     /// A connection takes part: as a member of its own, or as the place where its Session's messages go from now on.
@@ -312,12 +312,12 @@ impl ShareGroups {
     }
 
     /// A life of a node is over.
-    pub(super) fn end_stream(&mut self, stream: StreamId, changed: &mut Changed) {
-        let is_over = |of: StreamId| {
-            of.node == stream.node && of.incarnation.counter <= stream.incarnation.counter
+    pub(super) fn end_life(&mut self, life: NodeLife, changed: &mut Changed) {
+        let is_over = |of: NodeLife| {
+            of.node == life.node && of.incarnation.counter <= life.incarnation.counter
         };
         let places = self.derived.by_place.keys().copied();
-        let over: Vec<ShareMemberId> = places.filter(|at| is_over(at.stream)).collect();
+        let over: Vec<ShareMemberId> = places.filter(|at| is_over(at.life)).collect();
         for at in over {
             self.part(at, None, changed);
         }

@@ -5,10 +5,10 @@ use magpie_codec::Text;
 
 use crate::record::{put_cursors, put_inflight, read_cursors, read_inflight};
 use crate::wire::{
-    put_count, put_stream, put_text, read_epoch, read_list, read_stream, read_text, read_u8,
-    read_u32, read_u64,
+    put_count, put_life, put_text, read_epoch, read_life, read_list, read_text, read_u8, read_u32,
+    read_u64,
 };
-use crate::{ClientId, Cursor, DecodeError, Epoch, Inflight, StoredSubscription, StreamId};
+use crate::{ClientId, Cursor, DecodeError, Epoch, Inflight, NodeLife, StoredSubscription};
 
 /// A Session as its partition holds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub struct StoredSession {
     /// Incarnation: the epoch of the attach that created it. A Session with the same client and another incarnation is another one.
     pub session: Epoch,
     /// The connection that is attached: its epoch, and the node that holds it.
-    pub attached: Option<(Epoch, StreamId)>,
+    pub attached: Option<(Epoch, NodeLife)>,
     /// Session Expiry Interval, seconds; `u32::MAX`: never.
     pub session_expiry_s: u32,
     /// Ordered by filter.
@@ -39,7 +39,7 @@ pub struct SessionSummary {
     /// Incarnation.
     pub session: Epoch,
     /// The connection that is attached: its epoch, and the node that holds it.
-    pub attached: Option<(Epoch, StreamId)>,
+    pub attached: Option<(Epoch, NodeLife)>,
     /// Session Expiry Interval, seconds; `u32::MAX`: never.
     pub session_expiry_s: u32,
     /// How many subscriptions it has.
@@ -58,7 +58,7 @@ impl StoredSession {
         out.put_u8(u8::from(self.attached.is_some()));
         if let Some((epoch, holder)) = self.attached {
             out.put_u64_le(epoch.0);
-            put_stream(&mut out, holder);
+            put_life(&mut out, holder);
         }
         put_count(&mut out, self.subscriptions.len());
         for subscription in &self.subscriptions {
@@ -82,7 +82,7 @@ impl StoredSession {
             session_expiry_s: read_u32(buf, "session expiry")?,
             attached: match read_u8(buf, "attached")? {
                 0 => None,
-                _ => Some((read_epoch(buf)?, read_stream(buf, "holder")?)),
+                _ => Some((read_epoch(buf)?, read_life(buf, "holder")?)),
             },
             subscriptions: read_list(buf, "subscriptions", StoredSubscription::decode)?,
             cursors: read_cursors(buf)?,

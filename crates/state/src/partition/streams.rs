@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes};
 use super::answer::Outcome;
 use super::{Changed, table};
 use crate::wire::{finish, put_count, read_incarnation, read_list, read_u8, read_u32, read_u64};
-use crate::{DecodeError, Incarnation, NodeId, StreamId};
+use crate::{DecodeError, Incarnation, NodeId, NodeLife};
 
 /// How many answers to the latest batches a stream keeps for repeats. A sender has fewer batches than this on the way.
 pub const ANSWERS_KEPT: u64 = 32;
@@ -47,7 +47,7 @@ pub(super) enum Turn {
 }
 
 impl Streams {
-    pub(super) fn turn(&self, stream: StreamId, seq: u64) -> Turn {
+    pub(super) fn turn(&self, stream: NodeLife, seq: u64) -> Turn {
         let last = match self.by_node.get(&stream.node) {
             Some(known) if known.incarnation == stream.incarnation => {
                 if known.ended {
@@ -76,10 +76,10 @@ impl Streams {
     }
 
     /// The known life of the stream's node, if it is an older one that was not declared ended.
-    pub(super) fn older_life(&self, stream: StreamId) -> Option<StreamId> {
+    pub(super) fn older_life(&self, stream: NodeLife) -> Option<NodeLife> {
         let known = self.by_node.get(&stream.node)?;
         let older = known.incarnation.counter < stream.incarnation.counter && !known.ended;
-        older.then_some(StreamId {
+        older.then_some(NodeLife {
             node: stream.node,
             incarnation: known.incarnation,
         })
@@ -88,7 +88,7 @@ impl Streams {
     /// `index`: where, in a state that may say so.
     pub(super) fn taken(
         &mut self,
-        stream: StreamId,
+        stream: NodeLife,
         seq: u64,
         outcome: &Outcome,
         index: Option<u64>,
@@ -122,7 +122,7 @@ impl Streams {
         }
     }
 
-    pub(super) fn end(&mut self, stream: StreamId, changed: &mut Changed) {
+    pub(super) fn end(&mut self, stream: NodeLife, changed: &mut Changed) {
         let entry = self
             .by_node
             .entry(stream.node)
@@ -138,7 +138,7 @@ impl Streams {
     }
 
     /// Whether that life is over: declared so, or followed by another.
-    pub(super) fn is_ended(&self, stream: StreamId) -> bool {
+    pub(super) fn is_ended(&self, stream: NodeLife) -> bool {
         self.by_node.get(&stream.node).is_some_and(|known| {
             if known.incarnation == stream.incarnation {
                 known.ended
@@ -148,9 +148,9 @@ impl Streams {
         })
     }
 
-    pub(super) fn live(&self) -> impl Iterator<Item = StreamId> + '_ {
+    pub(super) fn live(&self) -> impl Iterator<Item = NodeLife> + '_ {
         let live = self.by_node.iter().filter(|(_, stream)| !stream.ended);
-        live.map(|(node, stream)| StreamId {
+        live.map(|(node, stream)| NodeLife {
             node: *node,
             incarnation: stream.incarnation,
         })

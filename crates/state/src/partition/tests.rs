@@ -27,16 +27,16 @@ use crate::{
     Cursor, Dedup, Incarnation, Laggard, NodeId, Publish, Record, StoredSubscription, StoredWill,
 };
 
-const A1: StreamId = stream(1, 1);
-const A2: StreamId = stream(1, 2);
-const B1: StreamId = stream(2, 1);
+const A1: NodeLife = stream(1, 1);
+const A2: NodeLife = stream(1, 2);
+const B1: NodeLife = stream(2, 1);
 /// The cluster's partitions; the one under test is the first.
 const PARTITIONS: u16 = 2;
 const HERE: PartitionId = PartitionId(0);
 const THERE: PartitionId = PartitionId(1);
 
-const fn stream(node: u64, counter: u64) -> StreamId {
-    StreamId {
+const fn stream(node: u64, counter: u64) -> NodeLife {
+    NodeLife {
         node: NodeId(node),
         incarnation: Incarnation {
             counter,
@@ -129,7 +129,7 @@ fn subscribe(id: &'static str, epoch: Epoch, subscription: StoredSubscription) -
 struct Replica {
     state: PartitionState,
     index: u64,
-    sent: HashMap<StreamId, u64>,
+    sent: HashMap<NodeLife, u64>,
     checkpoint: BTreeMap<Vec<u8>, RowValue>,
 }
 
@@ -144,7 +144,7 @@ impl Replica {
         replica
     }
 
-    fn append(&mut self, stream: StreamId, seq: u64, records: &[Record]) -> AppendAnswer {
+    fn append(&mut self, stream: NodeLife, seq: u64, records: &[Record]) -> AppendAnswer {
         let mut bytes = BytesMut::new();
         records.iter().for_each(|record| record.encode(&mut bytes));
         let append = Append {
@@ -161,7 +161,7 @@ impl Replica {
     }
 
     /// Appends what is next in a stream, which is taken.
-    fn send(&mut self, stream: StreamId, records: &[Record]) -> Outcome {
+    fn send(&mut self, stream: NodeLife, records: &[Record]) -> Outcome {
         let seq = self.sent.entry(stream).or_default();
         *seq += 1;
         let seq = *seq;
@@ -200,7 +200,7 @@ impl Replica {
         answer
     }
 
-    fn attach(&mut self, stream: StreamId, seq: u64, id: &'static str) -> Attached {
+    fn attach(&mut self, stream: NodeLife, seq: u64, id: &'static str) -> Attached {
         let record = Record::Attach {
             client: client(id),
             clean_start: true,
@@ -218,7 +218,7 @@ impl Replica {
 
     fn connect(
         &mut self,
-        stream: StreamId,
+        stream: NodeLife,
         id: &'static str,
         clean_start: bool,
         session_expiry_s: u32,
@@ -230,7 +230,7 @@ impl Replica {
 
     fn try_connect(
         &mut self,
-        stream: StreamId,
+        stream: NodeLife,
         id: &'static str,
         clean_start: bool,
         session_expiry_s: u32,
@@ -241,7 +241,7 @@ impl Replica {
 
     fn try_connect_as(
         &mut self,
-        stream: StreamId,
+        stream: NodeLife,
         id: &'static str,
         clean_start: bool,
         session_expiry_s: u32,

@@ -147,7 +147,7 @@ mod tests {
 
     use super::super::Append;
     use super::*;
-    use crate::{ClientId, Dedup, Epoch, Publish, StreamId};
+    use crate::{ClientId, Dedup, Epoch, NodeLife, Publish};
 
     fn publish(topic: &'static str, change: impl FnOnce(&mut Publish)) -> Record {
         let mut publish = Publish {
@@ -199,7 +199,7 @@ mod tests {
         let mut bytes = BytesMut::new();
         records.iter().for_each(|record| record.encode(&mut bytes));
         let append = Append {
-            stream: StreamId::default(),
+            stream: NodeLife::default(),
             seq: 1,
             has_control: true,
             count: 7,

@@ -10,8 +10,8 @@ use super::progress::{
 use super::share::read_membership;
 use super::{Record, SessionProgress, StoredSubscription, StoredWill, kind};
 use crate::wire::{
-    put_count, put_place, put_stream, put_text, read_bool, read_client, read_epoch, read_filter,
-    read_flags, read_list, read_packet_id, read_place, read_stream, read_text, read_u32,
+    put_count, put_life, put_place, put_text, read_bool, read_client, read_epoch, read_filter,
+    read_flags, read_life, read_list, read_packet_id, read_place, read_text, read_u32,
 };
 use crate::{ClientId, DecodeError, Departure, Epoch};
 
@@ -148,12 +148,12 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
             against,
         } => {
             put_head(kind::FENCE, client, *epoch, out);
-            put_stream(out, *against);
+            put_life(out, *against);
         }
         Record::Unfence { client, epoch } => put_head(kind::UNFENCE, client, *epoch, out),
-        Record::Refuse { stream } => {
+        Record::Refuse { life } => {
             out.put_u8(kind::REFUSE);
-            put_stream(out, *stream);
+            put_life(out, *life);
         }
         Record::Lost { .. }
         | Record::Publish(_)
@@ -174,7 +174,7 @@ pub(super) fn decode(kind: u8, buf: &mut Bytes) -> Result<Record, DecodeError> {
             joined: read_list(buf, "joined", read_client_epoch)?,
         }),
         kind::REFUSE => Ok(Record::Refuse {
-            stream: read_stream(buf, "refused stream")?,
+            life: read_life(buf, "refused stream")?,
         }),
         kind::SUBSCRIBE
         | kind::UNSUBSCRIBE
@@ -245,7 +245,7 @@ fn decode_of(
         kind::FENCE => Record::Fence {
             client,
             epoch,
-            against: read_stream(buf, "fenced stream")?,
+            against: read_life(buf, "fenced stream")?,
         },
         kind::UNFENCE => Record::Unfence { client, epoch },
         _ => return Err(DecodeError::new("record kind", "unknown")),

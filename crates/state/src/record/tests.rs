@@ -78,7 +78,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
     round_trip(&Record::Publish(plain));
     round_trip(&Record::Publish(rich));
     round_trip(&Record::Fence {
-        against: StreamId::default(),
+        against: NodeLife::default(),
         client: client("phone"),
         epoch: Epoch(9),
     });
@@ -87,7 +87,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
         epoch: Epoch(9),
     });
     round_trip(&Record::Refuse {
-        stream: StreamId {
+        life: NodeLife {
             node: crate::NodeId(7),
             incarnation: crate::Incarnation {
                 counter: 3,

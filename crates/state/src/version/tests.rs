@@ -17,9 +17,9 @@ use crate::partition::{
 };
 use crate::{
     Binding, ClientId, ClusterId, Cursor, Dedup, Departure, Epoch, Incarnation, Inflight, Laggard,
-    LostTopic, MembershipId, NodeId, PartitionId, Position, Publish, Record, SessionProgress,
-    ShareGroupId, ShareSession, Stage, StateMachine, StoredSubscription, StoredWill, StreamId,
-    Version,
+    LostTopic, MembershipId, NodeId, NodeLife, PartitionId, Position, Publish, Record,
+    SessionProgress, ShareGroupId, ShareSession, Stage, StateMachine, StoredSubscription,
+    StoredWill, Version,
 };
 
 mod order;
@@ -33,7 +33,7 @@ fn phone() -> ClientId {
     ClientId(Text::from_static("phone"))
 }
 
-const STREAM: StreamId = StreamId {
+const STREAM: NodeLife = NodeLife {
     node: NodeId(7),
     incarnation: Incarnation {
         counter: 3,
@@ -215,7 +215,7 @@ fn records() -> Vec<Record> {
             client: phone(),
             epoch: EPOCH,
         },
-        Record::Refuse { stream: STREAM },
+        Record::Refuse { life: STREAM },
         Record::Lost {
             partition: PLACE.0,
             topics: vec![LostTopic {

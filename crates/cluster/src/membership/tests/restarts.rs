@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use magpie_state::control::{ControlState, Member, MemberState};
-use magpie_state::{Incarnation, NodeId, StreamId};
+use magpie_state::{Incarnation, NodeId, NodeLife};
 
 use super::harness::{Nodes, eventually};
 use crate::membership::proto::formation_client::FormationClient;
@@ -158,7 +158,7 @@ fn a_node_without_quorum_is_not_ready_and_heals() {
 fn a_silent_member_is_declared_down_and_comes_back_with_a_new_life() {
     let mut nodes = Nodes::three();
     let silent = nodes.control_leader();
-    let life = nodes.node(silent).membership.stream();
+    let life = nodes.node(silent).membership.life();
     nodes.kill(silent);
     let others: Vec<u64> = nodes.running.keys().copied().collect();
     for other in &others {
@@ -176,7 +176,7 @@ fn a_silent_member_is_declared_down_and_comes_back_with_a_new_life() {
     nodes.start(silent);
     nodes.all_ready();
     nodes.know(&nodes.ids());
-    let new = nodes.node(silent).membership.stream();
+    let new = nodes.node(silent).membership.life();
     assert!(
         nodes
             .node(others[0])
@@ -205,7 +205,7 @@ fn a_restored_directory_is_fenced() {
 fn a_wiped_node_takes_the_place_of_its_former_self() {
     let mut nodes = Nodes::three();
     let former = nodes.node(2).id();
-    let former_life = nodes.node(2).membership.stream();
+    let former_life = nodes.node(2).membership.life();
     nodes.wipe(2);
     nodes.start(2);
     nodes.all_ready();
@@ -230,8 +230,8 @@ fn a_wiped_node_takes_the_place_of_its_former_self() {
 #[test]
 fn a_life_declared_down_while_it_goes_on_stops() {
     let nodes = Nodes::three();
-    let victim = nodes.node(2).membership.stream();
-    let StreamId { node, incarnation } = victim;
+    let victim = nodes.node(2).membership.life();
+    let NodeLife { node, incarnation } = victim;
     let down = magpie_state::control::ControlCommand::Down { node, incarnation };
     let asked = nodes.node(1);
     let (index, _) = asked.block_on(asked.membership.propose(down)).unwrap();

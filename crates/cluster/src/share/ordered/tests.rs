@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use magpie_codec::Text;
 use magpie_state::partition::{Append, PartitionCommand, PartitionState};
 use magpie_state::{
-    ClientId, Epoch, Incarnation, NodeId, Record, ShareSession, StateMachine as _, StreamId,
+    ClientId, Epoch, Incarnation, NodeId, NodeLife, Record, ShareSession, StateMachine as _,
 };
 use proptest::prelude::*;
 
@@ -19,7 +19,7 @@ const WINDOW: usize = 3;
 /// Messages of one fetch: fewer than there may be.
 const FETCHED: usize = 2;
 
-const STREAM: StreamId = StreamId {
+const STREAM: NodeLife = NodeLife {
     node: NodeId(7),
     incarnation: Incarnation {
         counter: 1,

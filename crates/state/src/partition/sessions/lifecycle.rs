@@ -9,7 +9,7 @@ use super::super::{PartitionLimits, answer};
 use super::session::{Attachment, DelayedWill, NEVER, Session, Will};
 use super::{Effect, Sessions, cursors, key, tables};
 use crate::partition::events::Happening;
-use crate::{ClientId, Departure, Epoch, Inflight, Publish, SessionProgress, StoredWill, StreamId};
+use crate::{ClientId, Departure, Epoch, Inflight, NodeLife, Publish, SessionProgress, StoredWill};
 
 /// The most Sessions that one tick is about: more wait for the next, so that none takes long. Replicas agree on it.
 const DUE_PER_TICK_MAX: usize = 4096;
@@ -41,7 +41,7 @@ pub(in super::super) struct Attaching {
 pub(in super::super) struct NewConnection<'a> {
     pub(in super::super) client: &'a ClientId,
     pub(in super::super) epoch: Epoch,
-    pub(in super::super) holder: StreamId,
+    pub(in super::super) holder: NodeLife,
     pub(in super::super) clean_start: bool,
     pub(in super::super) session_expiry_s: u32,
     pub(in super::super) will: Option<&'a StoredWill>,
@@ -209,11 +209,11 @@ impl Sessions {
     }
 
     /// Ends connections that a node held in a life that is over: so many at once. The life is a holder until all are ended.
-    pub(in super::super) fn end_stream(&mut self, stream: StreamId, changed: &mut Changed) {
-        let is_over = |of: StreamId| {
-            of.node == stream.node && of.incarnation.counter <= stream.incarnation.counter
+    pub(in super::super) fn end_life(&mut self, life: NodeLife, changed: &mut Changed) {
+        let is_over = |of: NodeLife| {
+            of.node == life.node && of.incarnation.counter <= life.incarnation.counter
         };
-        let over: Vec<StreamId> = self.cohorts.streams().filter(|of| is_over(*of)).collect();
+        let over: Vec<NodeLife> = self.cohorts.lives().filter(|of| is_over(*of)).collect();
         if over.is_empty() {
             return;
         }
@@ -234,8 +234,8 @@ impl Sessions {
             self.gone(number, Departure::Unclean, Happening::NodeLost, changed);
         }
         if is_last {
-            for stream in over {
-                self.cohorts.end(stream, changed);
+            for life in over {
+                self.cohorts.end(life, changed);
             }
         }
     }

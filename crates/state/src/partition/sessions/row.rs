@@ -7,8 +7,8 @@ use crate::record::{
     StoredSubscription, put_cursors, put_inflight, put_subscription, read_cursors, read_inflight,
 };
 use crate::wire::{
-    finish, put_bytes, put_count, put_stream, put_text, read_bytes, read_epoch, read_flags,
-    read_list, read_stream, read_text, read_u8, read_u32, read_u64,
+    finish, put_bytes, put_count, put_life, put_text, read_bytes, read_epoch, read_flags,
+    read_life, read_list, read_text, read_u8, read_u32, read_u64,
 };
 use crate::{ClientId, DecodeError};
 
@@ -46,7 +46,7 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     out.put_u64_le(session.ends_at);
     if let Some(attachment) = attachment {
         out.put_u64_le(attachment.epoch.0);
-        put_stream(&mut out, attachment.holder);
+        put_life(&mut out, attachment.holder);
     }
     if let Some(will) = will {
         out.put_u32_le(will.delay_s);
@@ -84,7 +84,7 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
     if flags & ATTACHED != 0 {
         session.attachment = Some(Box::new(Attachment {
             epoch: read_epoch(buf)?,
-            holder: read_stream(buf, "holder")?,
+            holder: read_life(buf, "holder")?,
             is_joined: flags & JOINED != 0,
             will: match flags & WILL {
                 0 => None,

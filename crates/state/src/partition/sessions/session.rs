@@ -6,7 +6,7 @@ use magpie_codec::{SubscriptionOptions, Text, TopicFilter};
 
 use super::cursors;
 use crate::record::StoredSubscription;
-use crate::{ClientId, Cursor, Epoch, Inflight, PartitionId, Position, StreamId};
+use crate::{ClientId, Cursor, Epoch, Inflight, NodeLife, PartitionId, Position};
 
 /// Time on the partition's clock that never comes.
 pub(super) const NEVER: u64 = u64::MAX;
@@ -37,7 +37,7 @@ pub(super) struct Session {
 #[derive(Debug)]
 pub(super) struct Attachment {
     pub(super) epoch: Epoch,
-    pub(super) holder: StreamId,
+    pub(super) holder: NodeLife,
     /// Member of the holder's cohort.
     pub(super) is_joined: bool,
     pub(super) will: Option<Will>,
@@ -105,7 +105,7 @@ impl Session {
         ClientId(Text::try_from(&*self.client).expect("it was a client id"))
     }
 
-    pub(super) fn attached(&self) -> Option<(Epoch, StreamId)> {
+    pub(super) fn attached(&self) -> Option<(Epoch, NodeLife)> {
         let attachment = self.attachment.as_ref()?;
         Some((attachment.epoch, attachment.holder))
     }

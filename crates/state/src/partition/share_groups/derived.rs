@@ -7,7 +7,7 @@ use magpie_codec::{QoS, TopicFilter, TopicName};
 
 use super::{ShareGroup, ShareMember, ShareMemberId};
 use crate::partition::sessions::interest::Interest;
-use crate::{ClientId, MembershipId, Position, ShareGroupId, StreamId};
+use crate::{ClientId, MembershipId, NodeLife, Position, ShareGroupId};
 
 /// A message of a share group that a connection has.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(super) struct Derived {
     /// Groups with messages that nobody has.
     pub(super) with_returned: BTreeSet<ShareGroupId>,
     /// What connections have, in the order in which it was dealt to each node.
-    dealt: BTreeSet<(StreamId, u64, Position, MembershipId)>,
+    dealt: BTreeSet<(NodeLife, u64, Position, MembershipId)>,
     by_topic: Interest,
     numbers: HashMap<u32, ShareGroupId, foldhash::fast::FixedState>,
     last_number: u32,
@@ -110,7 +110,7 @@ impl Derived {
         position: Position,
         member: MembershipId,
     ) {
-        self.dealt.insert((at.stream, dealt, position, member));
+        self.dealt.insert((at.life, dealt, position, member));
     }
 
     /// The reverse.
@@ -121,18 +121,18 @@ impl Derived {
         position: Position,
         member: MembershipId,
     ) {
-        self.dealt.remove(&(at.stream, dealt, position, member));
+        self.dealt.remove(&(at.life, dealt, position, member));
     }
 
     pub(super) fn dealt_to(
         &self,
         groups: &BTreeMap<ShareGroupId, ShareGroup>,
-        stream: StreamId,
+        life: NodeLife,
         after: u64,
         limit: usize,
     ) -> (Vec<Dealt>, u64, bool) {
-        let from = (stream, after, LAST, MembershipId(LAST));
-        let to = (stream, u64::MAX, LAST, MembershipId(LAST));
+        let from = (life, after, LAST, MembershipId(LAST));
+        let to = (life, u64::MAX, LAST, MembershipId(LAST));
         let mut found: Vec<Dealt> = Vec::new();
         let mut entry = after;
         for (_, dealt, position, member) in self

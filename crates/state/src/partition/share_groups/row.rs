@@ -14,7 +14,7 @@ use super::group::{Open, ShareGroup, ShareMember};
 use crate::partition::table;
 use crate::record::{put_session, read_membership, read_position, read_session};
 use crate::wire::{
-    put_stream, put_text, read_filter, read_qos, read_stream, read_topic, read_u8, read_u64,
+    put_life, put_text, read_filter, read_life, read_qos, read_topic, read_u8, read_u64,
 };
 use crate::{DecodeError, MembershipId, Position, ShareGroupId};
 
@@ -92,7 +92,7 @@ pub(super) fn value(groups: &Groups, key: &[u8]) -> Option<Vec<u8>> {
             put_session(&mut out, member.session.as_ref());
             out.put_u8(u8::from(member.at.is_some()));
             if let Some(at) = member.at {
-                put_stream(&mut out, at.stream);
+                put_life(&mut out, at.life);
                 out.put_u64_le(at.member);
             }
         }
@@ -144,7 +144,7 @@ pub(super) fn load(
             let at = match read_u8(&mut value, "share member")? {
                 0 => None,
                 _ => Some(ShareMemberId {
-                    stream: read_stream(&mut value, "share member")?,
+                    life: read_life(&mut value, "share member")?,
                     member: read_u64(&mut value, "share member")?,
                 }),
             };

@@ -331,7 +331,7 @@ fn what_a_limit_removes_is_told_to_all_partitions_and_counted_for_those_who_wait
     // From a node it would be a lie.
     sessions.send(A1, &records);
     assert_eq!(sessions.session("early").unwrap().lost, 0);
-    sessions.send(StreamId::outbox(HERE), &records);
+    sessions.send(NodeLife::outbox(HERE), &records);
     let count = |id| sessions.session(id).unwrap().lost;
     let counts = ["early", "both", "between", "late", "other"].map(count);
     // The third waited for one of the two, which is not known that exactly.
@@ -376,7 +376,7 @@ fn one_retained_topic_too_many_is_refused_and_those_that_are_there_are_replaced(
     // Of QoS 0, and from an outbox, it is delivered and not kept.
     let index = replica.index + 1;
     replica.send(A1, &[retain("c", QoS::AtMostOnce, b"1".to_vec(), None)]);
-    replica.send(StreamId::outbox(THERE), &[at_1("c", b"1")]);
+    replica.send(NodeLife::outbox(THERE), &[at_1("c", b"1")]);
     assert_eq!(
         [index, index + 1].map(|it| replica.state.skip(it)),
         [Skip::Nothing; 2]

@@ -17,7 +17,7 @@ use op::{Op, at, op, place};
 use world::{Model, World};
 
 const CLIENTS: [&str; 3] = ["c0", "c1", "c2"];
-const STREAMS: [StreamId; 4] = [A1, A2, B1, stream(3, 1)];
+const STREAMS: [NodeLife; 4] = [A1, A2, B1, stream(3, 1)];
 /// The topics of a filter with a wildcard are in both partitions.
 const FILTERS: [(&str, &[PartitionId]); 3] =
     [("t", &[HERE]), ("u", &[THERE]), ("+", &[HERE, THERE])];
@@ -157,7 +157,7 @@ impl Pair {
             Op::EndStream { stream } => {
                 let stream = STREAMS[stream];
                 self.real.apply(&PartitionCommand::EndStream { stream });
-                self.model.end_stream(stream);
+                self.model.end_life(stream);
             }
             Op::LoseWaiting {
                 client,
@@ -228,7 +228,7 @@ impl Pair {
     fn attach(
         &mut self,
         client: &'static str,
-        stream: StreamId,
+        stream: NodeLife,
         clean_start: bool,
         expiry_s: u32,
         will_delay_s: Option<u32>,
@@ -430,7 +430,7 @@ impl Pair {
         begins.collect()
     }
 
-    fn floors(&mut self, stream: StreamId, floors: [(PartitionId, u64); 2], joined: Option<usize>) {
+    fn floors(&mut self, stream: NodeLife, floors: [(PartitionId, u64); 2], joined: Option<usize>) {
         if self.model.over.contains(&stream) {
             return;
         }
@@ -522,7 +522,7 @@ impl Pair {
             }),
             ..plain
         };
-        let outbox = StreamId::outbox(THERE);
+        let outbox = NodeLife::outbox(THERE);
         let outcome = self.real.send(outbox, &[Record::Publish(publish)]);
         let known = self
             .model
@@ -553,7 +553,7 @@ impl Pair {
             Some(number) => drop(numbers.remove(&number)),
             None => numbers.clear(),
         }
-        self.real.send(StreamId::outbox(THERE), &[record]);
+        self.real.send(NodeLife::outbox(THERE), &[record]);
     }
 }
 

@@ -77,7 +77,7 @@ fn the_end_of_a_session_releases_all_of_it() {
         keys.filter(|key| key[0] == table::RECEIVED).count()
     };
     assert_eq!(rows(&replica), 1);
-    replica.send(StreamId::outbox(THERE), &[release(SESSION, None)]);
+    replica.send(NodeLife::outbox(THERE), &[release(SESSION, None)]);
     assert_eq!(rows(&replica), 0);
 }
 
@@ -93,7 +93,7 @@ fn a_newer_incarnation_begins_anew_and_the_older_is_refused() {
     );
     let late = replica.send(A1, &[exactly_once(Epoch(5), SESSION, 2)]);
     assert_eq!((late.refused, late.repeated), (vec![0], Vec::new()));
-    replica.send(StreamId::outbox(THERE), &[release(SESSION, None)]);
+    replica.send(NodeLife::outbox(THERE), &[release(SESSION, None)]);
     let again = replica.send(B1, &[exactly_once(newer, newer, 1)]);
     assert_eq!(again.repeated, [0], "a late end of the older one");
 }

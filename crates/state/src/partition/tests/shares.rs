@@ -8,7 +8,7 @@ use crate::record::ShareSession;
 use crate::{MembershipId, ShareGroupId};
 
 const SHARED: &str = "$share/g/chat/+";
-const NODES: [StreamId; 2] = [A1, B1];
+const NODES: [NodeLife; 2] = [A1, B1];
 
 fn join(member: u64, qos: QoS, session: Option<ShareSession>) -> Record {
     Record::JoinShare {
@@ -91,7 +91,7 @@ impl Replica {
     }
 
     /// What connections of a node have, from the beginning: by connection and position. Every replica tells the same.
-    fn dealt(&self, stream: StreamId) -> Vec<(u64, Position)> {
+    fn dealt(&self, stream: NodeLife) -> Vec<(u64, Position)> {
         let (dealt, _, has_more) = self.state.dealt_to(stream, 0, usize::MAX);
         assert!(!has_more);
         let loaded = self.reloaded();
@@ -105,7 +105,7 @@ impl Replica {
 }
 
 /// A node that only publishes.
-const A2B: StreamId = stream(3, 1);
+const A2B: NodeLife = stream(3, 1);
 
 /// A peer may write what reads like two share names.
 #[test]

@@ -266,7 +266,7 @@ fn a_fence_refuses_older_connections_until_their_node_has_closed_them() {
 fn what_a_refused_life_held_stays_until_it_is_ended() {
     let mut replica = Replica::default();
     let held = replica.attach(A1, 1, "phone");
-    replica.append(B1, 1, &[Record::Refuse { stream: A1 }]);
+    replica.append(B1, 1, &[Record::Refuse { life: A1 }]);
     assert_eq!(
         replica.append(A1, 2, &[publish("phone", held.epoch)]),
         AppendAnswer::Ended
@@ -285,7 +285,7 @@ fn what_a_refused_life_held_stays_until_it_is_ended() {
 
     let mut replica = Replica::default();
     replica.attach(A1, 1, "phone");
-    replica.append(B1, 1, &[Record::Refuse { stream: A1 }]);
+    replica.append(B1, 1, &[Record::Refuse { life: A1 }]);
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     assert!(!replica.state.holders().contains(&A1));
     assert_eq!(replica.attach(B1, 2, "phone").superseded, None);

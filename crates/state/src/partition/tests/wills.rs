@@ -184,7 +184,7 @@ fn batches_of_the_outbox_are_numbered_for_each_target_and_go_when_they_are_done(
 #[test]
 fn an_outbox_is_no_node() {
     let mut replica = Replica::configured();
-    let outbox = StreamId::outbox(THERE);
+    let outbox = NodeLife::outbox(THERE);
     let fence = Record::Fence {
         client: client("phone"),
         epoch: Epoch(9),

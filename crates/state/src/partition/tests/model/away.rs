@@ -3,7 +3,7 @@
 use super::*;
 
 /// A node that holds none of them.
-const OTHER: StreamId = stream(9, 1);
+const OTHER: NodeLife = stream(9, 1);
 
 impl Pair {
     pub(super) fn subscribe_away(

@@ -72,8 +72,8 @@ impl Model {
         client >= 2
     }
 
-    fn stream(&self, node: usize) -> StreamId {
-        let StreamId { node: id, .. } = NODES[node];
+    fn stream(&self, node: usize) -> NodeLife {
+        let NodeLife { node: id, .. } = NODES[node];
         stream(id.0, 1 + self.lives[node])
     }
 
