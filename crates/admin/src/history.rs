@@ -45,10 +45,10 @@ pub(crate) struct Minute {
 
 /// As one node has seen it.
 #[derive(Default)]
-pub(crate) struct History(Mutex<Inner>);
+pub(crate) struct History(Mutex<Timeline>);
 
 #[derive(Default)]
-struct Inner {
+struct Timeline {
     /// The oldest first.
     minutes: VecDeque<Minute>,
     /// What each node had counted at the end of the last minute.
@@ -74,7 +74,7 @@ impl History {
     }
 }
 
-impl Inner {
+impl Timeline {
     fn record(&mut self, at_ms: u64, loads: &[NodeLoad]) {
         let mut minute = Minute {
             at_ms,

@@ -20,7 +20,7 @@ pub use event::{Change, Refusal, What};
 use event::Line;
 use flood::Flood;
 use parking_lot::Mutex;
-use writer::{AuditFile, Message, Shared};
+use writer::{AuditFile, Message, WriterSignals};
 
 /// Messages to the writer that may wait.
 const QUEUE: usize = 4096;
@@ -32,15 +32,15 @@ const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// The audit log of one node. Cheap to clone.
 #[derive(Clone)]
 pub struct Audit {
-    inner: Arc<Inner>,
+    inner: Arc<Recorder>,
 }
 
-struct Inner {
+struct Recorder {
     flood: Mutex<Flood>,
     /// `None`: no file, only tracing.
     writer: Option<SyncSender<Message>>,
     /// With the thread that writes.
-    shared: Arc<Shared>,
+    signals: Arc<WriterSignals>,
     node: String,
 }
 
@@ -73,13 +73,13 @@ impl Audit {
         let file = AuditFile::open(path)
             .map_err(|error| Error::Open(path.display().to_string(), error))?;
         let (sender, receiver) = sync_channel(QUEUE);
-        let shared = Arc::new(Shared::default());
-        let written = Arc::clone(&shared);
+        let signals = Arc::new(WriterSignals::default());
+        let written = Arc::clone(&signals);
         std::thread::Builder::new()
             .name(String::from("audit"))
             .spawn(move || file.write_all_of(&receiver, &written))
             .map_err(Error::Thread)?;
-        Self::new(node, Some(sender), shared).swept()
+        Self::new(node, Some(sender), signals).swept()
     }
 
     /// An operator's change, whatever came of it.
@@ -100,7 +100,7 @@ impl Audit {
 
     /// Opens the file anew, after something has moved it away.
     pub fn reopen(&self) {
-        self.inner.shared.is_moved.store(true, Ordering::Release);
+        self.inner.signals.is_moved.store(true, Ordering::Release);
         self.send(Message::Reopen);
     }
 
@@ -113,15 +113,15 @@ impl Audit {
         let _ = is_done.recv_timeout(within);
     }
 
-    fn new(node: &str, writer: Option<SyncSender<Message>>, shared: Arc<Shared>) -> Self {
+    fn new(node: &str, writer: Option<SyncSender<Message>>, signals: Arc<WriterSignals>) -> Self {
         for what in What::ALL {
             count(what, 0);
         }
         Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(Recorder {
                 flood: Mutex::default(),
                 writer,
-                shared,
+                signals,
                 node: node.to_owned(),
             }),
         }
@@ -155,14 +155,14 @@ impl Audit {
         if self.inner.writer.is_none() {
             return;
         }
-        if self.inner.shared.waiting.fetch_add(1, Ordering::Relaxed) >= QUEUE_REFUSALS {
-            self.inner.shared.waiting.fetch_sub(1, Ordering::Relaxed);
+        if self.inner.signals.waiting.fetch_add(1, Ordering::Relaxed) >= QUEUE_REFUSALS {
+            self.inner.signals.waiting.fetch_sub(1, Ordering::Relaxed);
             writer::lost();
             return;
         }
         let line = Line::of_refusal(&self.inner.node, refusal, repeated);
         if !self.send(Message::Refusal(line)) {
-            self.inner.shared.waiting.fetch_sub(1, Ordering::Relaxed);
+            self.inner.signals.waiting.fetch_sub(1, Ordering::Relaxed);
         }
     }
 

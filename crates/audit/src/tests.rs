@@ -163,13 +163,13 @@ fn a_rotation_is_not_missed_when_there_is_no_room_to_tell_of_it() {
     let log = AuditFile::open(&path).unwrap();
     let moved = directory.path().join("audit.1");
     std::fs::rename(&path, &moved).unwrap();
-    let shared = Shared::default();
-    shared.is_moved.store(true, Ordering::Release);
+    let signals = WriterSignals::default();
+    signals.is_moved.store(true, Ordering::Release);
     let (sender, receiver) = sync_channel(1);
     let line = Line::of_change("n1", &change("after"));
     sender.send(Message::Change(line)).unwrap();
     drop(sender);
-    log.write_all_of(&receiver, &shared);
+    log.write_all_of(&receiver, &signals);
     assert_eq!(lines(&moved).len(), 0);
     assert_eq!(lines(&path)[0]["target"], "after");
 }

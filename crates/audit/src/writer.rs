@@ -36,7 +36,7 @@ pub(crate) fn lost() {
 
 /// What the handles and the thread share.
 #[derive(Default)]
-pub(crate) struct Shared {
+pub(crate) struct WriterSignals {
     /// Refusals in the queue.
     pub(crate) waiting: AtomicUsize,
     /// The file is to be opened anew before the next line. Not by a message alone: the queue may be full when it is asked for.
@@ -60,15 +60,15 @@ impl AuditFile {
     }
 
     /// Writes until no handle is left.
-    pub(crate) fn write_all_of(mut self, messages: &Receiver<Message>, shared: &Shared) {
+    pub(crate) fn write_all_of(mut self, messages: &Receiver<Message>, signals: &WriterSignals) {
         while let Ok(message) = messages.recv() {
-            if shared.is_moved.swap(false, Ordering::AcqRel) {
+            if signals.is_moved.swap(false, Ordering::AcqRel) {
                 self.reopen();
             }
             match message {
                 Message::Change(line) => self.write(&line),
                 Message::Refusal(line) => {
-                    shared.waiting.fetch_sub(1, Ordering::Relaxed);
+                    signals.waiting.fetch_sub(1, Ordering::Relaxed);
                     self.write(&line);
                 }
                 Message::Reopen => {}

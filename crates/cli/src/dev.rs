@@ -5,10 +5,10 @@ mod again;
 mod child;
 mod guide;
 mod home;
+mod node_settings;
 mod paint;
 mod plan;
 mod ports;
-mod shared;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

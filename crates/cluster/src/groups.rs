@@ -33,11 +33,11 @@ pub(crate) const fn group_of(partition: PartitionId) -> GroupId {
 /// The groups of this node, as they come and go. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Groups {
-    inner: Arc<Inner>,
+    inner: Arc<LocalReplicas>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct LocalReplicas {
     control: OnceLock<RaftGroup<ControlState>>,
     partitions: RwLock<HashMap<PartitionId, Replica>>,
     generation: watch::Sender<u64>,

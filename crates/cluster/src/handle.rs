@@ -39,10 +39,10 @@ use crate::{
 /// uses.
 #[derive(Clone)]
 pub struct Cluster {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: Arc<Subsystems>,
 }
 
-pub(crate) struct Inner {
+pub(crate) struct Subsystems {
     pub(crate) life: NodeLife,
     pub(crate) membership: Membership,
     pub(crate) tls: Option<Arc<NodeTls>>,

@@ -16,10 +16,10 @@ const FILE: &str = "node.json";
 /// The identity in an open data directory. Cheap to clone. Every change is on disk before it counts.
 #[derive(Clone)]
 pub(crate) struct IdentityFile {
-    inner: Arc<Inner>,
+    inner: Arc<OpenIdentityFile>,
 }
 
-struct Inner {
+struct OpenIdentityFile {
     dir: Arc<DataDir>,
     previous: Incarnation,
     format: AtomicU32,
@@ -113,7 +113,7 @@ impl IdentityFile {
             nonce: draw()?,
         };
         let file = Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(OpenIdentityFile {
                 dir,
                 previous,
                 format,

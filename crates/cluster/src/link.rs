@@ -33,10 +33,10 @@ pub(crate) type OnTaken = Box<dyn FnOnce(DirectOutcome) + Send>;
 /// The links of this node to all others. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Links {
-    inner: Arc<Inner>,
+    inner: Arc<LinkPool>,
 }
 
-struct Inner {
+struct LinkPool {
     channels: Channels,
     /// Bound on the bytes that one link has queued and unacknowledged.
     queue_bytes: usize,
@@ -63,7 +63,7 @@ impl Links {
             count_dropped(qos, 0);
         }
         Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(LinkPool {
                 channels,
                 queue_bytes,
                 deadline,
@@ -139,7 +139,7 @@ impl Links {
     fn queue(&self, node: NodeId) -> LinkQueue {
         let mut links = self.inner.links.lock();
         let start = || {
-            let Inner {
+            let LinkPool {
                 channels,
                 queue_bytes,
                 deadline,

@@ -86,10 +86,10 @@ pub(crate) struct MembershipParts {
 /// This node's part in the cluster. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Membership {
-    inner: Arc<Inner>,
+    inner: Arc<LocalMember>,
 }
 
-struct Inner {
+struct LocalMember {
     config: Arc<Config>,
     file: IdentityFile,
     identity: Arc<Identity>,
@@ -144,7 +144,7 @@ impl Membership {
     /// A group on disk that cannot be opened.
     pub(crate) async fn start(parts: MembershipParts) -> Result<Self, StartError> {
         let this = Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(LocalMember {
                 config: parts.config,
                 file: parts.identity_file,
                 identity: parts.identity,

@@ -80,10 +80,10 @@ impl Drop for Retaining {
 /// Those of one partition. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Newest {
-    shared: Arc<Shared>,
+    shared: Arc<RetainedQueue>,
 }
 
-struct Shared {
+struct RetainedQueue {
     stream: Stream,
     read_index: ReadIndexes,
     log: Log,
@@ -138,7 +138,7 @@ impl Newest {
 
     pub(crate) fn new(stream: Stream, read_index: ReadIndexes, log: Log) -> Self {
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(RetainedQueue {
                 stream,
                 read_index,
                 log,

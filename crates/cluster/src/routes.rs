@@ -31,10 +31,10 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The filters of this node, as they are and as the others know them. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Routes {
-    inner: Arc<Inner>,
+    inner: Arc<RouteAnnouncer>,
 }
 
-struct Inner {
+struct RouteAnnouncer {
     life: NodeLife,
     membership: Membership,
     channels: Channels,
@@ -80,7 +80,7 @@ impl Routes {
         linger: Duration,
         stop: CancellationToken,
     ) -> Self {
-        let inner = Inner {
+        let inner = RouteAnnouncer {
             life,
             membership,
             channels,

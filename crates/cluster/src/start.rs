@@ -19,7 +19,7 @@ use crate::ask::serve_operators;
 use crate::awaited;
 use crate::fatal::FatalSwitch;
 use crate::groups::Groups;
-use crate::handle::{Cluster, DirectFilters, Formed, Inner, TailSlot};
+use crate::handle::{Cluster, DirectFilters, Formed, Subsystems, TailSlot};
 use crate::identity_file::IdentityFile;
 use crate::inspect;
 use crate::leaders::Leaders;
@@ -169,7 +169,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         stop.clone(),
     );
     let cluster = Cluster {
-        inner: Arc::new(Inner {
+        inner: Arc::new(Subsystems {
             life,
             tls,
             routes: Routes::start(

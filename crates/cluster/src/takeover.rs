@@ -64,7 +64,7 @@ const FENCED: &str = "fenced";
 /// Attaches clients of this node, and ends connections that others superseded. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Takeover {
-    inner: Arc<Inner>,
+    inner: Arc<TakeoverState>,
 }
 
 /// What takeovers need to know of their node.
@@ -87,7 +87,7 @@ pub(crate) struct TakeoverParts {
     pub(crate) stop: CancellationToken,
 }
 
-struct Inner {
+struct TakeoverState {
     parts: TakeoverParts,
     partitions: u16,
     detaching: Detaching,
@@ -101,7 +101,7 @@ impl Takeover {
             count(how, 0);
         }
         Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(TakeoverState {
                 parts,
                 partitions,
                 detaching: Detaching::default(),

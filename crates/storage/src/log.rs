@@ -119,12 +119,12 @@ pub struct Recovered {
 /// is durable.
 #[derive(Clone)]
 pub struct Log {
-    shared: Arc<Shared>,
+    shared: Arc<OpenLog>,
     /// Ends the threads when the last handle goes.
     threads: Arc<Threads>,
 }
 
-struct Shared {
+struct OpenLog {
     options: Options,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -165,7 +165,7 @@ impl Log {
             .into_iter()
             .map(|(id, group)| (id, Arc::new(GroupCell::new(GroupId(id), group))))
             .collect();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(OpenLog {
             queue: Queue::new(options.queue_bytes),
             options,
             disk,
@@ -519,7 +519,7 @@ impl Log {
     }
 }
 
-impl Shared {
+impl OpenLog {
     fn group(&self, group: GroupId) -> Option<Arc<GroupCell>> {
         let groups = self.groups.read();
         groups.get(&group.0).cloned()
@@ -566,7 +566,7 @@ fn check_size(payload: &[u8], bytes_max: usize) -> Result<(), Error> {
 struct Threads {
     committer: Mutex<Option<JoinHandle<()>>>,
     keeper: Mutex<Option<JoinHandle<()>>>,
-    shared: Arc<Shared>,
+    shared: Arc<OpenLog>,
 }
 
 impl Threads {

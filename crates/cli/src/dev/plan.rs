@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context as _, bail};
 
 use super::home::Home;
-use super::shared::Shared;
+use super::node_settings::NodeSettings;
 use super::{DevArgs, MQTT_PORT};
 
 /// Who leads which group is for who looks for it.
@@ -59,11 +59,11 @@ impl Plan {
             .map(|number| address(args.cluster_port, number, "--cluster-port"))
             .collect::<Result<Vec<_>, _>>()?
             .join(",");
-        let shared = Shared::new(&args.flags, std::env::vars_os());
-        let is_plain = shared.flags.is_empty() && shared.variables.is_empty();
+        let for_all = NodeSettings::new(&args.flags, std::env::vars_os());
+        let is_plain = for_all.flags.is_empty() && for_all.variables.is_empty();
         let directory = std::env::current_dir().ok().filter(|_| !is_plain);
-        let flags: Vec<String> = websocket(args, &shared)
-            .chain(shared.flags.clone())
+        let flags: Vec<String> = websocket(args, &for_all)
+            .chain(for_all.flags.clone())
             .collect();
         let node = |number: u16| {
             let mqtt = address(args.mqtt_port, number, "--mqtt-port")?;
@@ -88,7 +88,7 @@ impl Plan {
                 "--cluster-secret-file",
                 home.secret_file().display().to_string(),
             );
-            if !shared.says("log_level") {
+            if !for_all.says("log_level") {
                 flag("--log-level", LOG_LEVEL.to_owned());
             }
             let (flags, listeners) = flags_of(&flags, number);
@@ -103,14 +103,14 @@ impl Plan {
                 data_dir,
                 program: program.clone(),
                 directory: directory.clone(),
-                variables: shared.variables.clone(),
+                variables: for_all.variables.clone(),
                 arguments,
             })
         };
         Ok(Self {
             nodes: (0..args.nodes).map(node).collect::<Result<_, _>>()?,
             magpie: typed(&program),
-            ignored: shared.ignored,
+            ignored: for_all.ignored,
         })
     }
 
@@ -158,8 +158,8 @@ impl NodePlan {
 
 /// Flags for MQTT over WebSocket, which the test client of the dashboard speaks. Unless whoever starts it says where: on the usual ports; where those may
 /// belong to others, on free ones, which the dashboard finds.
-fn websocket(args: &DevArgs, shared: &Shared) -> impl Iterator<Item = String> + use<> {
-    let is_told = shared.says("ws_listen");
+fn websocket(args: &DevArgs, for_all: &NodeSettings) -> impl Iterator<Item = String> + use<> {
+    let is_told = for_all.says("ws_listen");
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let is_usual = args.mqtt_port == MQTT_PORT && (WS_PORT..WS_PORT + args.nodes).all(is_free);
     let port = if is_usual { WS_PORT } else { 0 };

@@ -12,11 +12,11 @@ const CACHE_BYTES: usize = 8 << 20;
 /// Commands by log index; the oldest to come is the first to go.
 #[derive(Default)]
 pub(super) struct Cache {
-    inner: Mutex<Inner>,
+    inner: Mutex<CachedCommands>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct CachedCommands {
     commands: HashMap<u64, Bytes, foldhash::fast::RandomState>,
     order: VecDeque<u64>,
     bytes: usize,
@@ -52,6 +52,6 @@ impl Cache {
 
     /// What is cached is of a log that a snapshot replaced.
     pub(super) fn clear(&self) {
-        *self.inner.lock() = Inner::default();
+        *self.inner.lock() = CachedCommands::default();
     }
 }

@@ -35,10 +35,10 @@ const DEADLINES_EVERY: Duration = Duration::from_millis(200);
 /// Messages for one node. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct LinkQueue {
-    inner: Arc<Inner>,
+    inner: Arc<PeerLink>,
 }
 
-struct Inner {
+struct PeerLink {
     node: NodeId,
     channels: Channels,
     bytes_max: usize,
@@ -77,7 +77,7 @@ impl LinkQueue {
             first: 1,
             ..Queue::default()
         });
-        let inner = Inner {
+        let inner = PeerLink {
             node,
             channels,
             bytes_max,

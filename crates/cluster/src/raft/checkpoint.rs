@@ -575,7 +575,7 @@ fn take_change(buffer: &mut BytesMut) -> Option<Change> {
 }
 
 /// A group's checkpoint, shared between its driver and those who send snapshots of it. Readers hold it still.
-pub(super) type Shared = Arc<tokio::sync::RwLock<Checkpoint>>;
+pub(super) type CheckpointLock = Arc<tokio::sync::RwLock<Checkpoint>>;
 
 /// What is known of the checkpoint without waiting for its lock.
 #[derive(Default)]

@@ -52,7 +52,7 @@ impl<M: StateMachine> Observer<M> for () {
 
 /// The library's side of the driver; clones share the state.
 pub(super) struct Driver<M: StateMachine> {
-    shared: Arc<Shared<M>>,
+    shared: Arc<AppliedState<M>>,
 }
 
 impl<M: StateMachine> Clone for Driver<M> {
@@ -64,7 +64,7 @@ impl<M: StateMachine> Clone for Driver<M> {
 }
 
 /// What the driver and the group's handle share.
-pub(super) struct Shared<M: StateMachine> {
+pub(super) struct AppliedState<M: StateMachine> {
     state: RwLock<State<M>>,
     applied: watch::Sender<u64>,
     store: LogStore,
@@ -77,7 +77,7 @@ pub(super) struct Shared<M: StateMachine> {
     /// What the last one passed over.
     jumped: Mutex<Range<u64>>,
     observer: Arc<dyn Observer<M>>,
-    pub(super) checkpoint: checkpoint::Shared,
+    pub(super) checkpoint: checkpoint::CheckpointLock,
     pub(super) latest: Latest,
     /// Held while a snapshot is received and installed: there is one place for it.
     pub(super) receiving: Arc<tokio::sync::Mutex<()>>,
@@ -117,7 +117,7 @@ impl<M: StateMachine> Driver<M> {
         let latest = Latest::default();
         latest.set(meta.clone());
         Ok(Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(AppliedState {
                 store,
                 rows: RwLock::new(checkpoint.rows()),
                 purge_bound: AtomicU64::new(machine.purge_bound()),
@@ -140,14 +140,14 @@ impl<M: StateMachine> Driver<M> {
         })
     }
 
-    pub(super) fn shared(&self) -> &Arc<Shared<M>> {
+    pub(super) fn shared(&self) -> &Arc<AppliedState<M>> {
         &self.shared
     }
 
     /// Stages the checkpoint of another replica in this process.
     async fn copy(
         &self,
-        from: checkpoint::Shared,
+        from: checkpoint::CheckpointLock,
     ) -> io::Result<(Staging, tokio::sync::OwnedMutexGuard<()>)> {
         let receiving = Arc::clone(&self.shared.receiving).lock_owned().await;
         let from = from.read_owned().await;
@@ -171,7 +171,7 @@ impl<M: StateMachine> Driver<M> {
     }
 }
 
-impl<M: StateMachine> Shared<M> {
+impl<M: StateMachine> AppliedState<M> {
     /// Reads the applied state. Writers wait meanwhile.
     pub(super) fn with_state<R>(&self, read: impl FnOnce(&M) -> R) -> R {
         let state = self.state.read();

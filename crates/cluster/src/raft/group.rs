@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::any_driver::{AnyDriver, Raft};
 use super::checkpoint;
 use super::config::Config;
-use super::driver::{Driver, Observer, Shared};
+use super::driver::{AppliedState, Driver, Observer};
 use super::entry::{Command, Types};
 use super::log_store::LogStore;
 use super::metrics::{Metrics, Replication};
@@ -105,7 +105,7 @@ pub struct Leadership {
 
 /// Handle to one Raft group; cheap to clone. The group runs until [`stop`](Self::stop).
 pub struct RaftGroup<M: StateMachine> {
-    pub(super) inner: Arc<Inner<M>>,
+    pub(super) inner: Arc<RunningGroup<M>>,
 }
 
 impl<M: StateMachine> Clone for RaftGroup<M> {
@@ -116,11 +116,11 @@ impl<M: StateMachine> Clone for RaftGroup<M> {
     }
 }
 
-pub(super) struct Inner<M: StateMachine> {
+pub(super) struct RunningGroup<M: StateMachine> {
     group: GroupId,
     node: NodeId,
     pub(super) raft: Raft,
-    shared: Arc<Shared<M>>,
+    shared: Arc<AppliedState<M>>,
     store: LogStore,
     registry: Registry,
     config: Arc<Config>,
@@ -192,7 +192,7 @@ impl<M: StateMachine> RaftGroup<M> {
             Arc::clone(&config),
         );
         Ok(Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(RunningGroup {
                 group,
                 node,
                 reads: ReadQueue::start(raft.clone(), config.read_within),
@@ -479,7 +479,7 @@ type Watched = (
 /// Turns the library's metrics into what the rest of the node watches.
 fn watch_raft<M: StateMachine>(
     raft: &Raft,
-    shared: &Arc<Shared<M>>,
+    shared: &Arc<AppliedState<M>>,
     group: GroupId,
     node: NodeId,
     stop: CancellationToken,

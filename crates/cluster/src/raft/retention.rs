@@ -9,12 +9,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::any_driver::Raft;
 use super::config::Config;
-use super::driver::Shared;
+use super::driver::AppliedState;
 use super::log_store::LogStore;
 
 pub(super) struct Retention<M: StateMachine> {
     pub(super) raft: Raft,
-    pub(super) shared: Arc<Shared<M>>,
+    pub(super) shared: Arc<AppliedState<M>>,
     pub(super) store: LogStore,
     pub(super) config: Arc<Config>,
     /// Entries from here on are held; `u64::MAX`: none.

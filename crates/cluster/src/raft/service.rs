@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::any_driver::Raft;
 use super::config::Config;
-use super::driver::Shared;
+use super::driver::AppliedState;
 use super::entry::Types;
 use super::proto::raft_server::{Raft as Calls, RaftServer};
 use super::proto::{
@@ -76,7 +76,7 @@ impl Registry {
         &self,
         group: GroupId,
         raft: Raft,
-        shared: Arc<Shared<M>>,
+        shared: Arc<AppliedState<M>>,
         config: Arc<Config>,
     ) {
         let group_calls = GroupCalls {
@@ -125,7 +125,7 @@ trait Inbound: Send + Sync {
 
 struct GroupCalls<M: StateMachine> {
     raft: Raft,
-    shared: Arc<Shared<M>>,
+    shared: Arc<AppliedState<M>>,
     config: Arc<Config>,
 }
 

@@ -37,7 +37,7 @@ const INSTALL_FACTOR: u32 = 12;
 /// What stands for a snapshot inside this process.
 pub(super) enum SnapshotBody {
     /// This node's checkpoint, from which one can be sent.
-    Checkpoint(checkpoint::Shared),
+    Checkpoint(checkpoint::CheckpointLock),
     /// One that was received whole, with the right to install it.
     Staged(Box<(Staging, OwnedMutexGuard<()>)>),
 }
@@ -46,7 +46,7 @@ pub(super) enum SnapshotBody {
 pub(super) async fn send(
     mut client: Client,
     request: impl FnOnce(ReceiverStream<SnapshotPart>) -> Request<ReceiverStream<SnapshotPart>>,
-    checkpoint: checkpoint::Shared,
+    checkpoint: checkpoint::CheckpointLock,
     log: LogStore,
     carry: Box<dyn Carry>,
     vote: Vote,
@@ -219,7 +219,7 @@ pub(super) struct Received {
 /// Receives a snapshot into the staging area.
 pub(super) async fn receive(
     mut incoming: Streaming<SnapshotPart>,
-    checkpoint: checkpoint::Shared,
+    checkpoint: checkpoint::CheckpointLock,
     receiving: OwnedMutexGuard<()>,
     progress_within: Duration,
 ) -> Result<Received, Status> {

@@ -53,10 +53,10 @@ pub enum Purpose {
 /// All channels of this node. Cheap to clone. Used inside a tokio runtime, on which the connections then run.
 #[derive(Clone)]
 pub struct Channels {
-    inner: Arc<Inner>,
+    inner: Arc<ChannelPool>,
 }
 
-struct Inner {
+struct ChannelPool {
     identity: Arc<Identity>,
     directory: Directory,
     names: Names,
@@ -84,7 +84,7 @@ impl Channels {
         tls: Option<Arc<NodeTls>>,
     ) -> Self {
         Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(ChannelPool {
                 identity,
                 directory,
                 names: Names::default(),

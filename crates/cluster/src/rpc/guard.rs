@@ -47,10 +47,10 @@ type Doorkeeper = Box<dyn Fn(&Peer) -> Result<(), String> + Send + Sync>;
 /// Checks the headers of every call. Cheap to clone.
 #[derive(Clone)]
 pub struct Guard {
-    inner: Arc<Inner>,
+    inner: Arc<CallerChecks>,
 }
 
-struct Inner {
+struct CallerChecks {
     identity: Arc<Identity>,
     doorkeeper: ArcSwapOption<Doorkeeper>,
     logged: Mutex<HashSet<String>>,
@@ -61,7 +61,7 @@ impl Guard {
     #[must_use]
     pub fn new(identity: Arc<Identity>) -> Self {
         Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(CallerChecks {
                 identity,
                 doorkeeper: ArcSwapOption::empty(),
                 logged: Mutex::default(),

@@ -16,11 +16,11 @@ const CHANGES_KEPT: usize = 4096;
 /// The node's interest. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Interest {
-    inner: Arc<Inner>,
+    inner: Arc<VersionedFilters>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct VersionedFilters {
     table: Mutex<Table>,
     version: watch::Sender<u64>,
     /// The version that holds for each partition's tail; none while the tail has no source.

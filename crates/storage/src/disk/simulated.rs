@@ -18,11 +18,11 @@ const PAGE_BYTES: usize = 4096;
 /// `sync_dir` a prefix survives, as on a journaling file system.
 #[derive(Debug, Clone)]
 pub struct SimulatedDisk {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<FileSystem>>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct FileSystem {
     names: BTreeMap<PathBuf, usize>,
     durable_names: BTreeMap<PathBuf, usize>,
     /// `names` after each change that is not durable yet.
@@ -54,9 +54,9 @@ impl SimulatedDisk {
     #[must_use]
     pub fn new(capacity_bytes: u64) -> Self {
         Self {
-            inner: Arc::new(Mutex::new(Inner {
+            inner: Arc::new(Mutex::new(FileSystem {
                 capacity_bytes,
-                ..Inner::default()
+                ..FileSystem::default()
             })),
         }
     }
@@ -107,13 +107,13 @@ impl SimulatedDisk {
             .map(|file| file.after_power_loss(&mut random, keep_in_256))
             .collect();
         Self {
-            inner: Arc::new(Mutex::new(Inner {
+            inner: Arc::new(Mutex::new(FileSystem {
                 durable_names: names.clone(),
                 names,
                 files,
                 capacity_bytes: inner.capacity_bytes,
                 copies_on_write: inner.copies_on_write,
-                ..Inner::default()
+                ..FileSystem::default()
             })),
         }
     }
@@ -127,7 +127,7 @@ impl SimulatedDisk {
         let taken = std::mem::take(&mut *inner);
         inner.operations_left = Some(0);
         Self {
-            inner: Arc::new(Mutex::new(Inner {
+            inner: Arc::new(Mutex::new(FileSystem {
                 operations_left: None,
                 failing_syncs: Default::default(),
                 ..taken
@@ -136,7 +136,7 @@ impl SimulatedDisk {
     }
 }
 
-impl Inner {
+impl FileSystem {
     fn operate(&mut self) -> io::Result<()> {
         match &mut self.operations_left {
             Some(0) => Err(io::Error::other("the simulated machine stopped")),

@@ -15,11 +15,11 @@ type Content = BTreeMap<Bytes, Bytes>;
 /// A store in memory. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryStore {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<Trees>>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct Trees {
     trees: BTreeMap<String, Content>,
     /// As of the last flush.
     durable: BTreeMap<String, Content>,
@@ -55,7 +55,7 @@ impl MemoryStore {
     }
 }
 
-impl Inner {
+impl Trees {
     fn change(&mut self, change: Change) {
         change.apply(&mut self.trees);
         self.since.push(change);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use magpie_failpoint::fail_point;
 
 use super::IDLE_AFTER;
-use super::Shared;
+use super::OpenLog;
 use super::group::{Counted, Entry, Group, GroupCell, Landing, Place};
 use super::queue::{Operation, What, Work};
 use super::record::{HEADER_BYTES, Header, Kind, Position, encode, record_bytes};
@@ -29,7 +29,7 @@ pub(super) const CACHED_ENTRY_BYTES: usize = 2 * size_of::<bytes::Bytes>() + 128
 const WAIT_FOR_ROOM: Duration = Duration::from_millis(50);
 
 pub(super) struct Committer {
-    shared: Arc<Shared>,
+    shared: Arc<OpenLog>,
     segment: Arc<Segment>,
     /// Where the buffer will be written.
     offset: u32,
@@ -53,7 +53,7 @@ struct Cached {
 
 impl Committer {
     /// Continues after the last record found, at `offset` of `segment`; all before is synced.
-    pub(super) fn new(shared: Arc<Shared>, segment: Arc<Segment>, offset: u32) -> Self {
+    pub(super) fn new(shared: Arc<OpenLog>, segment: Arc<Segment>, offset: u32) -> Self {
         Self {
             shared,
             synced: Position::new(segment.number, offset),
@@ -489,7 +489,7 @@ impl Committer {
 }
 
 /// A `done` that panics must not leave a log that accepts and never answers.
-struct StopOnPanic(Arc<Shared>);
+struct StopOnPanic(Arc<OpenLog>);
 
 impl Drop for StopOnPanic {
     fn drop(&mut self) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::Shared;
+use super::OpenLog;
 use super::queue::{Operation, What};
 use super::reserve::Reserve;
 use super::segment::Segment;
@@ -32,7 +32,7 @@ pub(super) struct FreeFile {
 }
 
 pub(super) struct Keeper {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<OpenLog>,
     /// Number of the next segment to prepare.
     next: u32,
     free: Vec<FreeFile>,
@@ -43,7 +43,7 @@ pub(super) struct Keeper {
 
 impl Keeper {
     pub(super) fn new(
-        shared: Arc<Shared>,
+        shared: Arc<OpenLog>,
         next: u32,
         free: Vec<FreeFile>,
         reserve: Reserve,

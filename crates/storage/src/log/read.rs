@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Shared;
+use super::OpenLog;
 use super::group::{Entry, GroupCell, GroupId};
 use super::record::{HEADER_BYTES, Kind, decode_header, record_bytes};
 use super::segment::Segment;
@@ -28,7 +28,7 @@ enum Piece {
 /// The entries `range` of a group as far as they exist, at least one if any does, as many as fit
 /// into `bytes_max` bytes of payload.
 pub(super) fn read(
-    shared: &Shared,
+    shared: &OpenLog,
     group: &GroupCell,
     range: std::ops::Range<u64>,
     bytes_max: usize,
@@ -68,7 +68,7 @@ pub(super) fn read(
 }
 
 fn locate(
-    shared: &Shared,
+    shared: &OpenLog,
     group: &GroupCell,
     range: std::ops::Range<u64>,
     bytes_max: usize,

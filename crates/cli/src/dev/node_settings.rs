@@ -29,7 +29,7 @@ const NOT_SHARED: [(&str, &str); 10] = [
 ];
 
 /// The same for all nodes, but for the ports.
-pub(super) struct Shared {
+pub(super) struct NodeSettings {
     /// Flags of `magpie start`.
     pub(super) flags: Vec<String>,
     /// Variables for settings that have no flag; and those that are no settings, about which the nodes say what is wrong.
@@ -40,13 +40,13 @@ pub(super) struct Shared {
     file: Option<PathBuf>,
 }
 
-impl Shared {
+impl NodeSettings {
     /// `flags` are those of the user; they beat `variables`, and these the configuration file.
     pub(super) fn new(
         flags: &[String],
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Self {
-        let mut shared = Self {
+        let mut settings = Self {
             flags: flags.to_vec(),
             variables: Vec::new(),
             ignored: Vec::new(),
@@ -57,11 +57,11 @@ impl Shared {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
         for (name, value) in variables {
-            shared.add(name, value);
+            settings.add(name, value);
         }
-        shared.file = value_of(&shared.flags, "--config").map(PathBuf::from);
-        shared.add_listeners();
-        shared
+        settings.file = value_of(&settings.flags, "--config").map(PathBuf::from);
+        settings.add_listeners();
+        settings
     }
 
     /// Whether anybody has set this key, which is also a flag.
@@ -134,11 +134,11 @@ mod tests {
 
     use super::*;
 
-    fn shared(flags: &[&str], variables: &[(&str, &str)]) -> Shared {
+    fn settings(flags: &[&str], variables: &[(&str, &str)]) -> NodeSettings {
         let flags: Vec<String> = flags.iter().map(|&flag| flag.to_owned()).collect();
         let variables = variables.iter();
         let variables = variables.map(|&(name, value)| (name.into(), value.into()));
-        Shared::new(&flags, variables)
+        NodeSettings::new(&flags, variables)
     }
 
     #[test]
@@ -151,13 +151,13 @@ mod tests {
             ("MAGPIE_DEFAULTS", "/etc/magpie/defaults.toml"),
             ("HOME", "/"),
         ];
-        let shared = shared(&["--log-level", "warn"], &variables);
+        let settings = settings(&["--log-level", "warn"], &variables);
         let flags = ["--log-level", "warn", "--ws-listen=127.0.0.1:8083"];
-        assert_eq!(shared.flags, flags);
+        assert_eq!(settings.flags, flags);
         let events = (String::from("MAGPIE_CLUSTER__EVENTS"), String::from("true"));
-        assert_eq!(shared.variables, [events]);
+        assert_eq!(settings.variables, [events]);
         let ignored = ["MAGPIE_HTTP_LISTEN has no effect here: use --http-port"];
-        assert_eq!(shared.ignored, ignored);
+        assert_eq!(settings.ignored, ignored);
     }
 
     #[test]
@@ -178,12 +178,12 @@ mod tests {
             (&[&both], &[], &[&both, listener]),
             (&[], &[("MAGPIE_CONFIG", file)], &[&both, listener]),
         ] {
-            let shared = shared(flags, variables);
-            assert_eq!(shared.flags, expected);
-            assert!(shared.says("log_level") && !shared.says("log_format"));
+            let settings = settings(flags, variables);
+            assert_eq!(settings.flags, expected);
+            assert!(settings.says("log_level") && !settings.says("log_format"));
         }
         let own = ["--config", file, "--ws-listen", "127.0.0.1:0"];
-        assert_eq!(shared(&own, &[]).flags, own);
-        assert!(!shared(&["--config"], &[]).says("ws_listen"));
+        assert_eq!(settings(&own, &[]).flags, own);
+        assert!(!settings(&["--config"], &[]).says("ws_listen"));
     }
 }
