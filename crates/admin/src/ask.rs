@@ -137,7 +137,9 @@ pub(crate) fn answerer(state: &SharedState) -> Answerer {
 
 async fn answer(state: &State, kind: &str, question: &[u8]) -> Result<Vec<u8>, Unanswered> {
     match kind {
-        clients::Wanted::KIND => answer_one::<clients::Wanted>(state, question).await,
+        clients::ClientsQuestion::KIND => {
+            answer_one::<clients::ClientsQuestion>(state, question).await
+        }
         kick::Kick::KIND => answer_one::<kick::Kick>(state, question).await,
         acl::preview::Changes::KIND => answer_one::<acl::preview::Changes>(state, question).await,
         alarms::Wrongs::KIND => answer_one::<alarms::Wrongs>(state, question).await,
@@ -146,14 +148,18 @@ async fn answer(state: &State, kind: &str, question: &[u8]) -> Result<Vec<u8>, U
         devices::Owned::KIND => answer_one::<devices::Owned>(state, question).await,
         erase::Kick::KIND => answer_one::<erase::Kick>(state, question).await,
         erase::Retained::KIND => answer_one::<erase::Retained>(state, question).await,
-        online::Wanted::KIND => answer_one::<online::Wanted>(state, question).await,
+        online::OnlineQuestion::KIND => answer_one::<online::OnlineQuestion>(state, question).await,
         receivers::Away::KIND => answer_one::<receivers::Away>(state, question).await,
         receivers::Connected::KIND => answer_one::<receivers::Connected>(state, question).await,
-        subscriptions::Wanted::KIND => answer_one::<subscriptions::Wanted>(state, question).await,
+        subscriptions::SubscriptionsQuestion::KIND => {
+            answer_one::<subscriptions::SubscriptionsQuestion>(state, question).await
+        }
         user_subscriptions::ChangeSubscription::KIND => {
             answer_one::<user_subscriptions::ChangeSubscription>(state, question).await
         }
-        topics::Wanted::KIND => answer_one::<topics::Wanted>(state, question).await,
+        topics::FiltersQuestion::KIND => {
+            answer_one::<topics::FiltersQuestion>(state, question).await
+        }
         trace::Follow::KIND => answer_one::<trace::Follow>(state, question).await,
         _ => Err(Unanswered::Unknown),
     }

@@ -45,12 +45,12 @@ pub struct Fetched {
 
 /// A question.
 #[derive(Clone, Copy)]
-enum Wanted<'a> {
+enum Selection<'a> {
     Matching(&'a Fetch),
     At(&'a [Position]),
 }
 
-impl Wanted<'_> {
+impl Selection<'_> {
     async fn read(self, index: &PartitionIndex) -> std::io::Result<index::Fetched> {
         match self {
             Self::Matching(fetch) => {
@@ -95,7 +95,7 @@ impl Cluster {
         fetch: &'a Fetch,
     ) -> BoxFuture<'a, Result<Fetched, Error>> {
         Box::pin(async move {
-            self.fetch_anywhere(partition, Wanted::Matching(fetch))
+            self.fetch_anywhere(partition, Selection::Matching(fetch))
                 .await
         })
     }
@@ -142,7 +142,7 @@ impl Cluster {
     ) -> BoxFuture<'a, Result<Fetched, Error>> {
         Box::pin(async move {
             let some = &positions[..positions.len().min(POSITIONS_MAX)];
-            self.fetch_anywhere(partition, Wanted::At(some)).await
+            self.fetch_anywhere(partition, Selection::At(some)).await
         })
     }
 
@@ -150,7 +150,7 @@ impl Cluster {
     async fn fetch_anywhere(
         &self,
         partition: PartitionId,
-        wanted: Wanted<'_>,
+        wanted: Selection<'_>,
     ) -> Result<Fetched, Error> {
         let inner = &self.inner;
         let asking = async {

@@ -34,12 +34,12 @@ pub const ENTRY_BYTES: usize = 64;
 
 #[derive(Debug)]
 struct Half<T> {
-    entries: HashMap<Box<str>, Kept<T>, RandomState>,
+    entries: HashMap<Box<str>, CachedMatch<T>, RandomState>,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Kept<T> {
+struct CachedMatch<T> {
     found: Arc<T>,
     bytes: usize,
 }
@@ -68,22 +68,22 @@ impl<T> MatchCache<T> {
             self.generation = generation;
         }
         let topic = topic.as_str();
-        if let Some(kept) = self.young.entries.get(topic) {
-            return Arc::clone(&kept.found);
+        if let Some(cached) = self.young.entries.get(topic) {
+            return Arc::clone(&cached.found);
         }
-        if let Some((topic, kept)) = self.old.take(topic) {
-            let found = Arc::clone(&kept.found);
-            self.keep(topic, kept);
+        if let Some((topic, cached)) = self.old.take(topic) {
+            let found = Arc::clone(&cached.found);
+            self.keep(topic, cached);
             return found;
         }
         let (found, bytes) = find();
         let found = Arc::new(found);
-        let kept = Kept {
+        let cached = CachedMatch {
             found: Arc::clone(&found),
             bytes: bytes.saturating_add(topic.len() + ENTRY_BYTES),
         };
-        if kept.bytes <= self.limits.bytes_max / 2 {
-            self.keep(topic.into(), kept);
+        if cached.bytes <= self.limits.bytes_max / 2 {
+            self.keep(topic.into(), cached);
         }
         found
     }
@@ -110,28 +110,28 @@ impl<T> MatchCache<T> {
     }
 
     /// Puts what is not in the young half into it.
-    fn keep(&mut self, topic: Box<str>, kept: Kept<T>) {
+    fn keep(&mut self, topic: Box<str>, cached: CachedMatch<T>) {
         let CacheLimits {
             entries_max,
             bytes_max,
         } = self.limits;
         if self.young.entries.len() + 1 > entries_max / 2
-            || self.young.bytes + kept.bytes > bytes_max / 2
+            || self.young.bytes + cached.bytes > bytes_max / 2
         {
             self.old = std::mem::take(&mut self.young);
         }
         if entries_max >= 2 {
-            self.young.bytes += kept.bytes;
-            self.young.entries.insert(topic, kept);
+            self.young.bytes += cached.bytes;
+            self.young.entries.insert(topic, cached);
         }
     }
 }
 
 impl<T> Half<T> {
-    fn take(&mut self, topic: &str) -> Option<(Box<str>, Kept<T>)> {
-        let (topic, kept) = self.entries.remove_entry(topic)?;
-        self.bytes -= kept.bytes;
-        Some((topic, kept))
+    fn take(&mut self, topic: &str) -> Option<(Box<str>, CachedMatch<T>)> {
+        let (topic, cached) = self.entries.remove_entry(topic)?;
+        self.bytes -= cached.bytes;
+        Some((topic, cached))
     }
 }
 

@@ -93,7 +93,7 @@ pub(crate) struct Client {
 /// A page of the clients of a node.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Wanted {
+pub(crate) struct ClientsQuestion {
     limit: usize,
     /// Messages that wait (0 unless that is the order), and id.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -113,7 +113,7 @@ pub(crate) struct Part {
     has_more: bool,
 }
 
-impl Wanted {
+impl ClientsQuestion {
     /// The clients of a user, by id.
     pub(super) fn of_user(user: &str, after: Option<String>, limit: usize) -> Self {
         Self {
@@ -126,7 +126,7 @@ impl Wanted {
     }
 }
 
-impl Question for Wanted {
+impl Question for ClientsQuestion {
     const KIND: &'static str = "clients";
     type Answer = Part;
 
@@ -159,7 +159,7 @@ pub(crate) async fn list(
         None => LIMIT_MAX,
     };
     let limit = limit(page.limit, LIMIT_DEFAULT, limit_max);
-    let wanted = Wanted {
+    let wanted = ClientsQuestion {
         limit,
         after: page.after.map(|after| order.place(after)).transpose()?,
         prefix: page.prefix,

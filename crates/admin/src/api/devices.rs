@@ -115,7 +115,7 @@ pub(super) async fn list(
     let cluster = formed(&state)?;
     let limit = page.limit(LIMIT_MAX);
     // One more each, to know whether there are more.
-    let connected = clients::Wanted::of_user(&name, page.after.clone(), limit + 1);
+    let connected = clients::ClientsQuestion::of_user(&name, page.after.clone(), limit + 1);
     let owned = |partitions| Owned {
         user: name.clone(),
         partitions,

@@ -16,7 +16,7 @@ const USERS_MAX: usize = 1000;
 /// What is asked, by whoever uses the API and between nodes.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Wanted {
+pub(crate) struct OnlineQuestion {
     users: Vec<String>,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Online {
     missing: Vec<Missing>,
 }
 
-impl Question for Wanted {
+impl Question for OnlineQuestion {
     const KIND: &'static str = "online";
     type Answer = Vec<String>;
 
@@ -38,7 +38,7 @@ impl Question for Wanted {
 
 pub(super) async fn answer(
     State(state): State<SharedState>,
-    Body(wanted): Body<Wanted>,
+    Body(wanted): Body<OnlineQuestion>,
 ) -> Result<Json<Online>, ApiError> {
     if wanted.users.len() > USERS_MAX {
         let what = format!(

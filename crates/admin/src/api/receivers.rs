@@ -51,7 +51,7 @@ pub(crate) struct Connected {
     topic: String,
     limit: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
-    after: Option<Place>,
+    after: Option<ClientAndFilter>,
 }
 
 /// Subscriptions of clients that are away, whose sessions are in these partitions.
@@ -62,14 +62,14 @@ pub(crate) struct Away {
     partitions: Vec<u16>,
     limit: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
-    after: Option<Place>,
+    after: Option<ClientAndFilter>,
 }
 
-/// Client and filter.
-type Place = (String, String);
+/// The sort key of a receiver; a page begins after one.
+type ClientAndFilter = (String, String);
 
-/// Ordered by place.
-type Found = Vec<(Place, u8)>;
+/// Ordered by client, then by filter.
+type Found = Vec<(ClientAndFilter, u8)>;
 
 impl Question for Connected {
     const KIND: &'static str = "receivers";
@@ -133,7 +133,7 @@ pub(super) async fn list(
     );
     let mut missing = connected.missing;
     ask::add_missing(&mut missing, away.missing);
-    let mut all: BTreeMap<Place, (Option<String>, u8)> = BTreeMap::new();
+    let mut all: BTreeMap<ClientAndFilter, (Option<String>, u8)> = BTreeMap::new();
     for (node, found) in connected.answers {
         let found = found.into_iter();
         all.extend(found.map(|(place, qos)| (place, (Some(node.clone()), qos))));
@@ -165,7 +165,7 @@ fn cursor(last: &Receiver) -> String {
     format!("{} {}{}", last.client.len(), last.client, last.filter)
 }
 
-fn place(after: &str) -> Result<Place, ApiError> {
+fn place(after: &str) -> Result<ClientAndFilter, ApiError> {
     let place = after.split_once(' ').and_then(|(length, rest)| {
         let (client, filter) = rest.split_at_checked(length.parse().ok()?)?;
         Some((client.to_owned(), filter.to_owned()))

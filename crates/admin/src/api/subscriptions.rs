@@ -39,11 +39,11 @@ pub(crate) struct Subscription {
 /// The subscriptions of a client that is connected to the asked node; `None`: it is not.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Wanted {
+pub(crate) struct SubscriptionsQuestion {
     client: String,
 }
 
-impl Question for Wanted {
+impl Question for SubscriptionsQuestion {
     const KIND: &'static str = "subscriptions";
     type Answer = Option<Vec<Subscription>>;
 
@@ -84,7 +84,7 @@ async fn find(state: &SharedState, client: &ClientId) -> Result<Vec<Subscription
     let holder = session.attached.map(|(_, holder)| holder.node);
     // A session that ends with its connection is stored without them: only the node of the connection knows.
     if let Some(holder) = holder.filter(|_| session.session_expiry_s == 0) {
-        let wanted = Wanted {
+        let wanted = SubscriptionsQuestion {
             client: client.to_string(),
         };
         let answer = ask::one(cluster, holder, &wanted).await;

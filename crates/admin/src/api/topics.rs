@@ -46,7 +46,7 @@ struct Topic {
 /// A page of the filters of a node.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Wanted {
+pub(crate) struct FiltersQuestion {
     limit: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     after: Option<String>,
@@ -61,7 +61,7 @@ pub(crate) struct Part {
     has_more: bool,
 }
 
-impl Question for Wanted {
+impl Question for FiltersQuestion {
     const KIND: &'static str = "topics";
     type Answer = Part;
 
@@ -84,7 +84,7 @@ pub(crate) async fn list(
     Asked(page): Asked<Page>,
 ) -> Result<Json<List>, ApiError> {
     let limit = limit(page.limit, LIMIT_DEFAULT, LIMIT_MAX);
-    let wanted = Wanted {
+    let wanted = FiltersQuestion {
         limit,
         after: page.after,
         prefix: page.prefix.unwrap_or_default(),

@@ -33,7 +33,7 @@ const SECONDS_MAX: u64 = 3600;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Wanted {
+pub(crate) struct TraceQuery {
     /// One client.
     client: Option<String>,
     /// Topics that this filter matches.
@@ -94,7 +94,7 @@ enum Line<'a> {
 
 pub(super) async fn follow(
     State(state): State<SharedState>,
-    Asked(asked): Asked<Wanted>,
+    Asked(asked): Asked<TraceQuery>,
 ) -> Result<Response, ApiError> {
     formed(&state)?;
     wanted(

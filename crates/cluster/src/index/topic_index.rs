@@ -13,8 +13,8 @@ use magpie_state::Position;
 use super::columns::{Columns, Placed};
 use super::topics::{Age, Topics};
 
+pub(super) use weigh::SubscribedTopics;
 pub(crate) use weigh::WaitingFor;
-pub(super) use weigh::Wanted;
 
 /// Topics that a search looks at before it rather goes through the messages.
 const TOPICS_LOOKED_AT: usize = 4096;

@@ -4,7 +4,7 @@ use std::io;
 
 use magpie_state::Position;
 
-use super::topic_index::{WaitingFor, Wanted};
+use super::topic_index::{SubscribedTopics, WaitingFor};
 use super::{PLACES, PartitionIndex};
 
 /// Ranges that messages are counted in at once while the place of a cut is looked for.
@@ -94,7 +94,7 @@ impl PartitionIndex {
         mut show: impl FnMut(Position, u32),
     ) -> io::Result<()> {
         self.follow(self.group.applied()).await?;
-        let mut wanted = Wanted::default();
+        let mut wanted = SubscribedTopics::default();
         // Positions are above: the first one of an entry counts, too.
         let mut from = Some(Position(after.0.saturating_sub(1)));
         while let Some(after) = from {

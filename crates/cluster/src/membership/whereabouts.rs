@@ -31,11 +31,11 @@ const WARN_AFTER: Duration = Duration::from_secs(10);
 /// What is known of the members' addresses, by the life in which they had them.
 #[derive(Default)]
 pub(super) struct Whereabouts {
-    places: Mutex<BTreeMap<NodeId, Place>>,
+    places: Mutex<BTreeMap<NodeId, KnownAddress>>,
     warned: Paced,
 }
 
-struct Place {
+struct KnownAddress {
     address: String,
     /// Counter of the life.
     life: u64,
@@ -50,7 +50,7 @@ impl Whereabouts {
         let before = places.get(&node);
         let is_news = before.is_none_or(|place| place.life < life);
         if is_news {
-            let place = Place {
+            let place = KnownAddress {
                 address: address.to_owned(),
                 life,
                 met: before.and_then(|place| place.met),
@@ -62,7 +62,7 @@ impl Whereabouts {
 
     /// A member itself says where it is.
     fn met(&self, node: NodeId, life: u64, address: &str) {
-        let place = Place {
+        let place = KnownAddress {
             address: address.to_owned(),
             life,
             met: Some(Instant::now()),

@@ -151,10 +151,10 @@ struct AllRows {
     checkpoint: OwnedRwLockReadGuard<Checkpoint>,
     log: LogStore,
     carry: Box<dyn Carry>,
-    place: Place,
+    next_rows: NextRows,
 }
 
-enum Place {
+enum NextRows {
     After(Option<Vec<u8>>),
     Log(std::ops::Range<u64>),
 }
@@ -169,29 +169,29 @@ impl AllRows {
             checkpoint,
             log,
             carry,
-            place: Place::After(None),
+            next_rows: NextRows::After(None),
         }
     }
 
     /// The next rows, perhaps none; `None`: that was all. Blocks.
     fn next(&mut self) -> io::Result<Option<Vec<StoredRow>>> {
-        match &mut self.place {
-            Place::After(after) => {
+        match &mut self.next_rows {
+            NextRows::After(after) => {
                 let rows = self.checkpoint.rows_after(after.as_deref(), CHUNK_BYTES)?;
                 for (key, value) in &rows {
                     self.carry.see(key, value).map_err(io::Error::other)?;
                 }
-                self.place = match rows.last() {
-                    Some((last, _)) => Place::After(Some(last.clone())),
+                self.next_rows = match rows.last() {
+                    Some((last, _)) => NextRows::After(Some(last.clone())),
                     None => {
                         let last = self.checkpoint.meta().last_log_id;
                         let end = last.map_or(0, |last| last.index + 1);
-                        Place::Log(self.carry.from().unwrap_or(end)..end)
+                        NextRows::Log(self.carry.from().unwrap_or(end)..end)
                     }
                 };
                 Ok(Some(rows))
             }
-            Place::Log(range) => {
+            NextRows::Log(range) => {
                 // While the checkpoint is held still, nothing that is carried can be purged. What the log does not have although it should
                 // came here by a snapshot, too, and is a row of the checkpoint.
                 range.start = range.start.max(self.log.range().start);

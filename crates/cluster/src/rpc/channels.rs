@@ -61,10 +61,10 @@ struct ChannelPool {
     directory: Directory,
     names: Names,
     tls: Option<Arc<NodeTls>>,
-    open: Mutex<HashMap<(NodeId, Purpose), Kept>>,
+    open: Mutex<HashMap<(NodeId, Purpose), PooledChannel>>,
 }
 
-struct Kept {
+struct PooledChannel {
     channel: PeerChannel,
     dialler: Arc<Dialler>,
 }
@@ -116,27 +116,27 @@ impl Channels {
     #[must_use]
     pub fn to(&self, node: NodeId, purpose: Purpose) -> PeerChannel {
         let mut open = self.inner.open.lock();
-        let kept = open.entry((node, purpose)).or_insert_with(|| {
+        let pooled = open.entry((node, purpose)).or_insert_with(|| {
             let directory = self.inner.directory.clone();
             self.dial(Some(node), move || directory.address(node))
         });
-        kept.channel.clone()
+        pooled.channel.clone()
     }
 
     /// `node` lives: that dials failed before says nothing any more, and the next call to it dials at once. Where only one direction of the
     /// network works, that is one dial more for each time that this is told.
     pub fn heard_from(&self, node: NodeId) {
         let open = self.inner.open.lock();
-        let kept = open.iter().filter(|((other, _), _)| *other == node);
-        kept.for_each(|(_, kept)| kept.dialler.end_pause());
+        let pooled = open.iter().filter(|((other, _), _)| *other == node);
+        pooled.for_each(|(_, pooled)| pooled.dialler.end_pause());
     }
 
     /// `node` is at this address from now on. Connections to its former address are closed: if anybody still answers there, it is another node.
     pub fn move_to(&self, node: NodeId, address: impl Into<String>) {
         if self.inner.directory.set(node, address) {
             let open = self.inner.open.lock();
-            let kept = open.iter().filter(|((other, _), _)| *other == node);
-            kept.for_each(|(_, kept)| kept.dialler.hang_up());
+            let pooled = open.iter().filter(|((other, _), _)| *other == node);
+            pooled.for_each(|(_, pooled)| pooled.dialler.hang_up());
         }
     }
 
@@ -147,10 +147,10 @@ impl Channels {
             return;
         };
         let open = self.inner.open.lock();
-        let kept = open.iter().filter(|((other, _), _)| *other == node);
-        for (_, kept) in kept {
-            *kept.dialler.pause.lock() = Pause::after(PAUSE_MAX, address.clone());
-            kept.dialler.hang_up();
+        let pooled = open.iter().filter(|((other, _), _)| *other == node);
+        for (_, pooled) in pooled {
+            *pooled.dialler.pause.lock() = Pause::after(PAUSE_MAX, address.clone());
+            pooled.dialler.hang_up();
         }
     }
 
@@ -195,7 +195,7 @@ impl Channels {
         &self,
         target: Option<NodeId>,
         address: impl Fn() -> Option<String> + Send + Sync + 'static,
-    ) -> Kept {
+    ) -> PooledChannel {
         let dialler = Arc::new(Dialler {
             address: Box::new(address),
             names: self.inner.names.clone(),
@@ -216,7 +216,7 @@ impl Channels {
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(connector);
         let credentials = Credentials::new(Arc::clone(&self.inner.identity), target);
-        Kept {
+        PooledChannel {
             channel: InterceptedService::new(channel, credentials),
             dialler,
         }

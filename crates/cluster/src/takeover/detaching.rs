@@ -34,7 +34,7 @@ struct UnderWay {
 }
 
 /// Removes it when dropped.
-struct Kept {
+struct HandoverGuard {
     detaching: Detaching,
     client: ClientId,
     epoch: Epoch,
@@ -50,14 +50,14 @@ impl Detaching {
             .cloned()
     }
 
-    fn keep(&self, client: &ClientId, left: Handover) -> Option<Kept> {
+    fn keep(&self, client: &ClientId, left: Handover) -> Option<HandoverGuard> {
         let mut by_client = self.by_client.lock();
         if by_client.len() >= KEPT_MAX && !by_client.contains_key(client) {
             return None;
         }
         let epoch = left.epoch;
         by_client.entry(client.clone()).or_default().push(left);
-        Some(Kept {
+        Some(HandoverGuard {
             detaching: self.clone(),
             client: client.clone(),
             epoch,
@@ -104,7 +104,7 @@ impl Drop for UnderWay {
     }
 }
 
-impl Drop for Kept {
+impl Drop for HandoverGuard {
     fn drop(&mut self) {
         let mut by_client = self.detaching.by_client.lock();
         if let Some(left) = by_client.get_mut(&self.client) {

@@ -9,7 +9,7 @@ use magpie_failpoint::fail_point;
 
 use super::IDLE_AFTER;
 use super::OpenLog;
-use super::group::{Counted, Entry, Group, GroupCell, Landing, Place};
+use super::group::{Counted, Entry, Extent, Group, GroupCell, Landing};
 use super::queue::{Operation, What, Work};
 use super::record::{HEADER_BYTES, Header, Kind, Position, encode, record_bytes};
 use super::segment::Segment;
@@ -39,7 +39,7 @@ pub(super) struct Committer {
     /// The highest watermark in a written record.
     announced: Position,
     /// Where each record of the batch lies, in order.
-    places: Vec<Place>,
+    places: Vec<Extent>,
     cached: VecDeque<Cached>,
     cached_bytes: usize,
 }
@@ -184,7 +184,7 @@ impl Committer {
                         let header = record(Kind::Moved, group.id.0, entry.index, entry.term);
                         self.encode(header, &entry.payload)?;
                     } else {
-                        self.places.push(Place::NONE);
+                        self.places.push(Extent::NONE);
                     }
                 }
             }
@@ -244,7 +244,7 @@ impl Committer {
         match value {
             Some(bytes) => self.encode(record(kind, group.id.0, 0, 0), &bytes),
             None => {
-                self.places.push(Place::NONE);
+                self.places.push(Extent::NONE);
                 Ok(())
             }
         }
@@ -257,7 +257,7 @@ impl Committer {
             self.begin_segment()?;
         }
         let offset = self.end();
-        self.places.push(Place {
+        self.places.push(Extent {
             segment: self.segment.number,
             offset,
             bytes: record_bytes(payload.len()) as u32,
@@ -358,7 +358,7 @@ impl Committer {
         }
     }
 
-    fn land_operation(&mut self, what: &What, places: &mut &[Place]) {
+    fn land_operation(&mut self, what: &What, places: &mut &[Extent]) {
         match what {
             What::Append {
                 group,
@@ -407,7 +407,7 @@ impl Committer {
         }
     }
 
-    fn land_moved(&self, group: &GroupCell, entries: &[(Entry, Slot)], places: &[Place]) {
+    fn land_moved(&self, group: &GroupCell, entries: &[(Entry, Slot)], places: &[Extent]) {
         let mut state = group.lock();
         let mut counts = Counted::default();
         let mut freed = Counted::default();
@@ -431,7 +431,7 @@ impl Committer {
     fn land_register(
         &self,
         group: &GroupCell,
-        places: &mut &[Place],
+        places: &mut &[Extent],
         is_copy: bool,
         register: impl Fn(&mut Group) -> &mut dyn Landing,
     ) {
@@ -531,7 +531,7 @@ fn payloads(batch: &[Operation]) -> impl Iterator<Item = &bytes::Bytes> {
     entries.flatten().map(|entry| &entry.payload)
 }
 
-fn take_front<'a>(places: &mut &'a [Place], count: usize) -> &'a [Place] {
+fn take_front<'a>(places: &mut &'a [Extent], count: usize) -> &'a [Extent] {
     let (front, rest) = places.split_at(count.min(places.len()));
     *places = rest;
     front

@@ -58,7 +58,7 @@ pub struct Purged {
 
 /// Where a record lies that still counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Extent {
     /// 0 if there is no such record.
     pub(super) segment: u32,
     pub(super) offset: u32,
@@ -66,7 +66,7 @@ pub(super) struct Place {
     pub(super) bytes: u32,
 }
 
-impl Place {
+impl Extent {
     pub(super) const NONE: Self = Self {
         segment: 0,
         offset: 0,
@@ -83,13 +83,13 @@ impl Place {
 pub(super) struct Counted(pub(super) Vec<(u32, u64)>);
 
 impl Counted {
-    pub(super) fn one(place: Place) -> Self {
+    pub(super) fn one(place: Extent) -> Self {
         let mut counted = Self::default();
         counted.add(place);
         counted
     }
 
-    pub(super) fn add(&mut self, place: Place) {
+    pub(super) fn add(&mut self, place: Extent) {
         let bytes = u64::from(place.bytes);
         match self.0.last_mut() {
             Some((segment, sum)) if *segment == place.segment => *sum += bytes,
@@ -107,8 +107,8 @@ impl Counted {
 
 impl Slot {
     /// Nowhere, while the entry is not durable.
-    pub(super) fn place(&self) -> Place {
-        Place {
+    pub(super) fn place(&self) -> Extent {
+        Extent {
             segment: self.segment,
             offset: self.offset,
             bytes: record_bytes(self.payload_bytes as usize) as u32,
@@ -121,7 +121,7 @@ impl Slot {
 pub(super) struct Register<T> {
     pub(super) value: Option<T>,
     /// The newest durable record of it, which may hold an older value.
-    pub(super) place: Place,
+    pub(super) place: Extent,
     /// Records of it that wait to become durable.
     queued: u32,
 }
@@ -145,11 +145,11 @@ impl<T> Register<T> {
 pub(super) trait Landing {
     /// A newer record counts now; returns the place of the older. `is_copy` if it holds nothing
     /// new.
-    fn landed(&mut self, place: Place, is_copy: bool) -> Place;
+    fn landed(&mut self, place: Extent, is_copy: bool) -> Extent;
 }
 
 impl<T> Landing for Register<T> {
-    fn landed(&mut self, place: Place, is_copy: bool) -> Place {
+    fn landed(&mut self, place: Extent, is_copy: bool) -> Extent {
         if !is_copy {
             self.queued -= 1;
         }
@@ -161,7 +161,7 @@ impl<T> Default for Register<T> {
     fn default() -> Self {
         Self {
             value: None,
-            place: Place::NONE,
+            place: Extent::NONE,
             queued: 0,
         }
     }
@@ -247,7 +247,7 @@ impl Group {
     pub(super) fn landed(
         &mut self,
         first: u64,
-        places: &[Place],
+        places: &[Extent],
         truncations_before: u64,
     ) -> Counted {
         let mut counts = Counted::default();

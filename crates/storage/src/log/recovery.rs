@@ -13,7 +13,7 @@ use std::sync::mpsc;
 use bytes::Bytes;
 use hashbrown::HashMap;
 
-use super::group::{Group, Place, Purged};
+use super::group::{Extent, Group, Purged};
 use super::keeper::{Fill, FreeFile, create_filled};
 use super::record::{Kind, Position};
 use super::scan::{End, Scan, Scanned, scan};
@@ -402,7 +402,7 @@ fn count_live(
         let mut counted = super::group::Counted::default();
         for place in registers
             .into_iter()
-            .filter(|place: &Place| place.is_some())
+            .filter(|place: &Extent| place.is_some())
         {
             counted.add(place);
         }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::group::Place;
+use super::group::Extent;
 use super::record::{ALIGN, HEADER_BYTES, Header, Kind, Position, decode_header};
 use super::segment::{DATA_START, Segment};
 use crate::error::Error;
@@ -23,7 +23,7 @@ pub(super) struct Scan {
 #[derive(Debug)]
 pub(super) struct Scanned {
     pub(super) header: ScannedHeader,
-    pub(super) place: Place,
+    pub(super) place: Extent,
     pub(super) payload_bytes: u32,
 }
 
@@ -141,7 +141,7 @@ fn scanned(segment: &Segment, offset: usize, header: Header, payload_bytes: usiz
             index: header.index,
             term: header.term,
         },
-        place: Place {
+        place: Extent {
             segment: segment.number,
             offset: offset as u32,
             bytes: super::record::record_bytes(payload_bytes) as u32,

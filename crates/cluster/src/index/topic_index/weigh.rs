@@ -18,7 +18,7 @@ pub(crate) struct WaitingFor {
 
 /// Topics with the position above which their messages wait, as far as numbers of topics have not changed since.
 #[derive(Debug, Default)]
-pub(in super::super) struct Wanted {
+pub(in super::super) struct SubscribedTopics {
     generation: Option<u64>,
     since: hashbrown::HashMap<u32, Position, foldhash::fast::FixedState>,
 }
@@ -49,7 +49,7 @@ impl TopicIndex {
     pub(in super::super) fn show_waiting(
         &self,
         of: &WaitingFor,
-        wanted: &mut Wanted,
+        wanted: &mut SubscribedTopics,
         after: Position,
         upto: Position,
         places_max: u32,
@@ -91,7 +91,7 @@ impl TopicIndex {
     }
 }
 
-impl Wanted {
+impl SubscribedTopics {
     fn follow(&mut self, index: &TopicIndex, of: &WaitingFor) {
         let generation = index.topics.generation();
         if self.generation == Some(generation) {
@@ -158,7 +158,7 @@ mod tests {
             .collect();
         for places in [1, 7, 1000] {
             let (mut shown, mut from) = (Vec::new(), Some(Position::START));
-            let mut wanted = Wanted::default();
+            let mut wanted = SubscribedTopics::default();
             while let Some(after) = from {
                 from = index.show_waiting(
                     &of,
