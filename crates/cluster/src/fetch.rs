@@ -10,7 +10,7 @@ use tonic::Status;
 use crate::groups::Groups;
 use crate::index::{self, PartitionIndex, Records};
 use crate::proto;
-use crate::question::{Again, partition_id};
+use crate::question::{here_or_leader, partition_id};
 use crate::{Cluster, Error, TailItem};
 
 /// Most bytes of records in one answer, unless one record is longer.
@@ -153,33 +153,25 @@ impl Cluster {
         wanted: Selection<'_>,
     ) -> Result<Fetched, Error> {
         let inner = &self.inner;
-        let asking = async {
-            let mut again = Again::new(&inner.leaders);
-            loop {
-                if let Some(index) = inner.groups.index(partition) {
-                    match wanted.read(&index).await {
-                        Ok(fetched) => return Fetched::new(partition, &fetched),
-                        Err(error) => {
-                            tracing::debug!(%partition, %error, "waiting messages not read here");
-                        }
-                    }
+        let deadline = inner.publish_deadline;
+        let here = || async {
+            let index = inner.groups.index(partition)?;
+            match wanted.read(&index).await {
+                Ok(fetched) => Some(Fetched::new(partition, &fetched)),
+                Err(error) => {
+                    tracing::debug!(%partition, %error, "waiting messages not read here");
+                    None
                 }
-                let question = wanted.request(partition);
-                let asking = self.asking();
-                let told = asking.leader(partition, question, inner.publish_deadline);
-                if let Some(reply) = told.await {
-                    return Fetched::of_reply(partition, reply);
-                }
-                again.pause().await;
             }
         };
-        let asked = tokio::select! {
-            () = inner.stop.cancelled() => return Err(Error::Stopping),
-            asked = tokio::time::timeout(inner.publish_deadline, asking) => asked,
+        let leader = || async {
+            let question = wanted.request(partition);
+            let reply = self.asking().leader(partition, question, deadline).await?;
+            Some(Fetched::of_reply(partition, reply))
         };
-        asked.map_err(|_| {
-            Error::NotProposed("waiting messages cannot be read: the partition has no leader")
-        })
+        let late =
+            Error::NotProposed("waiting messages cannot be read: the partition has no leader");
+        here_or_leader(&inner.leaders, &inner.stop, deadline, here, leader, late).await
     }
 }
 

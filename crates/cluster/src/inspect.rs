@@ -14,6 +14,7 @@ use tonic::{Request, Status};
 
 use crate::groups::{Groups, group_of};
 use crate::handle::Cluster;
+use crate::question::partition_id;
 use crate::rpc::MESSAGE_BYTES_MAX;
 use crate::stream::Done;
 use crate::{Attach, Error, Fetch, Fetched, TailItem, proto};
@@ -317,12 +318,11 @@ pub(crate) fn serve_list(
     groups: &Groups,
     request: proto::ListRequest,
 ) -> Result<proto::ListReply, Status> {
-    let partition = u16::try_from(request.partition)
-        .map_err(|_| Status::invalid_argument("no such partition"))?;
+    let partition = partition_id(request.partition)?;
     let after = request.after.map(Text::try_from).transpose();
     let after = after.map_err(|_| Status::invalid_argument("not a client id"))?;
     let group = groups
-        .partition(PartitionId(partition))
+        .partition(partition)
         .ok_or_else(|| Status::failed_precondition("no replica lives here"))?;
     let limit = (request.limit as usize).min(ROWS_MAX);
     let sessions = group.with_state(|state: &PartitionState| {

@@ -1,10 +1,15 @@
-//! Asking a partition something: its leader, once or [again](Again).
+//! How this node asks a partition something.
+//!
+//! A read that a client waits for uses [`here_or_leader`], which tries until a deadline. A duty that runs in rounds asks
+//! [once](Asking::leader): its next round is the retry.
 
 use std::time::Duration;
 
 use magpie_state::{NodeId, PartitionId};
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
+use crate::Error;
 use crate::groups::{Groups, group_of};
 use crate::leaders::{Changes, Leaders};
 use crate::raft::GroupId;
@@ -63,6 +68,42 @@ impl Asking<'_> {
             // One whose machine died is silent, and its connection breaks seconds later.
             () = self.leaders.is_another(group, leader) => None,
         }
+    }
+}
+
+/// Reads from the local replica, else asks the leader, and repeats both until one of them answers.
+///
+/// Each round begins `here` again, because a replica may have appeared or caught up meanwhile.
+///
+/// # Errors
+/// `too_late` when `deadline` has passed; [`Error::Stopping`].
+pub(crate) async fn here_or_leader<T, Here, Leader>(
+    leaders: &Leaders,
+    stop: &CancellationToken,
+    deadline: Duration,
+    here: impl Fn() -> Here,
+    leader: impl Fn() -> Leader,
+    too_late: Error,
+) -> Result<T, Error>
+where
+    Here: Future<Output = Option<T>>,
+    Leader: Future<Output = Option<T>>,
+{
+    let asking = async {
+        let mut again = Again::new(leaders);
+        loop {
+            if let Some(answer) = here().await {
+                return answer;
+            }
+            if let Some(answer) = leader().await {
+                return answer;
+            }
+            again.pause().await;
+        }
+    };
+    tokio::select! {
+        () = stop.cancelled() => Err(Error::Stopping),
+        answer = tokio::time::timeout(deadline, asking) => answer.map_err(|_| too_late),
     }
 }
 

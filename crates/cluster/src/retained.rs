@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::groups::Groups;
 use crate::handle::Cluster;
-use crate::question::{Again, partition_id};
+use crate::question::{here_or_leader, partition_id};
 use crate::{Error, TailItem, proto};
 
 /// A page ends after so many messages ...
@@ -57,41 +57,21 @@ impl Cluster {
     ) -> BoxFuture<'a, Result<RetainedPage, Error>> {
         Box::pin(async move {
             let inner = &self.inner;
-            let reading = async {
-                let mut again = Again::new(&inner.leaders);
-                loop {
-                    let here = read(
-                        &inner.groups,
-                        partition,
-                        filter,
-                        at_least,
-                        after,
-                        LOCAL_WITHIN,
-                    );
-                    if let Some(page) = here.await {
-                        return page;
-                    }
-                    let question = proto::RetainedRequest {
-                        partition: u32::from(partition.0),
-                        filter: filter.as_str().to_owned(),
-                        at_least,
-                        after: after.map(|topic| topic.as_str().to_owned()),
-                    };
-                    let asking = self.asking();
-                    let told = asking.leader(partition, question, APPLIED_WITHIN);
-                    if let Some(page) = told.await.and_then(Page::from_reply) {
-                        return page;
-                    }
-                    again.pause().await;
-                }
+            let (groups, deadline) = (&inner.groups, inner.publish_deadline);
+            let here = || read(groups, partition, filter, at_least, after, LOCAL_WITHIN);
+            let leader = || async {
+                let question = proto::RetainedRequest {
+                    partition: u32::from(partition.0),
+                    filter: filter.as_str().to_owned(),
+                    at_least,
+                    after: after.map(|topic| topic.as_str().to_owned()),
+                };
+                let asking = self.asking();
+                Page::from_reply(asking.leader(partition, question, APPLIED_WITHIN).await?)
             };
-            let page = tokio::select! {
-                () = inner.stop.cancelled() => return Err(Error::Stopping),
-                page = tokio::time::timeout(inner.publish_deadline, reading) => page,
-            };
-            page.map(|page| page.into_items(partition)).map_err(|_| {
-                Error::NotProposed("no replica of a partition tells its retained messages")
-            })
+            let late = Error::NotProposed("no replica of a partition tells its retained messages");
+            let page = here_or_leader(&inner.leaders, &inner.stop, deadline, here, leader, late);
+            Ok(page.await?.into_items(partition))
         })
     }
 }

@@ -12,6 +12,7 @@ use tonic::{Code, Request, Status};
 use super::Takeover;
 use crate::groups::group_of;
 use crate::proto;
+use crate::question::Again;
 use crate::rpc::Purpose;
 use crate::stream::LastWords;
 use crate::stream::Way;
@@ -20,8 +21,6 @@ use crate::stream::Way;
 const FINISH_WITHIN: Duration = Duration::from_secs(3);
 /// A leader that has not answered by then is asked anew, wherever it is by then.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// Pause before somebody is asked again.
-const RETRY_AFTER: Duration = Duration::from_millis(30);
 /// How often messages that wait for a will are looked at, whether it is too late for them.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
@@ -85,7 +84,7 @@ impl Takeover {
     /// Returns when a batch of an outbox is committed in its target, or the node stops.
     async fn sent(&self, way: Way) {
         let parts = &self.inner.parts;
-        let mut leaders = parts.leaders.changes();
+        let mut again = Again::new(&parts.leaders);
         loop {
             let is_sent = match parts.leaders.leader(group_of(way.source)) {
                 Some(leader) if leader == parts.life.node => {
@@ -99,8 +98,7 @@ impl Takeover {
             }
             tokio::select! {
                 () = parts.stop.cancelled() => return,
-                () = leaders.next() => {}
-                () = tokio::time::sleep(RETRY_AFTER) => {}
+                () = again.pause() => {}
             }
         }
     }

@@ -9,7 +9,7 @@ use tonic::{Request, Status};
 
 use super::{Takeover, taken_over};
 use crate::groups::group_of;
-use crate::question::Again;
+use crate::question::here_or_leader;
 use crate::rpc::MESSAGE_BYTES_MAX;
 use crate::{Error, proto};
 
@@ -46,23 +46,15 @@ impl Takeover {
     /// From a replica that has applied the attach of `epoch`.
     async fn read(&self, client: &ClientId, epoch: Epoch) -> Result<Option<StoredSession>, Error> {
         let parts = &self.inner.parts;
-        let loading = async {
-            let mut again = Again::new(&parts.leaders);
-            loop {
-                if let Some(session) = self.load_here(client, epoch, LOCAL_WITHIN).await {
-                    return session;
-                }
-                if let Some(session) = self.load_from_leader(client, epoch).await {
-                    return session;
-                }
-                again.pause().await;
-            }
-        };
-        let session = tokio::select! {
-            () = parts.stop.cancelled() => return Err(Error::Stopping),
-            loaded = tokio::time::timeout(parts.deadline, loading) => loaded,
-        };
-        session.map_err(|_| Error::Unknown("the client's partition does not tell its session"))
+        here_or_leader(
+            &parts.leaders,
+            &parts.stop,
+            parts.deadline,
+            || self.load_here(client, epoch, LOCAL_WITHIN),
+            || self.load_from_leader(client, epoch),
+            Error::Unknown("the client's partition does not tell its session"),
+        )
+        .await
     }
 
     /// From a replica of this node; `None` if there is none, if it is still being copied, or if it lags.
