@@ -1,4 +1,12 @@
-//! One client id, one connection that can act: attaching, and ending what was attached before.
+//! Attaches a new connection to its session, and ends the client's previous connection.
+//!
+//! Only one connection of a client may act at a time. The log of the client's partition decides which: the position of an attach is its
+//! *epoch*, and the highest epoch wins. That protects the session, but messages go to the partitions of their topics, which never see the
+//! attach. A message of the old connection could still commit there after those of the new one, out of order.
+//!
+//! So CONNACK waits until the old connection can append nothing more. Usually its node confirms that, which costs one call. If that node is
+//! silent, the new node commits a *fence* in every partition, which refuses the client's messages of older epochs. Fences are only the
+//! fallback: they cost a commit per partition, and a partition that has one must decode every batch.
 //!
 //! ```text
 //!   new node                    partition of the client            previous node
@@ -14,8 +22,8 @@
 //!   CONNACK
 //! ```
 //!
-//! An attachment outlives its connection until nothing that the connection submitted can commit any more ([`detaching`]). So a newer
-//! connection always finds what it has to keep out.
+//! An attachment outlives its connection until nothing that the connection submitted can still commit ([`detaching`]). Otherwise a newer
+//! connection would find no predecessor, and would neither ask its node nor raise a fence.
 
 mod detaching;
 mod goodbye;
@@ -49,14 +57,14 @@ use pending::{Attaching, Pending};
 
 /// How long a CONNACK waits for the previous node to confirm.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
-/// How long the answer to a newer attach waits for an older one of this node.
+/// How long the answer to a Supersede waits for an older attach on this node. Shorter than [`CONFIRM_WITHIN`], so that it arrives in time.
 const THROUGH_WITHIN: Duration = Duration::from_millis(300);
 /// Pause before a previous node that did not confirm is told again.
 const TELL_AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// A node that was asked to end connections reports back within this time, or not at all.
+/// How long a node may take to close superseded connections. After that, they count as not confirmed.
 const CLOSE_WITHIN: Duration = Duration::from_secs(15);
 
-/// What the previous connection's node told: how far it had got, that the connection is gone, or neither.
+/// Labels of the takeover metric: the previous node handed over its progress, only confirmed the close, or did neither.
 const HANDED_OVER: &str = "handed_over";
 const CONFIRMED: &str = "confirmed";
 const FENCED: &str = "fenced";
@@ -71,14 +79,14 @@ pub(crate) struct Takeover {
 pub(crate) struct TakeoverParts {
     /// This node, in this life.
     pub(crate) life: NodeLife,
-    /// Into each partition.
+    /// Indexed by partition.
     pub(crate) streams: Vec<Stream>,
     pub(crate) membership: Membership,
     pub(crate) groups: Groups,
     pub(crate) leaders: Leaders,
     pub(crate) channels: Channels,
     pub(crate) events: mpsc::Sender<Event>,
-    /// How far outboxes are that this node sends.
+    /// Progress of the outboxes that this node sends, to wait for wills.
     pub(crate) sent: Sent,
     /// Bound on the wait for a stored session.
     pub(crate) deadline: Duration,
@@ -110,7 +118,10 @@ impl Takeover {
         }
     }
 
-    /// Attaches. What was begun goes on to its end when nobody waits for it any more: only then is it safe to let go of it again.
+    /// Attaches a connection, and returns when CONNACK may be sent.
+    ///
+    /// The work runs in its own task, and goes on when the caller gives up. An attach that stopped halfway could still commit, and nobody
+    /// would end its predecessor or detach it.
     pub(crate) async fn attach(&self, attach: Attach) -> Result<Attached, Error> {
         let (client, takeover) = (attach.client.clone(), self.clone());
         let (tell, mut told) = oneshot::channel();
@@ -125,7 +136,7 @@ impl Takeover {
             return outcome.unwrap_or(Err(Error::Stopping));
         }
         told.close();
-        // Told at the last moment.
+        // The outcome may have arrived just before the close. The task will not undo it then, so it must not be dropped.
         told.try_recv()
             .unwrap_or(Err(Error::Unknown("the attach takes too long")))
     }
@@ -134,8 +145,8 @@ impl Takeover {
         let (client, owner) = (attach.client.clone(), attach.owner.clone());
         let usual = self.inner.parts.user_sessions_max;
         let max = attach.user_sessions_max.map_or(usual, u64::from);
-        // A client that does not get in tries again and again. An attempt that is not over yet is waited for, not superseded: otherwise
-        // each would have to keep out the one before.
+        // A client that gets no CONNACK keeps retrying. Wait for an attempt that is still raising fences: if each attempt superseded the
+        // one before, each would need fences of its own.
         let deadline = self.inner.parts.deadline;
         if !self.inner.pending.fenced(&client, deadline).await {
             return Err(Error::NotProposed(
@@ -152,7 +163,7 @@ impl Takeover {
             && self.is_over_quota(&owner, &client, answer.owned, max).await
         {
             metrics::counter!("magpie_user_sessions_refused_total").increment(1);
-            // Nobody had a session here before: it ends as if it had never been.
+            // This attach created the session, so ending it loses nothing.
             self.detach(Detach {
                 client,
                 epoch,
@@ -175,14 +186,14 @@ impl Takeover {
         };
         let (mut outcome, ()) =
             tokio::join!(taking_over, self.let_finish(&client, epoch, &last_words));
-        // Before CONNACK: is this still the newest that was heard of?
+        // A newer connection may have attached while this one waited.
         if attaching.superseded_by() > epoch {
             outcome = Err(taken_over());
         }
         match outcome {
             Ok(()) => Ok(attached),
             Err(error) => {
-                // The connection will be closed: nobody else would let go of its attachment.
+                // The caller never learns the epoch, so it cannot detach.
                 self.detach(attached.undo(client));
                 Err(error)
             }
@@ -238,7 +249,7 @@ impl Takeover {
         answer.ok_or(Error::Unknown("the partition gave no answer to an attach"))
     }
 
-    /// Ends what was attached before, and gets the session.
+    /// Ends the previous connection, then loads the session and adds the progress that was handed over.
     async fn take_over(
         &self,
         client: &ClientId,
@@ -270,7 +281,7 @@ impl Takeover {
         Ok(())
     }
 
-    /// Sees to it that the previous connection can do nothing any more; what it handed over, if it could be asked.
+    /// Returns when the previous connection can append nothing more, with its progress if its node handed that over.
     async fn end_previous(
         &self,
         client: &ClientId,
@@ -281,7 +292,8 @@ impl Takeover {
         let holder = superseded.holder;
         let ours = self.inner.parts.life;
         if holder.node == ours.node && holder != ours {
-            // An earlier life of this very node: the process is gone, and its stream was ended by this one's first batch.
+            // An earlier life of this node held it, so there is nobody to ask. Its last batches may still commit in a partition that this
+            // life has not written to yet.
             self.fence(client, epoch, holder).await?;
             return Ok(None);
         }
@@ -291,6 +303,7 @@ impl Takeover {
         let mut is_gone = told.as_ref().is_some_and(|told| told.is_gone);
         if !is_gone {
             attaching.is_fencing();
+            // Either is enough. A partition without a leader takes no fence, so a late confirmation may still come first.
             tokio::select! {
                 biased;
                 () = self.until_gone(client, epoch, holder, telling, &mut told) => is_gone = true,
@@ -301,7 +314,7 @@ impl Takeover {
             tokio::spawn(async move { takeover.tell_until_gone(client, epoch, holder).await });
         }
         let left = told.and_then(|told| told.left);
-        // Of another connection it says nothing about the session that was attached last.
+        // Only the progress of the direct predecessor counts. That of an older connection is out of date.
         let left = left.filter(|left| left.epoch == superseded.epoch);
         let how = match (&left, is_gone) {
             (Some(_), _) => HANDED_OVER,
@@ -312,8 +325,10 @@ impl Takeover {
         Ok(left.map(|left| left.progress))
     }
 
-    /// Returns when the previous node says that the connection is gone, and tells it again until then. `first` is its first answer, unless
-    /// that has been `told`. What it left of the session is kept in `told`, also if a later answer does not say it.
+    /// Repeats the Supersede until the previous node confirms that the connection is gone.
+    ///
+    /// `first` is the call already made; it is awaited only if `told` is empty. A handover stays in `told` even if later answers lack it,
+    /// because the previous node keeps one only briefly.
     async fn until_gone(
         &self,
         client: &ClientId,
@@ -336,7 +351,7 @@ impl Takeover {
         }
     }
 
-    /// Keeps appends of the previous connection out of every partition; tries until it has, or until the life that may send them is over.
+    /// Commits a fence in every partition. Retries until all have it, or until the life `against` is over, which makes fences needless.
     async fn fence(&self, client: &ClientId, epoch: Epoch, against: NodeLife) -> Result<(), Error> {
         let record = [Record::Fence {
             client: client.clone(),
@@ -357,7 +372,7 @@ impl Takeover {
         }
     }
 
-    /// Returns when a life is over, and every leader has had time to hear of it: then it takes nothing more from there.
+    /// Returns when a life is over and every leader has had time to learn that. A leader that knows refuses the batches of that life.
     async fn over(&self, life: NodeLife) {
         let membership = &self.inner.parts.membership;
         let mut applied = membership.applied();
@@ -372,7 +387,7 @@ impl Takeover {
         tokio::time::sleep(CONFIRM_WITHIN).await;
     }
 
-    /// The previous node still holds a connection that can do nothing any more: it is told to end it until it has, or is over.
+    /// Asks the previous node to close its fenced connection and lower the fences, until it confirms or its life is over.
     async fn tell_until_gone(&self, client: ClientId, epoch: Epoch, holder: NodeLife) {
         let parts = &self.inner.parts;
         loop {
@@ -409,37 +424,38 @@ impl Takeover {
         }
     }
 
-    /// Ends what this node holds of a client below an epoch: whether nothing of it can be appended any more, and what it left.
+    /// The previous node's side of a takeover: ends its connections of `client` below `epoch`. `fenced`: there are fences to lower.
     async fn end_held(&self, client: &ClientId, epoch: Epoch, fenced: bool) -> Told {
         let Some(left) = self.end_here(client.clone(), epoch).await else {
             return Told::default();
         };
         let is_through = self.inner.pending.through(client, epoch, THROUGH_WITHIN);
         let is_through = is_through.await;
-        // A connection that went by itself left it with its detach; one that was just being attached had not begun. Of two with one epoch, what the
-        // connection itself has left counts, which is the last one here.
+        // Progress may also come from a connection that has just detached, or from an attach that got a handover and never began. Of equal
+        // epochs `max_by_key` takes the last, which is the connection's own, newer progress.
         let passed_on = self.inner.detaching.left(client, epoch);
         let left = passed_on.into_iter().chain(left);
         let left = left.max_by_key(|left| left.epoch);
         if !is_through {
-            // What an older attach of this node superseded is not kept out yet. A fence of the newer one does that.
+            // An older attach on this node has not shut out its own predecessor yet. Do not confirm: the new node then raises a fence,
+            // which covers all older epochs.
             return Told {
                 is_gone: false,
                 left,
             };
         }
         if fenced {
-            // Behind everything that the connection had queued: streams keep their order.
+            // Safe, because streams keep their order: each Unfence follows everything that the connection queued.
             self.lower_fences(client.clone(), epoch).await;
         }
-        // What was given up may still commit: then only a fence keeps it out.
+        // A submission that timed out may still commit, and only a fence keeps it out.
         let is_overdue = |stream: &Stream| stream.is_overdue(client);
         let is_gone = fenced || !self.streams().iter().any(is_overdue);
         Told { is_gone, left }
     }
 
-    /// Ends this node's connections of a client below an epoch: what the newest of them left, once they are closed and their submissions
-    /// answered. `None`: not confirmed.
+    /// Has the broker close the connections of `client` below `epoch`, and waits until their submissions are answered. Returns the progress
+    /// of the newest, if it left any. The outer `None` means that the broker did not confirm.
     async fn end_here(&self, client: ClientId, epoch: Epoch) -> Option<Option<Handover>> {
         self.inner.pending.note_superseded(&client, epoch);
         let (gone, is_gone) = oneshot::channel();
@@ -471,7 +487,7 @@ impl Takeover {
     }
 }
 
-/// What the previous node says; by default nothing.
+/// The previous node's answer to a Supersede. The default stands for no answer.
 #[derive(Debug, Default)]
 struct Told {
     /// The connection is closed, and nothing of it can be appended any more.
@@ -528,7 +544,7 @@ fn taken_over() -> Error {
 }
 
 impl Takeover {
-    /// Another node attached a client of this one.
+    /// Answers a node that has attached a client whose previous connection is here.
     pub(crate) async fn supersede(
         &self,
         request: proto::SupersedeRequest,

@@ -1,4 +1,7 @@
-//! Letting go of attachments, and what a newer connection may still ask for meanwhile.
+//! Detaches closed connections, and keeps their last progress for a moment.
+//!
+//! A newer attach may commit before the detach does. The partition then ignores the detach and the progress in it, so the new node has to
+//! get that progress from here.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,14 +15,14 @@ use super::Takeover;
 use crate::stream::Done;
 use crate::{Detach, Handover};
 
-/// What a connection left is kept so long after its detach was committed: an attach that was committed before asks for it.
+/// How long a handover is kept after its detach has committed. An attach that committed first may still ask for it.
 const KEPT_FOR: Duration = Duration::from_secs(2);
 /// Pause before a detach that was not committed is tried again.
 const REPEAT_AFTER: Duration = Duration::from_millis(50);
-/// More are not kept: whoever asks goes on from the recorded progress.
+/// Most clients whose handovers are kept. The others resume from the progress that their partition has recorded.
 const KEPT_MAX: usize = 1 << 16;
 
-/// What connections left that are being detached, by client. Cheap to clone.
+/// The handovers and uncommitted detaches of this node, by client. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Detaching {
     by_client: Arc<Mutex<HashMap<ClientId, Vec<Handover>>>>,
@@ -27,13 +30,13 @@ pub(super) struct Detaching {
     under_way: Arc<watch::Sender<HashMap<ClientId, usize>>>,
 }
 
-/// A detach that is not committed, until it is dropped.
+/// Counts one uncommitted detach until it is dropped.
 struct UnderWay {
     all: Arc<watch::Sender<HashMap<ClientId, usize>>>,
     client: ClientId,
 }
 
-/// Removes it when dropped.
+/// Keeps a handover available until it is dropped.
 struct HandoverGuard {
     detaching: Detaching,
     client: ClientId,
@@ -64,7 +67,7 @@ impl Detaching {
         })
     }
 
-    /// What a connection was handed over that is just being attached: should the client have another one before it begins, that gets it.
+    /// Keeps the handover that an attach has received. If yet another connection takes over before this one begins, it gets the handover.
     pub(super) fn pass_on(&self, client: &ClientId, left: Handover) {
         if let Some(kept) = self.keep(client, left) {
             tokio::spawn(async move {
@@ -108,7 +111,7 @@ impl Drop for HandoverGuard {
     fn drop(&mut self) {
         let mut by_client = self.detaching.by_client.lock();
         if let Some(left) = by_client.get_mut(&self.client) {
-            // Of two with one epoch, the older one.
+            // If two have the same epoch, remove the older.
             if let Some(at) = left.iter().position(|left| left.epoch == self.epoch) {
                 left.remove(at);
             }
@@ -132,7 +135,7 @@ impl Takeover {
         drop(self.begin_detach(detach));
     }
 
-    /// The same; the answer comes when it is committed.
+    /// Like [`detach`](Self::detach); the receiver resolves when the detach is committed.
     pub(crate) fn begin_detach(&self, detach: Detach) -> oneshot::Receiver<()> {
         let (tell, committed) = oneshot::channel();
         let left = detach.last.clone().map(|progress| Handover {
@@ -144,7 +147,7 @@ impl Takeover {
         let under_way = self.inner.detaching.begin(&detach.client);
         let takeover = self.clone();
         tokio::spawn(async move {
-            // What may still commit keeps the attachment: a newer one must find it, and raise a fence.
+            // Stay attached while a submission may still commit: a newer connection must find this one, and raise a fence.
             let settled = takeover.streams().iter();
             let settled = settled.map(|stream| stream.settled(&detach.client));
             if futures::future::try_join_all(settled).await.is_err() {
@@ -162,7 +165,7 @@ impl Takeover {
                 }
             }
             drop(under_way);
-            // Few wait for it.
+            // Most callers have dropped the receiver.
             let _ = tell.send(());
             if let Some(kept) = kept {
                 tokio::time::sleep(KEPT_FOR).await;

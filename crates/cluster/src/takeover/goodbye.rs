@@ -1,6 +1,7 @@
-//! A client that says goodbye and comes back at once. If the new connection were attached before the old one is detached, the partition would take
-//! that for a broken connection: it would publish the will that DISCONNECT discards, keep a session that DISCONNECT ends, and refuse a SUBSCRIBE
-//! that came before it.
+//! Lets a connection that is already closing detach before the client's next one attaches.
+//!
+//! A client may send DISCONNECT and reconnect at once. If the attach came first, the partition would treat the old connection as broken. It
+//! would publish the will that DISCONNECT discards, keep a session that DISCONNECT ends, and refuse a SUBSCRIBE sent just before.
 
 use std::time::Duration;
 
@@ -19,8 +20,7 @@ use crate::{Event, proto};
 const LEAVE_WITHIN: Duration = Duration::from_secs(1);
 
 impl Takeover {
-    /// Returns when no older connection of the client is just ending, or when that takes too long. Who has no connection, as far as its
-    /// partition knows, does not wait.
+    /// Waits, for a limited time, until no older connection of the client is closing. Returns at once if none is attached.
     pub(super) async fn let_leave(&self, client: &ClientId) {
         let parts = &self.inner.parts;
         let group = group_of(self.partition_of(client));
@@ -28,7 +28,7 @@ impl Takeover {
             while tokio::time::timeout(LEAVE_WITHIN, self.have_left(client))
                 .await
                 .is_err()
-                // Nor could the new connection be attached: it would be a race when there is a leader.
+                // Keep waiting while there is no leader. The attach could not commit either, and would race the detach after the election.
                 && !parts.leaders.confirmed_within(group, LED_WITHIN)
             {}
         };
@@ -50,7 +50,8 @@ impl Takeover {
             client: client.to_string(),
         });
         request.set_timeout(LEAVE_WITHIN);
-        // A node that cannot tell, or is of an older version, is not waited for. One that has not told in time is: by whoever asked for it.
+        // Do not wait for a node that fails or is too old to know the call. A timeout means that the connection may still be closing: stay
+        // pending, so that `let_leave` times out too and decides whether to ask again.
         if let Err(status) = sessions.left(request).await
             && matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded)
         {
@@ -68,7 +69,7 @@ impl Takeover {
         attachment.map(|(_, holder)| holder)
     }
 
-    /// Returns when no connection of the client on this node is on its way out, and what was detached is committed.
+    /// Returns when no connection of the client on this node is closing, and its detaches are committed.
     async fn has_left(&self, client: &ClientId) {
         let (left, has_left) = oneshot::channel();
         let event = Event::Leaving {
@@ -76,7 +77,7 @@ impl Takeover {
             left,
         };
         if self.inner.parts.events.send(event).await.is_ok() {
-            // Without an answer the node stops.
+            // This fails only when the node stops.
             let _ = has_left.await;
         }
         self.inner.detaching.settled(client).await;

@@ -1,4 +1,6 @@
-//! Putting together what is recorded of a session and what the previous node handed over.
+//! Merges the stored session with the progress that the previous node handed over.
+//!
+//! Progress is recorded only once a second. Without the handover, the client would get again what it has acknowledged since.
 
 use magpie_codec::QoS;
 use magpie_state::partition::StoredSession;
@@ -16,8 +18,8 @@ pub(super) fn merge(session: &mut StoredSession, progress: SessionProgress) {
             Err(at) => session.cursors.insert(at, cursor),
         }
     }
-    // What was handed over is in the order of sending, which what is recorded cannot be. What is recorded beyond it was bound in the last
-    // moment: it was not sent, but keeps its identifier.
+    // Start from the handover, because only it has the order of sending. A delivery that is only in the stored session may have been bound
+    // just before the takeover: it was not sent, but keeps its Packet Identifier.
     let recorded = std::mem::replace(&mut session.inflight, progress.inflight);
     let mut released = Vec::new();
     for bound in recorded {
@@ -32,9 +34,10 @@ pub(super) fn merge(session: &mut StoredSession, progress: SessionProgress) {
             }
             Some(_) => {}
             None => {
-                // Of QoS 1, what was handed over is all that is open. An UNSUBSCRIBE has recorded more, and what was acknowledged since.
+                // The handover lists every open delivery of QoS 1. Any other was recorded by an UNSUBSCRIBE and has been acknowledged
+                // since.
                 let is_done = bound.qos == QoS::AtLeastOnce
-                    // No cursor tells of what a share group has handed out.
+                    // Cursors do not cover the deliveries of share groups.
                     || bound.share.is_none()
                         && session.cursors.iter().any(|cursor| {
                             cursor.partition == bound.partition && cursor.is_done(bound.position)
@@ -49,7 +52,7 @@ pub(super) fn merge(session: &mut StoredSession, progress: SessionProgress) {
             }
         }
     }
-    // PUBREL goes out in the order of the PUBRECs [MQTT-4.6.0-4]: those that the previous connection did not know to be stored came last.
+    // [MQTT-4.6.0-4]: PUBRELs go out in the order of the PUBRECs. Those that only the stored session knows of came last.
     session.inflight.sort_by_key(|it| match it.stage {
         Stage::Released if !released.contains(&it.delivery()) => 0,
         Stage::Released => 1,
@@ -58,7 +61,7 @@ pub(super) fn merge(session: &mut StoredSession, progress: SessionProgress) {
     });
 }
 
-/// What either knows to be done is done.
+/// A message is done if either cursor says so.
 fn merge_cursor(known: &mut Cursor, newer: Cursor) {
     known.floor = known.floor.max(newer.floor);
     known.done.extend(newer.done);

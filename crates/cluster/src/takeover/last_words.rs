@@ -1,7 +1,8 @@
-//! What earlier connections of a client caused, above all a will, comes before what the new one does.
+//! Publishes the will of a client's earlier connection before the messages of its new one. Otherwise a late "offline" could overwrite the
+//! "online" that the client sends after it reconnects.
 //!
-//! The partition of the client puts a will into its outbox, and the leader tells with its answer to the attach that one is on its way. CONNACK
-//! waits for it. If the partition of the will's topic cannot take it now, the client gets on, and what it publishes there waits.
+//! The client's partition puts the will into its outbox, and the answer to the attach says so. CONNACK waits until the will is committed in
+//! the partition of its topic. If that takes too long, the client is let in, and only its messages to that partition are held back.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -19,14 +20,13 @@ use crate::stream::Way;
 
 /// How long a CONNACK waits: longer than it takes to elect a leader.
 const FINISH_WITHIN: Duration = Duration::from_secs(3);
-/// A leader that has not answered by then is asked anew, wherever it is by then.
+/// After this time the call is repeated, to whichever node leads then.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// How often messages that wait for a will are looked at, whether it is too late for them.
+/// How often held messages are checked against the publish deadline.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 impl Takeover {
-    /// Returns when the partitions have the last words of the client's earlier connections, or when that takes too long: then its own
-    /// messages wait for it there.
+    /// Waits until `words` are committed in their partitions. Where that takes too long, holds back the client's messages instead.
     pub(super) async fn let_finish(&self, client: &ClientId, epoch: Epoch, words: &[LastWords]) {
         let source = self.partition_of(client);
         let finishing = words.iter().map(async |words| {
@@ -44,7 +44,7 @@ impl Takeover {
         futures::future::join_all(finishing).await;
     }
 
-    /// How long a client waits for a partition: not at all for one that nobody has led for so long.
+    /// How long CONNACK waits for `target`. Zero if it has lacked a leader for longer than an election takes: waiting is unlikely to help.
     fn patience(&self, target: PartitionId) -> Duration {
         let parts = &self.inner.parts;
         let is_led = parts
@@ -57,7 +57,7 @@ impl Takeover {
         }
     }
 
-    /// Keeps messages of a client back from a partition until a batch is there.
+    /// Holds back the client's messages to `way.target` until that outbox batch is committed there.
     fn hold(&self, client: ClientId, mut way: Way) {
         let Some(stream) = self.streams().get(usize::from(way.target.0)) else {
             return;
@@ -115,7 +115,7 @@ impl Takeover {
         request.set_timeout(ANSWER_WITHIN);
         match sessions.sent(request).await {
             Ok(_) => true,
-            // An older version, which does not know: nobody waits there.
+            // An older release does not know this call, so there is nothing to wait for.
             Err(status) => status.code() == Code::Unimplemented,
         }
     }

@@ -13,9 +13,9 @@ use crate::question::here_or_leader;
 use crate::rpc::MESSAGE_BYTES_MAX;
 use crate::{Error, proto};
 
-/// A replica of this node that has not applied the attach by then lags: its leader is asked.
+/// How long the local replica gets to apply the attach before the leader is asked.
 const LOCAL_WITHIN: Duration = Duration::from_millis(200);
-/// A node that has not applied it by then is asked no longer.
+/// How long the leader gets to apply the attach and answer.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Takeover {
@@ -43,7 +43,7 @@ impl Takeover {
         Ok(session.map(Box::new))
     }
 
-    /// From a replica that has applied the attach of `epoch`.
+    /// Reads the session from a replica that has applied the attach of `epoch`.
     async fn read(&self, client: &ClientId, epoch: Epoch) -> Result<Option<StoredSession>, Error> {
         let parts = &self.inner.parts;
         here_or_leader(
@@ -66,7 +66,7 @@ impl Takeover {
     ) -> Option<Option<StoredSession>> {
         let (groups, leaders) = (&self.inner.parts.groups, &self.inner.parts.leaders);
         let partition = self.partition_of(client);
-        // One that is blank has not applied the attach, but whoever asks for any state would take it.
+        // Waiting for the attach rules out a blank replica. Index 0 waits for nothing, so the replica has to be chosen with care.
         let group = match epoch.index() {
             0 => groups.knowing(partition, leaders),
             _ => groups.partition(partition),
@@ -101,7 +101,7 @@ impl Takeover {
         StoredSession::decode(reply.session).ok().map(Some)
     }
 
-    /// Another node has attached a client.
+    /// Answers a node that cannot read the session from a replica of its own.
     pub(crate) async fn serve_load(
         &self,
         request: proto::LoadRequest,

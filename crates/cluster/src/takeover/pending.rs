@@ -1,4 +1,7 @@
-//! Attaches under way on this node. Until one is through, what it superseded may not be kept out yet: a newer attach must know.
+//! The attaches under way on this node.
+//!
+//! Takeovers can chain: C supersedes B while B is still ending A. The partition tells C only of B, so B's node must not confirm until A is
+//! shut out. An attach whose predecessor is shut out is called *through*.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -29,13 +32,13 @@ struct Attaches {
 
 struct Entry {
     number: u64,
-    /// Once the partition has answered.
+    /// `None` until the partition has answered.
     epoch: Option<Epoch>,
-    /// The highest epoch that was heard to supersede it meanwhile.
+    /// The highest epoch of any Supersede for this client since the attach began.
     superseded_by: Epoch,
-    /// What it superseded was not confirmed to be gone in time, and is fenced.
+    /// The previous node did not confirm in time, so fences are being raised.
     is_fencing: bool,
-    /// What it superseded is kept out.
+    /// The previous connection can append nothing more.
     is_through: bool,
 }
 
@@ -66,7 +69,7 @@ impl Pending {
         }
     }
 
-    /// Somebody attached `client` under `epoch`.
+    /// Notes that `client` was attached under `epoch`, so that older attaches fail before their CONNACK.
     pub(super) fn note_superseded(&self, client: &ClientId, epoch: Epoch) {
         if let Some(entries) = self.table.attaches.lock().by_client.get_mut(client) {
             for entry in entries {
@@ -113,18 +116,18 @@ impl Pending {
 }
 
 impl Attaching {
-    /// The partition has answered.
+    /// Records the epoch that the partition has assigned.
     pub(super) fn has(&self, epoch: Epoch) {
         self.with_entry(|entry| entry.epoch = Some(epoch));
         self.pending.table.changed.notify_waiters();
     }
 
-    /// What it superseded was not confirmed to be gone in time.
+    /// Notes that the previous node did not confirm in time. Further attempts of the client wait for this one.
     pub(super) fn is_fencing(&self) {
         self.with_entry(|entry| entry.is_fencing = true);
     }
 
-    /// What it superseded is kept out: newer attaches need not wait for it.
+    /// Notes that the previous connection is shut out. Newer attaches need not wait any longer.
     pub(super) fn is_through(&self) {
         self.with_entry(|entry| entry.is_through = true);
         self.pending.table.changed.notify_waiters();

@@ -1,9 +1,8 @@
 //! How many sessions a user may have in the cluster.
 //!
-//! Each partition counts the sessions of a user that are in it, and tells with an attach that began one how many there are now. While
-//! that is no more than an even share of the limit, nobody else is asked: most users have few. Beyond, the other leaders are, and a
-//! session too many is ended again before its client hears of it. Since each counts itself before it asks, two CONNECTs that race cannot
-//! both get the last place; both may be refused.
+//! Each partition counts its own sessions per user, and reports the count when an attach creates one. Up to an even share of the limit, no
+//! other partition is asked, because most users have few sessions. Above it the other leaders are asked, and a session over the limit is
+//! ended before CONNACK. An attach is counted before it asks, so two that race cannot both get the last place; both may be refused.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use crate::groups::{Groups, group_of};
 use crate::proto;
 use crate::rpc::Purpose;
 
-/// A leader that does not answer in this time is not waited for: a replica of this node may know, and a limit must not keep everybody out.
+/// After this time the local replicas are counted instead: a silent leader must not lock users out.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 impl Takeover {
@@ -66,7 +65,6 @@ impl Takeover {
         Ok(sessions.owned(request).await?.into_inner().sessions)
     }
 
-    /// Answers another node.
     pub(crate) fn serve_owned(&self, request: &proto::OwnedRequest) -> proto::OwnedReply {
         proto::OwnedReply {
             sessions: count_owned(&self.inner.parts.groups, request),
