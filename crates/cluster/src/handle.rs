@@ -35,8 +35,8 @@ use crate::{
 
 /// Handle to the cluster, cheap to clone.
 ///
-/// Its futures are boxed, but for those that each message needs: an `async fn` would be compiled anew by each crate that calls it, with all that it
-/// uses.
+/// Its futures are boxed, except those on the path of every message. An `async fn` would be compiled again, with all that it uses, by each
+/// crate that calls it.
 #[derive(Clone)]
 pub struct Cluster {
     pub(crate) inner: Arc<Subsystems>,
@@ -70,7 +70,7 @@ pub(crate) struct Subsystems {
     pub(crate) stopped: CancellationToken,
 }
 
-/// The parts that there is one of per partition.
+/// The parts that can only be built once the number of partitions is known.
 pub(crate) struct Formed {
     pub(crate) streams: Vec<Stream>,
     pub(crate) read_indexes: Vec<ReadIndexes>,
@@ -79,7 +79,7 @@ pub(crate) struct Formed {
     pub(crate) takeover: Takeover,
 }
 
-/// A tail, until its consumer takes it, and how far it is.
+/// Holds a tail's parts until its consumer takes them, and watches the index that it has passed.
 pub(crate) struct TailSlot {
     pub(crate) parts: Mutex<Option<(TailParts, watch::Sender<u64>)>>,
     pub(crate) passed: watch::Receiver<u64>,
@@ -94,7 +94,7 @@ pub(crate) struct DirectFilters {
 }
 
 impl Cluster {
-    /// Resolves when this node knows its cluster and the number of partitions, which may take as long as it takes other nodes to come.
+    /// Resolves when this node knows its cluster and the number of partitions. There is no deadline: it may have to wait for other nodes.
     pub fn formed(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             // The sender lives in `self`.
@@ -118,8 +118,8 @@ impl Cluster {
         })
     }
 
-    /// Reads the files for TLS between nodes again, if it is configured. New connections use what was read. Reads files: not for a worker
-    /// thread that serves.
+    /// Reloads the files for TLS between nodes, if it is configured; new connections use them. Blocks, so do not call it on a worker
+    /// thread.
     ///
     /// # Errors
     /// What is wrong with them; then everything stays as it was.
@@ -141,8 +141,8 @@ impl Cluster {
         status
     }
 
-    /// Whether the cluster has reached a version, so that this node may write what came with it. Costs one load from memory; once true, it stays
-    /// so. See [`Version`].
+    /// Whether the cluster has reached `version`, so that this node may write data of it. Costs one load from memory; once true, it stays
+    /// true. See [`Version`].
     #[must_use]
     pub fn allows(&self, version: Version) -> bool {
         self.inner.membership.allows(version)
@@ -162,7 +162,7 @@ impl Cluster {
         Box::pin(async move { self.inner.membership.upgrade().await })
     }
 
-    /// Takes that back, while it is prepared and not done.
+    /// Cancels an [`upgrade`](Self::upgrade) that is prepared and has not taken effect.
     ///
     /// # Errors
     /// [`Error::Refused`] if there is nothing to be taken back.
@@ -170,12 +170,12 @@ impl Cluster {
         Box::pin(async move { self.inner.membership.cancel_upgrade().await })
     }
 
-    /// Takes what the broker knows of this node's load, for the others to be told.
+    /// Sets the load that this node reports to the others.
     pub fn tell_load(&self, load: Load) {
         self.inner.membership.tell_load(load);
     }
 
-    /// What the members carry that are up and were heard within some seconds, this node first.
+    /// The load of each member that is up and has answered in the last few seconds, this node first.
     #[must_use]
     pub fn loads(&self) -> Vec<NodeLoad> {
         self.inner.membership.loads()
@@ -210,7 +210,7 @@ impl Cluster {
         Box::pin(async move { self.inner.membership.remove_member(node).await })
     }
 
-    /// Who may do what, as this node has applied it last. Compiled when something has changed, before anybody is told that it has.
+    /// The access policy that this node has applied last. It is compiled before watchers are woken.
     #[must_use]
     pub fn policy(&self) -> watch::Receiver<Arc<Policy>> {
         self.inner.membership.policy()
@@ -237,7 +237,7 @@ impl Cluster {
         self.inner.life.node
     }
 
-    /// What tells ids of this cluster's messages from those of others.
+    /// The part of a message id that distinguishes this cluster from others.
     #[must_use]
     pub fn mark(&self) -> ClusterMark {
         self.inner.membership.mark()
@@ -284,7 +284,7 @@ impl Cluster {
             done,
         } = submission;
         if self.inner.log.space() != Space::Ok {
-            // What room is left is for votes, membership, purges and acknowledgements.
+            // The remaining disk space is reserved for votes, membership, purges and acknowledgements.
             metrics::counter!("magpie_publishes_refused_total", "reason" => "disk_full")
                 .increment(u64::from(count));
             done(Submitted::NoRoom);
@@ -297,7 +297,8 @@ impl Cluster {
             is_patient: false,
             client: Some(client),
         };
-        // Two that wait for room may get it in any order, and a retained message must not be replaced by an older one.
+        // Submissions that wait for room may get it in any order. Let earlier retained messages enter the stream first, or one of them
+        // could replace a newer one.
         self.parts().newest[usize::from(partition.0)]
             .has_room()
             .await;
@@ -307,10 +308,11 @@ impl Cluster {
             .map_err(|_| Error::Stopping)
     }
 
-    /// Sends messages of the direct class, in their order, to the other nodes that have a subscriber for them, and hands each to one
-    /// member of those of its share groups whose chosen member is elsewhere. Local subscribers are the caller's. A caller gives all
-    /// messages of one read burst at once. Of QoS 0, `done` is `None`, and a full link drops (counted); of QoS 1 and 2, `done` is called
-    /// once, when all those nodes have received all of them.
+    /// Sends messages of the direct class, in order, to the other nodes that have a subscriber or the chosen member of a share group. The
+    /// caller serves local subscribers itself, and passes all messages of one read at once.
+    ///
+    /// At QoS 0 `done` is `None`, and a full link drops messages and counts them. At QoS 1 and 2 `done` is called once, when all those
+    /// nodes have received all messages.
     pub fn forward(
         &self,
         messages: Vec<Direct>,
@@ -416,7 +418,7 @@ impl Cluster {
         let mut watch = Watch::default();
         for filter in filters {
             watch.route = self.inner.routes.add(filter).max(watch.route);
-            // Members of share groups get what is dealt to them another way.
+            // Members of share groups get their messages by deals, not from the tail.
             if !filter.is_shared() {
                 watch.interest = self.inner.interest.add(filter).max(watch.interest);
             }
@@ -424,10 +426,11 @@ impl Cluster {
         watch
     }
 
-    /// Resolves when this node's tails have passed everything that was committed in these partitions before the call, with the filters of
-    /// `watch` in force. Gives the index of each log up to which that is so: what commits later has a higher one. `None` for a partition
-    /// whose leader does not answer, or whose log does not reach this node, within four fifths of the publish deadline: a node without quorum
-    /// acknowledges no SUBSCRIBE.
+    /// Waits until the filters of `watch` are in force, and this node's tails have passed everything that was committed in `partitions`
+    /// before the call. Returns an index per partition; whatever commits later has a higher one.
+    ///
+    /// The index is `None` if the leader does not answer, or its log does not reach this node, within four fifths of the publish deadline.
+    /// So a node without quorum acknowledges no SUBSCRIBE.
     pub fn passed<'a>(
         &'a self,
         partitions: &'a [PartitionId],
@@ -439,14 +442,14 @@ impl Cluster {
                 let at = usize::from(partition.0);
                 let passing = async {
                     let interest = &self.inner.interest;
-                    // In this order: what commits before a leader knows the filters is not offered for them.
+                    // Filters first: a leader does not send what was committed before it knew them.
                     interest.in_force(*partition, watch.interest).await;
                     let index = formed.read_indexes[at].ask().await?;
                     let mut passed = formed.tails[at].passed.clone();
                     passed.wait_for(|passed| *passed >= index).await.ok()?;
                     Some(index)
                 };
-                // A session waits for its node as long as for a commit. The refusal has to come before that.
+                // The session gives up at the publish deadline, so the refusal has to come earlier.
                 let within = self.inner.publish_deadline * 4 / 5;
                 let passed = tokio::time::timeout(within, passing).await;
                 passed.ok().flatten()
@@ -468,7 +471,7 @@ impl Cluster {
         self.inner.routes.is_refused(filter)
     }
 
-    /// Gives back one [`watch`](Self::watch). The last one of a filter is acted on some seconds later, batched.
+    /// Undoes one [`watch`](Self::watch). The last one of a filter takes effect some seconds later, in a batch with others.
     pub fn unwatch(&self, filter: &TopicFilter) {
         self.inner.routes.remove(filter);
         if !filter.is_shared() {

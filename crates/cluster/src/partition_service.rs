@@ -19,7 +19,7 @@ use crate::share;
 use crate::stream::{Appended, check, propose_append};
 use crate::tail::Feeds;
 
-/// Answers on the way back to a sender; more than its window.
+/// Capacity of the queue of answers to one sender. It must exceed the sender's window.
 const ANSWERS: usize = 64;
 
 /// Answers other nodes about the partitions that have a replica here.
@@ -139,7 +139,6 @@ impl proto::partitions_server::Partitions for PartitionService {
 }
 
 impl PartitionService {
-    /// Another node asks.
     async fn answer<Q: Question>(
         &self,
         request: Request<Q>,
@@ -151,7 +150,7 @@ impl PartitionService {
             .map(Response::new)
     }
 
-    /// One sender's stream, until either side leaves.
+    /// Proposes one sender's batches in order, until either side closes the call.
     async fn take_batches(
         self,
         stream: NodeLife,
@@ -189,7 +188,7 @@ impl PartitionService {
                 },
             };
             if !stream.is_outbox() && self.membership.is_over(stream) {
-                // What it held is given to others as soon as any partition knows; so nothing more from it, wherever this is known.
+                // Another partition may already have given this life's sessions to others, so nothing more of it may commit.
                 return;
             }
             if let Err(error) = check(stream, &batch) {
@@ -217,13 +216,13 @@ impl PartitionService {
                         leader: leader.map_or(0, |leader| leader.0),
                         ..Default::default()
                     },
-                    // The sender asks again, here or elsewhere: the partition knows what it has.
+                    // The sender will resend the batch, here or elsewhere. The partition drops repeats.
                     Err(_) => proto::AppendAnswer {
                         seq,
                         ..Default::default()
                     },
                 };
-                // A sender has no more batches on the way than there is room; one that cheats loses answers.
+                // The queue holds a whole window. Only a sender that exceeds its window loses answers.
                 let _ = answers.try_send(Ok(answer));
             })
             .await;
@@ -241,7 +240,7 @@ impl PartitionService {
     }
 }
 
-/// The node, in which life, that makes a call; the guard has checked it.
+/// The life of the calling node, which the guard has checked.
 fn sender_of<T>(request: &Request<T>) -> Result<NodeLife, Status> {
     let peer = Peer::of(request)?;
     Ok(NodeLife {

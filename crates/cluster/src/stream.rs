@@ -28,7 +28,7 @@ pub(crate) use append::{Appended, LastWords, check, propose_append};
 use held::Held;
 use overdue::Overdue;
 
-/// Submissions queued before the sender takes them over; more wait. Bytes are bounded apart.
+/// Most submissions in the queue to the sender; further ones wait. Bytes have a limit of their own.
 const QUEUED_MAX: usize = 1024;
 /// A submission counts at least so much towards the queue's bytes, for its bookkeeping.
 const SUBMISSION_BYTES_MIN: usize = 256;
@@ -36,13 +36,13 @@ const SUBMISSION_BYTES_MIN: usize = 256;
 /// The longest submission: what surely fits into an entry of the log, which holds 16 MiB.
 const SUBMISSION_BYTES_MAX: usize = 15 << 20;
 
-/// A batch of an outbox.
+/// Names a batch on its way from the outbox of `source` to `target`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Way {
     pub(crate) source: PartitionId,
     pub(crate) target: PartitionId,
     pub(crate) seq: u64,
-    /// Index of the source's log at which the batch was there.
+    /// An index of the source's log at which the outbox held the batch.
     pub(crate) index: u64,
 }
 
@@ -51,13 +51,13 @@ pub(crate) struct Way {
 pub(crate) enum Done {
     /// Committed. Ordinals count within the submission.
     Taken {
-        /// Where they are, and which are not.
+        /// The position of the first record, and the records that were not taken.
         committed: Committed,
         /// Attaches to a session of another user.
         foreign: Vec<u32>,
         /// Answers to attaches.
         attached: Vec<Attached>,
-        /// Messages that earlier connections of those clients left, and that are on their way.
+        /// Wills and other messages of those clients' earlier connections that are still in the outbox.
         last_words: Vec<LastWords>,
     },
     /// Provably never proposed.
@@ -77,9 +77,9 @@ pub(crate) struct Records {
     pub(crate) count: u32,
     /// Whether one of them must be read when it is applied.
     pub(crate) has_control: bool,
-    /// Not given up once they are proposed: somebody waits as long as it takes.
+    /// The deadline no longer applies once they are in a batch: the submitter needs the real outcome.
     pub(crate) is_patient: bool,
-    /// Whose messages they are: noted while they may still commit after their submitter was told that nothing is known.
+    /// The publisher, if these are messages. A takeover has to know whose submissions timed out and may still commit.
     pub(crate) client: Option<ClientId>,
 }
 
@@ -138,8 +138,9 @@ impl Stream {
         }
     }
 
-    /// From now on messages of `client` wait, in their order, until a batch of an outbox is here and [`release`](Self::release) is told so. False:
-    /// they did already, and whoever tells will learn that there is something more to wait for.
+    /// Holds back the messages of `client`, in order, until [`release`](Self::release) reports the outbox batch `until` as committed.
+    ///
+    /// Returns false if they were held already. The task that waits to release them then learns of `until` from `release`.
     pub(crate) fn hold(&self, client: &ClientId, until: Way) -> bool {
         self.held.hold(client, until)
     }
@@ -149,10 +150,10 @@ impl Stream {
         self.held.has(client)
     }
 
-    /// What messages of `client` waited for is here: lets them on.
+    /// Reports the outbox batch `sent` as committed, and queues the held messages of `client`.
     ///
     /// # Errors
-    /// What they wait for now.
+    /// A later batch that they still have to wait for.
     pub(crate) async fn release(&self, client: &ClientId, sent: Way) -> Result<(), Way> {
         while let Some(item) = self.held.next(client, sent)? {
             if self.queue.send(item).await.is_err() {
@@ -163,19 +164,19 @@ impl Stream {
         Ok(())
     }
 
-    /// Messages of `client` that have been held for longer than `deadline` are not proposed.
+    /// Fails the messages of `client` that have been held for longer than `deadline`, as not proposed.
     pub(crate) fn give_up_held(&self, client: &ClientId, deadline: Duration) {
         for item in self.held.take_late(client, deadline) {
             (item.done)(Done::NotProposed);
         }
     }
 
-    /// Whether something of `client` may still commit whose submitter was told that nothing is known of it.
+    /// Whether a submission of `client` was answered with [`Done::Unknown`] and may still commit.
     pub(crate) fn is_overdue(&self, client: &ClientId) -> bool {
         self.overdue.has(client)
     }
 
-    /// Resolves when that is not so.
+    /// Resolves when nothing of `client` [is overdue](Self::is_overdue).
     pub(crate) async fn settled(&self, client: &ClientId) -> Result<(), Stopping> {
         self.overdue.settled(client).await
     }
@@ -249,7 +250,7 @@ impl Records {
     }
 }
 
-/// The stream's words in those of the broker.
+/// Wraps the broker's callback: translates [`Done`] into [`Submitted`].
 pub(crate) fn answer_with(done: Box<dyn FnOnce(Submitted) + Send>) -> OnDone {
     Box::new(move |outcome| {
         done(match outcome {

@@ -70,11 +70,11 @@ pub(crate) struct TailParts {
 pub enum Tailed {
     /// Messages.
     Batch(TailBatch),
-    /// Messages that this node cannot have any more, in their place.
+    /// A gap, reported where its messages would have come.
     Lost(TailLost),
 }
 
-/// A part of the log that is gone from the logs of the replicas before this node read it. What sessions need of it is kept, and can be
+/// A range of the log that the replicas purged before this node read it. The messages that sessions need are kept, and can be
 /// [fetched](crate::Cluster::fetch).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TailLost {
@@ -132,10 +132,10 @@ impl Tail {
         }
     }
 
-    /// Everything up to `index` is in the mailboxes, or they know that it is lost: barriers up to it may pass.
+    /// Reports that the mailboxes have every message up to `index`, or know that it is lost. Wakes whoever waits for the tail to pass it.
     pub fn done(&mut self, index: u64) {
         let index = match self.position {
-            // The entries behind the last one with messages hold none for us.
+            // The entries read after the last batch had no messages for this node, so they are passed too.
             Some(position) if self.ready.is_empty() => position.max(index),
             _ => index,
         };
@@ -150,7 +150,7 @@ impl Tail {
             Source::Local(reader) => {
                 let read = tokio::select! {
                     read = reader.next() => read,
-                    // Perhaps another replica now stands in this one's place; the position stays.
+                    // The local replica may have been replaced. Find the source again, and keep the position.
                     _ = self.moved.changed() => Read::Stopped,
                 };
                 match read {
@@ -197,7 +197,7 @@ impl Tail {
         let from = self.position.map_or(0, |position| position + 1);
         let leader = self.parts.leaders.leader(group_of(partition));
         let elsewhere = leader.filter(|leader| *leader != self.parts.life.node);
-        // Without a known leader elsewhere there is nobody to ask yet. A leader that is this node has no gap by its own log.
+        // Only a leader on another node can be asked. If this node leads, nobody can fill a gap; if none is known, wait.
         if let Some(leader) = elsewhere {
             let channel = self.parts.channels.forwarding(leader);
             if let Some(remote) = RemoteTail::open(
@@ -224,7 +224,7 @@ impl Tail {
         }
     }
 
-    /// The messages of a gap are nowhere to be had.
+    /// Reports the gap as lost, because no replica can be asked for it.
     fn give_up_gap(&mut self) {
         if let Some(upto) = self.gap_upto.take() {
             self.lose(upto);
@@ -256,7 +256,7 @@ impl Tail {
         self.position = Some(self.position.unwrap_or(0).max(upto));
     }
 
-    /// Tells of it in its place: who is told later would take what comes behind it for the next.
+    /// Queues the loss in log order. If it came later, the consumer would take the messages after the gap for the next ones.
     fn lose(&mut self, upto: u64) {
         let after = self.position.unwrap_or(0);
         if upto > after {

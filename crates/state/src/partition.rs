@@ -1,5 +1,5 @@
-//! The state of one partition: streams into it, Sessions of the clients whose identifier falls here, and of the topics that do: what is
-//! retained, inbound QoS 2, fences and share groups.
+//! The state of one partition. It holds the streams into it and the Sessions of its clients. For its topics it holds retained messages,
+//! inbound QoS 2, fences and share groups.
 //!
 //! Messages themselves are not in the state: they stay in the log, and the state remembers only which entries a reader of the log
 //! must pass over ([`PartitionState::skip`]), and which outlive it ([`PartitionState::kept`]).
@@ -68,7 +68,7 @@ pub struct PartitionState {
     configured: Option<(PartitionId, u16)>,
     limits: PartitionLimits,
     version: Version,
-    /// Of this replica since it started; in no row.
+    /// The last digest that this replica has made since it started. Not stored.
     digest: Option<Digest>,
     /// Keys of rows changed since the last checkpoint.
     changed: HashSet<Vec<u8>, foldhash::fast::FixedState>,
@@ -107,8 +107,7 @@ impl PartitionState {
         self.skipped.at(index)
     }
 
-    /// What lies before this log index is not to be read from the log any more: it is [forgotten](PartitionCommand::ForgetSkipped) what to pass
-    /// over there.
+    /// The first log index that may be read. Below it, the state has [forgotten](PartitionCommand::ForgetSkipped) which records to skip.
     #[must_use]
     pub const fn readable_from(&self) -> u64 {
         self.skipped.from()
@@ -131,8 +130,8 @@ impl PartitionState {
         self.streams.live()
     }
 
-    /// Every stream that something in this state belongs to, so that none is missed when a node's life ends: streams that have
-    /// written, holders of attachments, members of share groups, and those that a fence waits for.
+    /// Every life that owns something in this state, so that none is missed when lives end: those that have written, hold attachments or
+    /// share members, or that a fence waits for.
     #[must_use]
     pub fn holders(&self) -> HashSet<NodeLife> {
         let writers = self.streams.live().chain(self.sessions.holders());
@@ -184,8 +183,9 @@ impl PartitionState {
         self.sessions.len()
     }
 
-    /// Sessions that messages wait for and that are behind: without a connection, or with one that is not as far as the others of its node. At
-    /// most `limit`, from place `from` (at first 0) on, in an order of this replica; and the place to go on at.
+    /// Sessions that are behind with their messages: disconnected, or lagging the others of their node.
+    ///
+    /// Returns at most `limit`, and the `from` of the next call; begin with 0. The order differs between replicas.
     #[must_use]
     pub fn sessions_behind(
         &self,
@@ -201,8 +201,8 @@ impl PartitionState {
         self.configured
     }
 
-    /// The newest version that has reached this partition: what `apply` makes of a record, and how rows are written, may follow it. Nothing
-    /// else may decide that, least of all what this binary knows.
+    /// The newest version that has reached this partition. It alone decides how `apply` treats a record and how rows are written. If the
+    /// binary's version did, replicas would diverge during an upgrade.
     #[must_use]
     pub const fn version(&self) -> Version {
         self.version
@@ -214,7 +214,7 @@ impl PartitionState {
         self.sessions.has_timers() || !self.keys.is_empty()
     }
 
-    /// What others are to get, by target and then by number.
+    /// The batches that wait to be sent to other partitions, by target and then by number.
     pub fn outbox(&self) -> impl Iterator<Item = OutboxBatch> + '_ {
         self.outbox.iter()
     }
@@ -247,8 +247,8 @@ impl PartitionState {
         self.retained.matching(filter, after, limit)
     }
 
-    /// Looks at the next `limit` retained messages behind the topic `after`: the topics of those that this user has published, and where to
-    /// go on. What version 1 has stored tells no user.
+    /// Scans `limit` retained messages after the topic `after`. Returns the topics of those that `owner` published, and where to continue.
+    /// Messages stored by version 1 have no owner.
     #[must_use]
     pub fn retained_owned(
         &self,
@@ -259,7 +259,7 @@ impl PartitionState {
         self.retained.owned(owner, after, limit)
     }
 
-    /// How many keys of publishers are known, so that a repeat is.
+    /// How many publishers' keys are remembered to detect repeats.
     #[must_use]
     pub fn key_count(&self) -> usize {
         self.keys.len()
@@ -271,7 +271,7 @@ impl PartitionState {
         self.retained.len()
     }
 
-    /// Bytes of their records.
+    /// Bytes of the records of all retained messages.
     #[must_use]
     pub const fn retained_bytes(&self) -> u64 {
         self.retained.bytes()
@@ -289,7 +289,7 @@ impl PartitionState {
         self.sessions.needed_above(partition, topic)
     }
 
-    /// Messages in `partition` that Sessions stored here have in flight: needed also if nothing is subscribed to them any more. Ascending.
+    /// Messages of `partition` that Sessions stored here have in flight, ascending. They are needed even if their subscription has ended.
     #[must_use]
     pub fn inflight_in(&self, partition: PartitionId) -> Vec<Position> {
         self.sessions.inflight_in(partition)
@@ -306,20 +306,21 @@ impl PartitionState {
         self.share_groups.iter()
     }
 
-    /// One of them.
+    /// `None` once the group's last member has left.
     #[must_use]
     pub fn share_group(&self, group: ShareGroupId) -> Option<&ShareGroup> {
         self.share_groups.group(group)
     }
 
-    /// Those with messages that were dealt, and returned, or with topics that are [behind](ShareGroup::behind).
+    /// The share groups that have returned messages to deal again, or topics that are [behind](ShareGroup::behind).
     pub fn share_groups_with_returned(&self) -> impl Iterator<Item = &ShareGroup> {
         self.share_groups.with_returned()
     }
 
-    /// What was dealt to connections of `life` by entries above `after`, and is neither done nor returned, in the order of dealing: at
-    /// least `limit` if there are so many, to the end of an entry. With the index of that entry, `after` if there is none; and whether there
-    /// is more.
+    /// The open deals that entries above `after` gave to connections of `life`, in the order of dealing. Stops at the end of the entry that
+    /// reaches `limit`.
+    ///
+    /// Also returns the index of the last entry included (`after` if there is none), and whether more deals follow.
     #[must_use]
     pub fn dealt_to(&self, life: NodeLife, after: u64, limit: usize) -> (Vec<Dealt>, u64, bool) {
         self.share_groups.dealt_to(life, after, limit)
@@ -445,7 +446,7 @@ impl StateMachine for PartitionState {
     }
 
     fn wants_checkpoint(&self) -> bool {
-        // Rows are written under the state's lock: rather few of them more often.
+        // Changed rows are collected under the state's lock, so small, frequent checkpoints keep the pauses short.
         self.kept.wants_copies() || self.changed.len() > CHANGED_MAX
     }
 
@@ -518,7 +519,7 @@ impl PartitionState {
         self.agreed_keys().chain(self.kept.keys())
     }
 
-    /// Of those rows that are the same on every replica. Which messages are rows differs.
+    /// Keys of the rows that are the same on every replica. Rows of messages are left out, because they differ.
     fn agreed_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         self.streams
             .keys()
@@ -565,7 +566,7 @@ impl PartitionState {
         value.map(RowValue::Bytes)
     }
 
-    /// Whether places of messages are told, and so kept for repeats.
+    /// Whether answers include the positions of messages. If so, positions are stored to answer repeats.
     fn tells_places(&self) -> bool {
         self.version >= Version::SECOND
     }
@@ -586,8 +587,8 @@ impl PartitionState {
         finish(&value, "version")
     }
 
-    /// A life of a node is over: nothing more is taken from it, and what it held is let go; of connections so many at once, so that nobody waits
-    /// for long. Leaders tell it again while the life is one of the [holders](Self::holders).
+    /// Ends a life of a node: refuses its further batches and releases what it held. One call detaches a limited number of connections, to
+    /// keep `apply` short. The leader repeats the command while the life is among the [holders](Self::holders).
     fn end_life(&mut self, life: NodeLife) {
         if life.is_outbox() {
             return;

@@ -134,7 +134,7 @@ impl Checkpoint {
         self.rows().after(&[], after, bytes_max)
     }
 
-    /// The rows, for who does not hold the checkpoint still.
+    /// A view of the rows for readers that do not hold the checkpoint's lock.
     pub(super) fn rows(&self) -> Rows {
         Rows {
             tree: Arc::clone(&self.tree),
@@ -156,8 +156,8 @@ impl Checkpoint {
         }))
     }
 
-    /// Makes a staged snapshot the checkpoint. When this returns, it survives a loss of power. Readers of the rows that were there have them
-    /// until [`drop_replaced`](Self::drop_replaced).
+    /// Makes a staged snapshot the checkpoint. When this returns, it survives a loss of power. The old rows stay readable until
+    /// [`drop_replaced`](Self::drop_replaced).
     pub(super) fn install(&mut self, staged: Staging) -> io::Result<()> {
         let staged = staged.0;
         if staged.slot == self.slot {
@@ -223,7 +223,7 @@ impl Checkpoint {
         Ok(Some(changes))
     }
 
-    /// Keys that a change takes or frees beside its own.
+    /// How many keys a change writes or deletes besides its own.
     fn keys_beside(&self, (key, value): &Change) -> usize {
         let new = value
             .as_ref()
@@ -303,7 +303,7 @@ impl Checkpoint {
         self.flush()
     }
 
-    /// Puts a row into place, by as many batches as all of them take; one row may take several.
+    /// Adds a row to the pending batch. Writes that batch first if the row would overfill it.
     fn place(&mut self, placing: &mut Placing, change: Change) -> io::Result<()> {
         let more = change_bytes(&change);
         let keys = 1 + self.keys_beside(&change);
@@ -316,7 +316,7 @@ impl Checkpoint {
         Ok(())
     }
 
-    /// Not in one step.
+    /// Writes a batch of any size in pieces, so not atomically.
     fn apply_all(&self, batch: Batch) -> io::Result<()> {
         batch.split().try_for_each(|batch| self.apply(batch))
     }
@@ -386,7 +386,7 @@ struct Placing {
 /// A changed row with its value; `None`: the row is gone.
 type Change = (Vec<u8>, Option<Bytes>);
 
-/// Rows of a checkpoint, read while it may be written: each row whole, of one time or another.
+/// Reads rows while a checkpoint may be written. Each row is whole, but two rows may come from different checkpoints.
 #[derive(Clone)]
 pub(super) struct Rows {
     tree: Arc<dyn Tree>,
@@ -459,7 +459,7 @@ impl Staging {
         self.0.apply_all(placing.batch)
     }
 
-    /// All rows are there: what they are the state of.
+    /// Completes the snapshot with its applied index and membership, after the last row.
     pub(super) fn finish(&mut self, meta: SnapshotMeta) -> io::Result<()> {
         let mut batch = Batch::default();
         batch.put(vec![META], encode_meta(&meta));
@@ -574,7 +574,7 @@ fn take_change(buffer: &mut BytesMut) -> Option<Change> {
     Some((key, value))
 }
 
-/// A group's checkpoint, shared between its driver and those who send snapshots of it. Readers hold it still.
+/// A group's checkpoint, shared by its driver and the senders of snapshots. A read lock keeps it from changing.
 pub(super) type CheckpointLock = Arc<tokio::sync::RwLock<Checkpoint>>;
 
 /// What is known of the checkpoint without waiting for its lock.

@@ -72,9 +72,9 @@ pub(super) struct AppliedState<M: StateMachine> {
     rows: RwLock<Rows>,
     /// Index up to which the log may be purged, as the last durable checkpoint says.
     purge_bound: AtomicU64,
-    /// Snapshots that took the state's place.
+    /// How many snapshots were installed since the start.
     installs: AtomicU64,
-    /// What the last one passed over.
+    /// The log indexes that the last snapshot skipped.
     jumped: Mutex<Range<u64>>,
     observer: Arc<dyn Observer<M>>,
     pub(super) checkpoint: checkpoint::CheckpointLock,
@@ -193,7 +193,7 @@ impl<M: StateMachine> AppliedState<M> {
         self.purge_bound.load(Ordering::Acquire)
     }
 
-    /// How many snapshots took the place of what was here, since the start.
+    /// How many snapshots were installed since the start.
     pub(super) fn installs(&self) -> u64 {
         self.installs.load(Ordering::Acquire)
     }
@@ -299,7 +299,7 @@ impl<M: StateMachine> AppliedState<M> {
         })
         .await
         .map_err(io::Error::other)??;
-        // Only now: what the log loses from here on, the disk has.
+        // Raise the bound only after the write: the log may drop only what the checkpoint has on disk.
         self.purge_bound.store(purge_bound, Ordering::Release);
         self.latest.set(meta.clone());
         Ok(meta)
@@ -368,7 +368,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
                     shared.observer.applied(*index, command, answer);
                 }
             }
-            // The observer first: whoever sees the index finds what the observer was told.
+            // Call the observer before publishing the index, so that a reader who sees the index also finds the entry.
             if let Some((last, ..)) = done.last() {
                 shared.applied.send_replace(*last);
             }
@@ -427,13 +427,13 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
                 membership: meta.last_membership.clone(),
             };
         }
-        // Behind the state: whoever read the old one finds that the number has changed.
+        // Count after replacing the state, so that a reader of the old state sees the count change.
         shared.installs.fetch_add(1, Ordering::AcqRel);
         self.shared.latest.set(meta);
         self.shared.observer.jumped(index);
         self.shared.applied.send_replace(index);
         fail_point!("snapshot.installed", [index.to_le_bytes()]);
-        // Only now: whoever reads the old rows meanwhile finds afterwards that the number has changed.
+        // Drop the old rows last, so that a reader who misses some sees that the count has changed.
         tokio::task::spawn_blocking(move || {
             let _receiving = receiving;
             checkpoint.drop_replaced()

@@ -354,7 +354,7 @@ impl<M: StateMachine> RaftGroup<M> {
         }
     }
 
-    /// How many snapshots took the place of what this replica had, since it started.
+    /// How many snapshots this replica has installed since it started.
     #[must_use]
     pub fn installs(&self) -> u64 {
         self.inner.shared.installs()

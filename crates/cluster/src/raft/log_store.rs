@@ -46,8 +46,7 @@ impl LogStore {
         }
     }
 
-    /// Whole, and of a version that this one does not know: nothing is wrong with the disk, and the group cannot go on. Returns the error to
-    /// stop it with.
+    /// Records that intact data is of an unknown version: the disk is fine, but the group cannot go on. Returns the error to stop it with.
     pub(super) fn cannot_read(&self, what: impl Display, why: impl Display) -> io::Error {
         let text = format!("{what} of group {}: {why}", self.group);
         let _ = self.unreadable.set(text.as_str().into());
@@ -249,8 +248,8 @@ impl RaftLogStorage<Types> for LogStore {
         }
         let term = bytes.get_u64_le();
         let committed = entry::log_id(term, bytes.get_u64_le());
-        // Entries are committed when others have them on disk, and so this may be on disk before the last that it covers. Those that the
-        // log has are committed all the same: a truncation is on disk before anything follows it.
+        // Other nodes can make the majority, so the stored commit index may be ahead of this log. The entries that the log does have are
+        // still the committed ones: a truncation reaches the disk before anything that follows it.
         Ok(self.last().map(|last| match last.index < committed.index {
             true => last,
             false => committed,
@@ -301,8 +300,7 @@ impl RaftLogStorage<Types> for LogStore {
             note: Bytes::new(),
         };
         self.growth.purged(log_id.index);
-        // Not waited for: it is behind everything before it in the queue, and what follows is behind it. If it fails, the log has
-        // stopped, and the next append says so.
+        // No need to wait: the log's queue keeps the order. If this fails, the log stops, and the next append reports it.
         self.log
             .purge(self.group, purged, |_| {})
             .map_err(io::Error::other)
@@ -348,8 +346,8 @@ const ENTRY_BYTES: u64 = 32;
 const MARK_BYTES: u64 = 256 << 10;
 const MARK_EVERY: Duration = Duration::from_secs(1);
 
-/// How the log grew, by marks: which index was the last when so many bytes had been appended, and when that was. Purging by bytes and
-/// time needs no more. After a start it knows nothing of older entries but that they are older.
+/// Samples of the log's growth, for purging by size and age. Each mark has an index, the bytes appended up to it, and the time. Of entries
+/// from before the start, it only knows that they are older.
 #[derive(Default)]
 pub(super) struct Growth {
     marks: Mutex<Marks>,

@@ -20,8 +20,8 @@ pub struct LogRange {
     pub next: u64,
 }
 
-/// `jumped` are the indexes that a snapshot passed over last: what the log has there until it is purged was not applied, and may never have
-/// been committed.
+/// `jumped` are the indexes that the last snapshot skipped. Entries that the log still has there were not applied, and may never have been
+/// committed.
 pub(super) async fn read(
     store: &LogStore,
     range: Range<u64>,

@@ -27,11 +27,11 @@ use super::wire;
 
 /// Rows in one message, about.
 const CHUNK_BYTES: usize = 256 << 10;
-/// The least that a snapshot has to make of its way in a second, once it has had some time.
+/// The lowest average speed of a snapshot, enforced after a grace period.
 const BYTES_PER_S_MIN: u64 = 1 << 20;
 /// Chunks read ahead of the network.
 const CHUNKS_AHEAD: usize = 4;
-/// The receiver loads the state before it answers: so many times the progress deadline.
+/// The wait for the answer, in progress deadlines. It is longer because the receiver loads the state first.
 const INSTALL_FACTOR: u32 = 12;
 
 /// What stands for a snapshot inside this process.
@@ -135,7 +135,7 @@ struct Pace {
 }
 
 impl Pace {
-    /// Fails if the snapshot is too slow on the whole: one that goes on for ever would keep the sender from writing a checkpoint for as long.
+    /// Fails if the snapshot is too slow on average. The sender cannot write a checkpoint while it sends one.
     fn count(&mut self, bytes: usize) -> Result<(), Status> {
         self.bytes += bytes as u64;
         let within = self.slow_for + Duration::from_secs(self.bytes / BYTES_PER_S_MIN);
@@ -192,8 +192,8 @@ impl AllRows {
                 Ok(Some(rows))
             }
             NextRows::Log(range) => {
-                // While the checkpoint is held still, nothing that is carried can be purged. What the log does not have although it should
-                // came here by a snapshot, too, and is a row of the checkpoint.
+                // The read lock on the checkpoint keeps these entries from being purged. Any that the log lacks came by an earlier
+                // snapshot, and are already rows of the checkpoint.
                 range.start = range.start.max(self.log.range().start);
                 let entries = self.log.read_blocking(range.clone(), CHUNK_BYTES)?;
                 let Some(last) = entries.last() else {

@@ -11,14 +11,14 @@ use crate::raft::{ProposeError, RaftGroup};
 
 /// What a leader answers to a batch.
 pub(crate) struct Appended {
-    /// Where in the log.
+    /// Log index of the entry.
     pub(crate) index: u64,
     pub(crate) answer: PartitionAnswer,
     /// Of the clients that the batch attached.
     pub(crate) last_words: Vec<LastWords>,
 }
 
-/// A message that earlier connections of a client left, above all a will, and that is on its way to its partition.
+/// A message of a client's earlier connection, usually its will, that is still in the outbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LastWords {
     /// Ordinal (0-based) of the client's attach in the batch.
@@ -28,7 +28,7 @@ pub(crate) struct LastWords {
     pub(crate) seq: u64,
 }
 
-/// Whether this version knows what is in a batch of another node. To be asked before it is proposed: in the log it would stop every replica.
+/// Checks that this version can read another node's batch. Call it before proposing: an unreadable entry would stop every replica.
 pub(crate) fn check(stream: NodeLife, batch: &proto::AppendBatch) -> Result<(), DecodeError> {
     let append = Append {
         stream,
@@ -132,7 +132,7 @@ impl From<proto::LastWords> for LastWords {
     fn from(words: proto::LastWords) -> Self {
         Self {
             attach: words.attach,
-            // No partition has a higher number; an answer of no correct node names one.
+            // A correct node never sends a number that large.
             target: PartitionId(u16::try_from(words.target).unwrap_or(u16::MAX)),
             seq: words.seq,
         }

@@ -25,7 +25,7 @@ use crate::groups::group_of;
 use crate::question::SILENT_AFTER;
 use crate::{Committed, Exception, proto};
 
-/// Batches on the way at once; the partition remembers the outcomes of more than that.
+/// Most batches in flight. The partition must remember more outcomes than this, to answer every batch that is resent.
 const WINDOW: usize = 8;
 const _: () = assert!((WINDOW as u64) < magpie_state::partition::ANSWERS_KEPT);
 /// A batch is closed when it has so many bytes (a single larger submission is a batch of its own) ...
@@ -91,9 +91,9 @@ enum Link {
 type Answers = mpsc::Sender<(u64, LinkAnswer)>;
 
 enum LinkAnswer {
-    /// With the index of the log at which the batch is, or one that repeats it.
+    /// With the log index of the entry, which may be a repeat of the batch.
     Answer(u64, AppendAnswer, Vec<LastWords>),
-    /// Not the leader, or not any more; perhaps that one is.
+    /// The node does not lead; it may name the one that does.
     NotLeader(Option<NodeId>),
     /// Nothing to be learned from this link any more.
     Broken,
@@ -173,7 +173,7 @@ impl Sender {
         let mut client =
             proto::partitions_client::PartitionsClient::new(self.parts.channels.forwarding(leader));
         let (batches, requests) = mpsc::channel(2 * WINDOW);
-        // The first message names the partition; a batch number of 0 is none.
+        // The first message only names the partition. Real batches are numbered from 1.
         let hello = proto::AppendBatch {
             partition: u32::from(self.partition.0),
             ..Default::default()
@@ -199,7 +199,7 @@ impl Sender {
     ) -> Left {
         let stop = self.parts.stop.clone();
         let mut leaders = self.parts.leaders.changes();
-        // What was sent over an earlier link is sent again: the partition knows what it has.
+        // Start again at the oldest unanswered batch. The partition drops repeats.
         let mut sent = 0;
         let mut items = Vec::new();
         loop {
@@ -208,7 +208,7 @@ impl Sender {
                     break;
                 }
                 self.unanswered[sent].sent = Instant::now();
-                // A group that does not commit takes no more after a while: deadlines pass all the same.
+                // Sending waits when the group stops committing. The timeout lets deadlines expire meanwhile.
                 match tokio::time::timeout(DEADLINES_EVERY, self.send(&mut link, sent)).await {
                     Ok(true) => {}
                     Ok(false) => return Left::Retry { pause: true },
@@ -253,8 +253,8 @@ impl Sender {
         }
     }
 
-    /// Whether no answer is to be expected over this link any more. What is proposed is pending as long as its leader leads, however slowly it
-    /// commits: once more would only make more of it.
+    /// Whether to give up this link: the oldest batch is late and the leader is silent. A leader that is only slow still has the proposal,
+    /// and resending would add to its load.
     fn is_stalled(&self) -> bool {
         let oldest = self.unanswered.front();
         let leaders = &self.parts.leaders;
@@ -404,8 +404,8 @@ impl Sender {
         Ok(1)
     }
 
-    /// Tells submissions that waited too long: what is in no batch was not proposed; of the others nothing is known. Their batches stay,
-    /// since the numbers must go on.
+    /// Fails the submissions that are past their deadline: as not proposed if they are in no batch yet, otherwise as unknown. Their batches
+    /// are still sent, because sequence numbers must have no gaps.
     fn pass_deadlines(&mut self) {
         let deadline = self.parts.deadline;
         while self
@@ -429,7 +429,7 @@ impl Sender {
                 given_up.push((member.client.clone(), done));
             }
         }
-        // First noted, then told: who is told may ask at once.
+        // Mark them overdue before the callbacks run: a callback may lead to a detach or takeover that checks at once.
         let clients = given_up.iter().filter_map(|(client, _)| client.clone());
         self.overdue.give_up(clients.collect());
         given_up
@@ -437,7 +437,7 @@ impl Sender {
             .for_each(|(_, done)| done(Done::Unknown));
     }
 
-    /// The node stops: what is in no batch was not proposed.
+    /// Fails all submissions when the node stops: as not proposed if they are in no batch, otherwise as unknown.
     fn close(mut self) {
         self.queued.close();
         self.overdue.close();
@@ -488,13 +488,13 @@ impl Link {
 }
 
 impl Batch {
-    /// Clients that were told that nothing is known of it, once per submission.
+    /// The client of each submission that was answered with [`Done::Unknown`].
     fn given_up(&self) -> Vec<ClientId> {
         let members = self.members.iter().filter(|member| member.done.is_none());
         members.filter_map(|member| member.client.clone()).collect()
     }
 
-    /// `index`: where in the log, if that is known.
+    /// Gives each submission its part of the outcome. `index` is the batch's log index, if known.
     fn complete(self, index: Option<u64>, outcome: &Outcome, last_words: &[LastWords]) {
         let exceptions = exceptions(outcome);
         for member in self.members {
@@ -546,7 +546,7 @@ impl Batch {
     }
 }
 
-/// By ordinal, ascending.
+/// The records that were not taken, and why, by ascending ordinal.
 fn exceptions(outcome: &Outcome) -> Vec<(u32, Exception)> {
     let all = |ordinals: &[u32], exception| {
         ordinals

@@ -21,7 +21,7 @@ const ENTRY_BYTES_MIN: usize = 256;
 /// The feed of one partition: written by its apply, read by the local tail and by tails of nodes without a replica.
 pub(crate) struct Feed {
     ring: Mutex<Ring>,
-    /// Where readers are, by reader; what they have not read yet holds the log.
+    /// The position of each reader. Entries that one has not read yet hold back the purge of the log.
     positions: Mutex<HashMap<u64, u64>>,
     next_reader: AtomicU64,
     hold: Arc<AtomicU64>,
@@ -31,7 +31,7 @@ pub(crate) struct Feed {
 struct Ring {
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// Every entry with messages at or above this index, and applied, is here.
+    /// The ring has every applied entry with messages from this index on. 0: nothing was applied since the replica started.
     complete_from: u64,
 }
 
@@ -47,7 +47,7 @@ impl Feeds {
         Arc::clone(feeds.entry(partition).or_default())
     }
 
-    /// Before a replica starts anew: what an earlier one fed is forgotten, since entries will come again from its checkpoint on.
+    /// Empties the feed before a replica starts, because the replica will apply the entries after its checkpoint again.
     pub(crate) fn restart(&self, partition: PartitionId) -> Arc<Feed> {
         let feed = self.of(partition);
         feed.clear(0);
@@ -70,7 +70,7 @@ impl Observer<PartitionState> for Feed {
     fn applied(&self, index: u64, command: &Bytes, answer: &PartitionAnswer) {
         let mut ring = self.ring.lock();
         if ring.complete_from == 0 {
-            // Whatever it is: a reader that is before the first messages lacks nothing.
+            // Any first entry counts, with or without messages: a reader that starts here misses nothing.
             ring.complete_from = index;
         }
         if let PartitionAnswer::Append(AppendAnswer::Taken(outcome)) = answer {
@@ -102,8 +102,8 @@ impl Feed {
         Arc::clone(&self.hold)
     }
 
-    /// What there is from `from` on, about `bytes_max` bytes of it. `applied` was read from the group before: what was applied up to it has
-    /// been fed.
+    /// Returns about `bytes_max` bytes of entries, starting at `from`. Read `applied` from the group before the call: only then is
+    /// everything up to it sure to have been fed.
     pub(super) fn read(&self, from: u64, applied: u64, bytes_max: usize) -> Fed {
         let ring = self.ring.lock();
         // Nothing fed since the replica started: what it had applied before is in the log only.
@@ -166,7 +166,7 @@ impl Feed {
         reader
     }
 
-    /// A reader got on, or went (`None`).
+    /// Records a reader's new position; `None` removes the reader.
     pub(super) fn move_reader(&self, reader: u64, position: Option<u64>) {
         let mut positions = self.positions.lock();
         match position {

@@ -19,7 +19,7 @@ use crate::{DecodeError, Dedup, Epoch, NodeLife, Position, Publish, Record};
 /// A batch of records, number `seq` of its stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
-    /// Which node, in which life.
+    /// The sender: a life of a node, or a partition's outbox.
     pub stream: NodeLife,
     /// Sequence number within the stream, from 1, without gaps.
     pub seq: u64,
@@ -32,19 +32,18 @@ pub struct Append {
 }
 
 impl Append {
-    /// The records in order, of a batch that was applied: what cannot be read has [stopped](crate::StateMachine::unreadable) the replica before
-    /// anybody reads its log.
+    /// The records in order. Only for a batch that was applied, where decoding cannot fail: an unreadable record would have
+    /// [stopped](crate::StateMachine::unreadable) the replica.
     pub fn records(&self) -> impl Iterator<Item = Record> {
         let mut rest = self.records.clone();
         (0..self.count).map_while(move |_| Record::decode(&mut rest).ok())
     }
 
-    /// Whether this version knows everything in the batch: to be asked before a batch of another node is proposed, since what cannot be read
-    /// stops every replica. Publishes that [need not be read](Record::must_read) when they are applied have nothing that any version does not
-    /// know, and cost nothing here.
+    /// Checks that this version can read the whole batch. Call it before proposing another node's batch, because an unreadable entry stops
+    /// every replica. A batch of publishes that [need not be read](Record::must_read) is not decoded: every version knows those.
     ///
     /// # Errors
-    /// What it does not know.
+    /// The first thing that cannot be decoded.
     pub fn check(&self) -> Result<(), DecodeError> {
         if !self.has_control {
             return Ok(());
@@ -124,7 +123,7 @@ impl PartitionState {
             self.end_life(older);
         }
         let mut outcome = Outcome::default();
-        // The usual batch, all publishes and no fence to check them against, is not read.
+        // Most batches hold only publishes. Unless there is a fence to check them against, they are not decoded.
         if append.has_control || !self.fences.is_empty() {
             let mut rest = append.records.clone();
             for ordinal in 0..append.count {
@@ -186,7 +185,7 @@ impl PartitionState {
                         superseded: attaching.superseded,
                         owned: attaching.owned,
                     }),
-                    // Without an answer: that tells it from a refusal for a newer connection.
+                    // No entry in `attached`: that is how the sender tells a full partition from a takeover.
                     Err(Unattached::Full) => outcome.refused.push(ordinal),
                     Err(Unattached::Foreign) => outcome.foreign.push(ordinal),
                 }
@@ -350,7 +349,7 @@ impl PartitionState {
         let ordinal = position.ordinal();
         let told = self.tells_places().then_some(position);
         let changed = &mut self.changed;
-        // What a partition sends is no connection's.
+        // Fences stop connections, not outboxes: the will of a fenced connection must get through.
         if !stream.is_outbox() && self.fences.refuses(&publish.client, publish.epoch) {
             return outcome.refused.push(ordinal);
         }
@@ -389,7 +388,8 @@ impl PartitionState {
             let limits = &self.limits;
             let changed = &mut self.changed;
             let kept = self.retained.publish(position, publish, limits, changed);
-            // Who waits for an acknowledgement is told, and nobody gets the message. All else is delivered, and not kept.
+            // No room to retain it. If the publisher waits for an acknowledgement, refuse the message. Otherwise nobody could be told, so
+            // deliver it without retaining it.
             if kept == Retaining::Full && publish.qos > QoS::AtMostOnce && !stream.is_outbox() {
                 self.forget_packet_id(publish);
                 return outcome.full.push(ordinal);
@@ -400,7 +400,7 @@ impl PartitionState {
         }
     }
 
-    /// A message is not taken: its Packet Identifier stands for nothing.
+    /// Frees the Packet Identifier of a refused message, so that its next use is not taken for a repeat.
     fn forget_packet_id(&mut self, publish: &Publish) {
         if let Some(Dedup { session, packet_id }) = publish.dedup {
             let (client, changed) = (&publish.client, &mut self.changed);
