@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 use crate::name::check_name;
 
-/// Longest reason.
+/// A ban with a longer reason is refused.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
 
 /// Why somebody is banned, and for how long.

@@ -55,22 +55,22 @@ pub enum Change {
     },
     /// Adds a rule; an equal one is not added again.
     AddRule {
-        /// The rule.
+        /// Its number comes back in [`Changed::Rule`].
         rule: Rule,
     },
     /// Adds all of these or none, so that nobody is judged by a part of them. Since data format 3.
     AddRules {
-        /// The rules.
+        /// Their numbers come back in [`Changed::Rules`], in this order.
         rules: Vec<Rule>,
     },
     /// Removes a rule; one that was removed before counts as removed.
     RemoveRule {
-        /// Its number.
+        /// The number that the rule got when it was added.
         id: RuleId,
     },
     /// Bans somebody, or changes the reason or the end of a ban.
     AddBan {
-        /// Whom.
+        /// A target has at most one ban.
         target: BanTarget,
         /// Why and how long.
         ban: Ban,
@@ -79,7 +79,7 @@ pub enum Change {
     },
     /// Takes a ban away.
     RemoveBan {
-        /// Of whom.
+        /// Must equal the target that the ban was added with.
         target: BanTarget,
         /// Milliseconds since 1970: bans that are over are taken away.
         now_ms: u64,

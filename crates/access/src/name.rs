@@ -8,7 +8,7 @@ pub const NAME_BYTES_MAX: usize = 1024;
 /// Why a text is no name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// Nothing there.
+    /// The text has no characters.
     #[error("a name has at least one character")]
     Empty,
     /// More than [`NAME_BYTES_MAX`].

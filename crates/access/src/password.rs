@@ -38,7 +38,7 @@ pub struct PasswordHash(String);
 /// Why a text is no password or no hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PasswordError {
-    /// Nothing there.
+    /// The text has no characters.
     #[error("a password has at least one character")]
     Empty,
     /// More than [`PASSWORD_BYTES_MAX`].

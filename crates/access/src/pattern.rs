@@ -32,7 +32,7 @@ pub struct Pattern {
 /// One level of a pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Level {
-    /// Exactly this.
+    /// Matches exactly this text.
     Literal(Box<str>),
     /// Exactly this, once the names are filled in.
     Template(Template),

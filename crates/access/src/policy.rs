@@ -77,7 +77,7 @@ impl Policy {
         self.tables.user_count() > 0
     }
 
-    /// A user.
+    /// The user with exactly this name.
     #[must_use]
     pub fn user(&self, name: &str) -> Option<&User> {
         self.tables.user(name)

@@ -17,7 +17,7 @@ pub struct Rule {
     pub action: Action,
     /// Whom it is about.
     pub who: Who,
-    /// The topics.
+    /// The topics that the rule applies to.
     pub pattern: Pattern,
 }
 
@@ -46,7 +46,7 @@ pub enum Action {
     Publish,
     /// Subscribing, and reading what was stored or retained.
     Subscribe,
-    /// Both.
+    /// Publishing and subscribing.
     All,
 }
 

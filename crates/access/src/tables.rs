@@ -8,11 +8,11 @@ use crate::name::check_name;
 use crate::shards::Shards;
 use crate::{Ban, BanTarget, Change, Changed, Error, Key, Rule, RuleId, User, UserIs};
 
-/// Most users.
+/// Most users in a cluster; one more is refused with [`Error::Full`].
 pub const USERS_MAX: usize = 1_000_000;
-/// Most rules.
+/// Most rules in a cluster; a change that would exceed it adds none.
 pub const RULES_MAX: usize = 10_000;
-/// Most bans.
+/// Most bans in a cluster; at the limit, existing ones can still be changed.
 pub const BANS_MAX: usize = 100_000;
 
 /// Users, rules and bans. Equal on all nodes that applied the same changes.
@@ -283,7 +283,7 @@ impl Snapshot {
         self.bans.len()
     }
 
-    /// A user.
+    /// The user with exactly this name.
     #[must_use]
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name).map(|user| &**user)

@@ -50,7 +50,7 @@ impl<A> Gathered<A> {
 /// A node whose part is not in the answer.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Missing {
-    /// Name.
+    /// The node's name, not its id.
     pub(crate) node: String,
     /// Why, as the end of a sentence that begins with its name.
     pub(crate) error: String,

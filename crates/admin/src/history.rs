@@ -18,7 +18,7 @@ use crate::ask;
 use crate::state::SharedState;
 
 const MINUTE_MS: u64 = 60_000;
-/// A day.
+/// The history covers one day.
 const MINUTES_MAX: usize = 24 * 60;
 /// How often a node that starts asks the others for the last day, and how many times: some may start with it.
 const CATCH_UP_EVERY: Duration = Duration::from_secs(2);

@@ -44,11 +44,11 @@ pub struct Refusal<'a> {
 /// What was wanted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum What {
-    /// To connect.
+    /// To be admitted by CONNECT.
     Connect,
-    /// To publish.
+    /// To publish a message to a topic.
     Publish,
-    /// To subscribe.
+    /// To subscribe to a Topic Filter.
     Subscribe,
     /// To leave a will.
     Will,

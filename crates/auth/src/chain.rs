@@ -20,9 +20,9 @@ use crate::{AuthConfig, CertificateNames, Error, Extras, Kind, NameSource};
 pub struct Request {
     /// Its client id, or the one that it will get.
     pub client_id: Text,
-    /// User Name.
+    /// The User Name that the client claims; not proven yet.
     pub username: Option<Text>,
-    /// Password.
+    /// The Password field: any bytes, which may also be a token.
     pub password: Option<Bytes>,
     /// Where it comes from.
     pub remote: SocketAddr,
@@ -60,11 +60,11 @@ pub enum By {
     Users,
     /// The cluster's users, by SCRAM.
     Scram,
-    /// A token.
+    /// A JSON Web Token that the client presented.
     Jwt,
     /// The web service.
     Http,
-    /// Its certificate.
+    /// The client's TLS certificate.
     Certificate,
 }
 

@@ -29,7 +29,7 @@ use crate::{AuthConfig, By, Error, Extras, Identity, Refusal, Request, own_rules
 /// At most one warning in this time about answers that cannot be used: every client may get one, again and again.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
-/// The authenticator.
+/// Authenticates clients by asking the configured web service.
 #[derive(Debug)]
 pub(crate) struct Hook {
     web: Web,

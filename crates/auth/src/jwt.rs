@@ -25,7 +25,7 @@ use keys::{Key, Keys};
 /// The method of enhanced authentication whose one step is a token. A connection can renew it (section 4.12.1 of MQTT 5.0).
 pub const METHOD: &str = "JWT";
 
-/// The authenticator.
+/// Authenticates clients by the signature and claims of their token.
 #[derive(Debug)]
 pub(crate) struct Jwt {
     keys: Arc<Keys>,

@@ -36,7 +36,7 @@ pub enum Error {
     File {
         /// The key that names the file.
         key: &'static str,
-        /// The file.
+        /// The path that the configuration names.
         path: String,
         /// What the system says.
         error: std::io::Error,
@@ -44,7 +44,7 @@ pub enum Error {
     /// A value of the configuration is of no use.
     #[error("auth.{key}: {what}")]
     Value {
-        /// The key.
+        /// The name of the setting to correct.
         key: &'static str,
         /// What is wrong.
         what: String,

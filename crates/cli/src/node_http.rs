@@ -43,7 +43,7 @@ pub(crate) struct HttpArgs {
     token_file: Option<PathBuf>,
 }
 
-/// One node.
+/// A client of one node's HTTP API.
 #[derive(Clone)]
 pub(crate) struct NodeHttp {
     address: String,

@@ -175,7 +175,7 @@ impl Stop {
     }
 }
 
-/// Outlives connections.
+/// The state that is kept across reconnects.
 struct Subscriber<'a> {
     args: &'a SubArgs,
     session: Session,

@@ -16,7 +16,7 @@ use crate::Tls;
 pub struct Options {
     /// Host name or address.
     pub host: String,
-    /// Port.
+    /// The server's TCP port; not used with a Unix socket.
     pub port: u16,
     /// Connects to this socket of the machine instead of host and port; default none.
     pub unix_socket: Option<PathBuf>,
@@ -34,11 +34,11 @@ pub struct Options {
     pub clean_start: bool,
     /// Keep Alive in seconds; 0 turns it off; default 60. A Server Keep Alive replaces it.
     pub keep_alive_s: u16,
-    /// User Name.
+    /// The User Name of CONNECT; `None` sends none.
     pub username: Option<Text>,
-    /// Password.
+    /// Any bytes. Before version 5 it needs a user name.
     pub password: Option<Bytes>,
-    /// The Will.
+    /// What the server is to publish if the connection ends without a normal DISCONNECT.
     pub will: Option<Will>,
     /// Session expiry, Receive Maximum and the other properties; not sent before version 5.
     pub properties: ConnectProperties,

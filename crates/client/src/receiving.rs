@@ -15,13 +15,13 @@ use crate::{Acknowledge, Error};
 pub struct Incoming {
     /// The topic, also when the packet had an alias only.
     pub topic: TopicName,
-    /// The payload.
+    /// Any bytes; may be empty.
     pub payload: Bytes,
     /// The QoS of this delivery.
     pub qos: QoS,
-    /// RETAIN.
+    /// Set on a retained message sent for a new subscription, or passed on by Retain As Published.
     pub retain: bool,
-    /// DUP.
+    /// The server may have sent this packet before.
     pub dup: bool,
     /// The Packet Identifier; `Some` exactly at QoS 1 and 2.
     pub packet_id: Option<PacketId>,

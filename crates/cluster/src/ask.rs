@@ -28,11 +28,11 @@ const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// What one member said.
 #[derive(Debug, Clone)]
 pub struct Asked {
-    /// The member.
+    /// The member that was asked.
     pub node: NodeId,
     /// Its name for people.
     pub name: String,
-    /// Its answer.
+    /// The encoded answer, or why there is none.
     pub answer: Result<Bytes, Unanswered>,
 }
 

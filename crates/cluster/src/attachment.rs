@@ -21,7 +21,7 @@ pub struct Attach {
     pub user_sessions_max: Option<u32>,
 }
 
-/// The attachment.
+/// The result of an attach: the connection now owns the client's session.
 #[derive(Debug, Clone)]
 pub struct Attached {
     /// Fence for everything this connection does from now on.
@@ -38,7 +38,7 @@ pub struct Attached {
 pub struct Detach {
     /// Client Identifier of the session.
     pub client: ClientId,
-    /// Of the connection.
+    /// The epoch that the connection got when it was attached.
     pub epoch: Epoch,
     /// What it means for the will.
     pub departure: Departure,

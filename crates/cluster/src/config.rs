@@ -104,7 +104,7 @@ pub struct TlsFiles {
 /// How long, or how much, messages of some topics wait for sessions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetentionRule {
-    /// Topics.
+    /// The Topic Filter that selects the messages.
     pub filter: String,
     /// Older messages are lost.
     pub age: Option<Duration>,

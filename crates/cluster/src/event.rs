@@ -8,11 +8,11 @@ use crate::{Direct, Handover};
 /// Requests to this node, in order of arrival. Bounded; the broker must keep draining it.
 pub type Events = mpsc::Receiver<Event>;
 
-/// One request.
+/// Something that the cluster needs the broker to do.
 pub enum Event {
     /// End every connection and pending attach of `client` whose epoch is below `epoch` (v5 reason 0x8E).
     Supersede {
-        /// Whose connection.
+        /// The client that has connected again, here or on another node.
         client: ClientId,
         /// The newer attachment.
         epoch: Epoch,

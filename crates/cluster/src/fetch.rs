@@ -29,7 +29,7 @@ pub struct Fetch {
     pub bytes_max: usize,
 }
 
-/// Waiting messages.
+/// One page of the messages that wait in a partition.
 #[derive(Default)]
 pub struct Fetched {
     /// In log order, of QoS 1 and 2.
@@ -43,7 +43,7 @@ pub struct Fetched {
     pub is_whole: bool,
 }
 
-/// A question.
+/// Which messages to read: by filters, or by ascending positions.
 #[derive(Clone, Copy)]
 enum Selection<'a> {
     Matching(&'a Fetch),

@@ -231,7 +231,7 @@ impl Cluster {
         self.inner.identity.derive_key(purpose)
     }
 
-    /// This node.
+    /// The id in this node's data directory; it survives restarts.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
         self.inner.life.node

@@ -124,12 +124,10 @@ impl IdentityFile {
         Ok(file)
     }
 
-    /// This node.
     pub(crate) fn node(&self) -> NodeId {
         self.inner.content.lock().node
     }
 
-    /// This life.
     pub(crate) fn incarnation(&self) -> Incarnation {
         self.inner.content.lock().incarnation
     }

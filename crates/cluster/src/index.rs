@@ -66,7 +66,7 @@ pub(crate) struct IndexSize {
     pub(crate) kept: u64,
     /// Bytes of the records of those.
     pub(crate) kept_bytes: u64,
-    /// Different topics.
+    /// How many distinct topics have messages in it.
     pub(crate) topics: u64,
     /// Bytes of memory, about.
     pub(crate) memory: u64,

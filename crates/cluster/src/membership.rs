@@ -212,7 +212,6 @@ impl Membership {
         }
     }
 
-    /// This node.
     pub(crate) fn node(&self) -> NodeId {
         self.inner.identity.node
     }

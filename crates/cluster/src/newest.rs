@@ -50,7 +50,7 @@ pub struct Unawaited {
     pub client: ClientId,
     /// Of its topic.
     pub partition: PartitionId,
-    /// The topic.
+    /// A newer message to the same topic replaces this one while it waits.
     pub topic: TopicName,
     /// A publish that is only to be retained, as `magpie_state::encode_publish` writes it.
     pub record: BytesMut,

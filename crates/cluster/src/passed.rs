@@ -61,7 +61,6 @@ impl Cluster {
         let _ = sessions.passed(request).await;
     }
 
-    /// Another node asks.
     pub(crate) async fn serve_passed(
         &self,
         request: &proto::PassedRequest,

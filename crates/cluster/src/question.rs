@@ -24,7 +24,7 @@ pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// Where partitions can be asked.
 #[derive(Clone, Copy)]
 pub(crate) struct Asking<'a> {
-    /// This node.
+    /// This node: where it leads, it answers without a call.
     pub(crate) node: NodeId,
     pub(crate) groups: &'a Groups,
     pub(crate) leaders: &'a Leaders,
@@ -33,7 +33,6 @@ pub(crate) struct Asking<'a> {
 
 /// What a node can answer from a replica.
 pub(crate) trait Question: Send + Sized + 'static {
-    /// What is told.
     type Answer: Send + 'static;
 
     /// Asks another node.

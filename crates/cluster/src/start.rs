@@ -468,7 +468,7 @@ async fn run(
     cluster.inner.stopped.cancel();
 }
 
-/// Never ends.
+/// Periodically takes back the disk space that is reserved for small files. Never returns.
 async fn keep_reserve(dir: &Arc<DataDir>) {
     loop {
         tokio::time::sleep(KEEP_RESERVE_EVERY).await;

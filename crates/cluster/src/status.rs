@@ -8,13 +8,13 @@ use serde::Serialize;
 pub struct Status {
     /// Name of the cluster, once it is formed.
     pub cluster_id: Option<String>,
-    /// This node.
+    /// The id of the node that reports, as 16 hexadecimal digits.
     pub node_id: String,
     /// Its name for people.
     pub node_name: String,
     /// Empty when the node may accept clients, else the reason why not.
     pub not_ready: String,
-    /// All members.
+    /// All members, this node and those that are down included.
     pub members: Vec<MemberStatus>,
     /// Groups that have a replica here.
     pub groups: Vec<GroupStatus>,
@@ -29,11 +29,11 @@ pub struct Status {
 pub struct LogStatus {
     /// Syncs that took at most so many seconds, cumulative, ascending.
     pub fsyncs_within_s: Vec<(f64, u64)>,
-    /// All syncs.
+    /// How often the log was synced to disk, for all groups together.
     pub fsyncs: u64,
     /// What they took together, seconds.
     pub fsyncs_s: f64,
-    /// Bytes written.
+    /// Bytes written for all groups together.
     pub written_bytes: u64,
     /// Segment files in use.
     pub segments: u64,
@@ -64,7 +64,7 @@ impl LogStatus {
 /// A member as this node knows it.
 #[derive(Debug, Clone, Serialize)]
 pub struct MemberStatus {
-    /// Identity.
+    /// The node's id, as 16 hexadecimal digits.
     pub id: String,
     /// Name for people.
     pub name: String,
@@ -104,7 +104,7 @@ pub struct Upgrade {
 /// A node that is in the way of a newer data format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct UpgradeWaits {
-    /// Identity.
+    /// The node's id, as 16 hexadecimal digits.
     pub id: String,
     /// Name for people.
     pub name: String,
@@ -123,7 +123,7 @@ impl std::fmt::Display for UpgradeWaits {
 pub struct GroupStatus {
     /// `control`, or the number of the partition.
     pub group: String,
-    /// Raft term.
+    /// The latest Raft term that this replica has seen.
     pub term: u64,
     /// Leader's node id, if one is known.
     pub leader: Option<String>,
@@ -165,7 +165,7 @@ pub struct PartitionHolds {
     pub sessions_max: Option<u64>,
     /// Entries of sessions' rows that were left out, because no correct node writes so many.
     pub entries_cut: u64,
-    /// Retained messages.
+    /// How many topics have a retained message.
     pub retained: usize,
     /// Bytes of their records.
     pub retained_bytes: u64,

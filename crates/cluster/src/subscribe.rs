@@ -10,7 +10,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Both together.
+    /// A watch that is in force once both are.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {

@@ -68,7 +68,7 @@ pub(crate) struct TailParts {
 
 /// What comes next in a partition's log.
 pub enum Tailed {
-    /// Messages.
+    /// The messages of one entry; never empty.
     Batch(TailBatch),
     /// A gap, reported where its messages would have come.
     Lost(TailLost),

@@ -18,13 +18,13 @@ const HEARTBEAT_MAX: Duration = Duration::from_millis(200);
 pub struct Timing {
     /// The longest time for which a disk, the network or a machine stands still now and then without being broken. Default 500 ms.
     pub pause_max: Duration,
-    /// In place of what follows from it.
+    /// Overrides the heartbeat interval derived from `pause_max`.
     pub heartbeat: Option<Duration>,
-    /// Likewise.
+    /// Overrides the derived election timeout; raised if it is too short for the heartbeat.
     pub election_timeout: Option<Duration>,
-    /// Likewise.
+    /// Overrides the derived time without a confirmed leader after which the quorum counts as lost.
     pub quorum_lost_after: Option<Duration>,
-    /// Likewise.
+    /// Overrides the derived time after which a silent member is declared down.
     pub down_after: Option<Duration>,
 }
 

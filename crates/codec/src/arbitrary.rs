@@ -19,7 +19,7 @@ use crate::{
     Unsubscribe, UserProperties, VARIABLE_INT_MAX, Will,
 };
 
-/// Any version.
+/// MQTT 3.1, 3.1.1 or 5.0, equally likely.
 pub fn protocol_version() -> impl Strategy<Value = ProtocolVersion> {
     prop_oneof![
         Just(ProtocolVersion::V3_1),
@@ -28,7 +28,7 @@ pub fn protocol_version() -> impl Strategy<Value = ProtocolVersion> {
     ]
 }
 
-/// Any level.
+/// QoS 0, 1 or 2, equally likely.
 pub fn qos() -> impl Strategy<Value = QoS> {
     prop_oneof![
         Just(QoS::AtMostOnce),
@@ -151,7 +151,7 @@ pub fn packet(version: ProtocolVersion, role: Role) -> BoxedStrategy<Packet> {
     }
 }
 
-/// CONNECT.
+/// A CONNECT that is valid in `version`.
 pub fn connect(version: ProtocolVersion) -> impl Strategy<Value = Connect> {
     let v5 = version.has_properties();
     (
@@ -228,7 +228,7 @@ fn connect_properties() -> impl Strategy<Value = Option<Box<ConnectProperties>>>
     boxed_or_none(properties)
 }
 
-/// CONNACK.
+/// A CONNACK with a reason code that `version` can express.
 pub fn connack(version: ProtocolVersion) -> impl Strategy<Value = ConnAck> {
     let v5 = version.has_properties();
     (
@@ -348,7 +348,7 @@ fn ack_properties() -> impl Strategy<Value = Option<Box<AckProperties>>> {
     boxed_or_none(properties)
 }
 
-/// SUBSCRIBE.
+/// A SUBSCRIBE with one to three filters.
 pub fn subscribe(version: ProtocolVersion) -> impl Strategy<Value = Subscribe> {
     let v5 = version.has_properties();
     let filters = vec((topic_filter(), subscription_options(version)), 1..4);
@@ -401,7 +401,7 @@ pub fn subscription_options(
     )
 }
 
-/// SUBACK.
+/// A SUBACK with one to three reason codes.
 pub fn suback(version: ProtocolVersion) -> impl Strategy<Value = SubAck> {
     let v5 = version.has_properties();
     (
@@ -416,7 +416,7 @@ pub fn suback(version: ProtocolVersion) -> impl Strategy<Value = SubAck> {
         })
 }
 
-/// UNSUBSCRIBE.
+/// An UNSUBSCRIBE with one to three filters.
 pub fn unsubscribe(version: ProtocolVersion) -> impl Strategy<Value = Unsubscribe> {
     let v5 = version.has_properties();
     (packet_id(), user_properties(), vec(topic_filter(), 1..4)).prop_map(
@@ -428,7 +428,7 @@ pub fn unsubscribe(version: ProtocolVersion) -> impl Strategy<Value = Unsubscrib
     )
 }
 
-/// UNSUBACK.
+/// An UNSUBACK that is valid in `version`.
 pub fn unsuback(version: ProtocolVersion) -> impl Strategy<Value = UnsubAck> {
     let v5 = version.has_properties();
     (
@@ -443,7 +443,7 @@ pub fn unsuback(version: ProtocolVersion) -> impl Strategy<Value = UnsubAck> {
         })
 }
 
-/// DISCONNECT.
+/// A DISCONNECT that `role` may receive.
 pub fn disconnect(version: ProtocolVersion, role: Role) -> impl Strategy<Value = Disconnect> {
     let properties = (
         option::of(any::<u32>()),
@@ -479,7 +479,7 @@ pub fn disconnect(version: ProtocolVersion, role: Role) -> impl Strategy<Value =
         })
 }
 
-/// AUTH.
+/// An AUTH that `role` may receive; version 5 only.
 pub fn auth(role: Role) -> impl Strategy<Value = Auth> {
     let reason = match role {
         Role::Server => prop_oneof![

@@ -33,11 +33,11 @@ pub struct MessageProperties {
     pub payload_format: Option<PayloadFormat>,
     /// Message Expiry Interval in seconds; `None`: the message does not expire.
     pub expiry_interval_s: Option<u32>,
-    /// Content Type.
+    /// Describes the payload, for example by a MIME type. MQTT does not interpret it.
     pub content_type: Option<Text>,
-    /// Response Topic.
+    /// Where the receiver is to publish its response; marks the message as a request.
     pub response_topic: Option<TopicName>,
-    /// Correlation Data.
+    /// Opaque bytes by which a requester matches a response to its request.
     pub correlation_data: Option<Bytes>,
     /// User properties, in order [MQTT-3.3.2-18].
     pub user_properties: UserProperties,
@@ -71,7 +71,7 @@ pub struct PublishHeader {
     pub dup: bool,
     /// The QoS of this delivery.
     pub qos: QoS,
-    /// RETAIN.
+    /// The RETAIN flag of this packet, which may differ from the publisher's (section 3.3.1.3).
     pub retain: bool,
     /// The Packet Identifier; `Some` exactly at QoS 1 and 2 [MQTT-2.2.1-2].
     pub packet_id: Option<PacketId>,

@@ -24,7 +24,7 @@ pub struct Oversized {
 /// What there is to know of a PUBLISH that was let pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PassedOver {
-    /// QoS.
+    /// Decides which acknowledgement the sender expects.
     pub qos: QoS,
     /// The Packet Identifier; `Some` exactly at QoS 1 and 2.
     pub packet_id: Option<PacketId>,

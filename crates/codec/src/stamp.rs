@@ -122,7 +122,7 @@ impl MessageId {
 pub struct IdText([u8; ID_CHARS]);
 
 impl IdText {
-    /// The characters.
+    /// The id as clients see it, in ASCII.
     #[must_use]
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(&self.0).unwrap_or_default()

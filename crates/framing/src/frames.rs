@@ -14,9 +14,9 @@ pub const HEADER_BYTES_MAX: usize = 14;
 /// Whose frames are read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum From {
-    /// Masked.
+    /// A client, whose frames must be masked.
     Client,
-    /// Not masked.
+    /// A server, whose frames must not be masked.
     Server,
 }
 
@@ -59,7 +59,7 @@ impl ControlPayload {
         length: 0,
     };
 
-    /// Its bytes.
+    /// At most 125 bytes, the limit of a control frame.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.length)]
@@ -295,7 +295,7 @@ pub fn apply_mask(mask: [u8; 4], at: u8, payload: &mut [u8]) -> u8 {
 pub enum Sent {
     /// Bytes of MQTT.
     Binary = 2,
-    /// The last.
+    /// Begins or answers the closing handshake; no frame follows it.
     Close = 8,
     /// Asks for a Pong.
     Ping = 9,

@@ -14,7 +14,7 @@ const VERSION_1_BYTES_MAX: usize = 107;
 #[error("the first bytes are no PROXY header")]
 pub struct Invalid;
 
-/// A header.
+/// What a balancer says about a connection before it passes on the client's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProxyHeader {
     /// The client; `None` when the balancer speaks for itself (a health check).

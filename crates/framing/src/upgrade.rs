@@ -67,7 +67,7 @@ pub struct Verdict {
 /// Why there is no upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// No HTTP.
+    /// The request cannot be parsed as HTTP.
     #[error("the request is not well-formed")]
     Malformed,
     /// Perhaps with too many cookies.

@@ -48,7 +48,7 @@ impl<N: Copy + Eq> RouteTable<N> {
         Self::with_limits(Limits::default())
     }
 
-    /// No routes.
+    /// An empty table. `limits` holds for plain and for shared filters separately.
     pub fn with_limits(limits: Limits) -> Self {
         Self {
             plain: FilterMap::with_limits(limits),

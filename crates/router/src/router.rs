@@ -18,7 +18,7 @@ use crate::{Error, FilterId, FilterMap, Limits, ShareGroup, Subscribers};
 
 pub use matches::{Matches, ShareMatch};
 
-/// No group.
+/// In place of a group's number: there is no group.
 const NONE: u32 = u32::MAX;
 
 /// Subscribers `K` with options `O` per filter, and shared subscriptions beside them.
@@ -84,7 +84,7 @@ impl<K: Copy + Ord + Hash, O> Router<K, O> {
         Self::with_limits(Limits::default())
     }
 
-    /// Without subscriptions.
+    /// An empty router whose filters are bounded by `limits`.
     pub fn with_limits(limits: Limits) -> Self {
         Self {
             filters: FilterMap::with_limits(limits),

@@ -29,7 +29,7 @@ struct Many<K, O> {
 }
 
 impl<K: Copy + Eq + Hash, O> Subscribers<K, O> {
-    /// Nobody.
+    /// An empty set; does not allocate.
     pub const fn new() -> Self {
         Self(Form::Empty)
     }

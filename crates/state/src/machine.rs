@@ -16,7 +16,7 @@ pub struct Row {
 /// Where a row's value is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RowValue {
-    /// Here.
+    /// In the row itself.
     Bytes(Vec<u8>),
     /// In the log: the record at this position, as [`StateMachine::extract`] cuts it out of its entry. What was copied once stays in the
     /// store until the row is gone, also when the log is purged; it is not given a second time.
@@ -116,7 +116,7 @@ pub trait Carry: Send + 'static {
     fn rows(&self, index: u64, command: &Bytes) -> Vec<(Vec<u8>, Bytes)>;
 }
 
-/// Nothing.
+/// For a state whose snapshots need nothing from the log.
 impl Carry for () {
     fn see(&mut self, _: &[u8], _: &Bytes) -> Result<(), crate::DecodeError> {
         Ok(())

@@ -63,7 +63,7 @@ pub enum Record {
         clean_start: bool,
         /// Session Expiry Interval, seconds; 0: the Session ends with the connection; `u32::MAX`: never.
         session_expiry_s: u32,
-        /// Will Message.
+        /// Stored with the attachment, so that it is published even if the node dies.
         will: Option<Box<StoredWill>>,
         /// User name that the client has shown to be its own, if it has one. A Session belongs to the one that began it: an attach by another
         /// changes nothing, and is named in [`Outcome::foreign`](crate::partition::Outcome::foreign).
@@ -86,7 +86,7 @@ pub enum Record {
     Subscribe {
         /// Client Identifier of the session.
         client: ClientId,
-        /// Of the connection.
+        /// The epoch of the connection that asks; a superseded one changes nothing.
         epoch: Epoch,
         /// Subscribing again to a filter replaces the options and the identifier, and keeps the old `since`, unless the QoS was 0 and now
         /// is not.
@@ -96,7 +96,7 @@ pub enum Record {
     Unsubscribe {
         /// Client Identifier of the session.
         client: ClientId,
-        /// Of the connection.
+        /// The epoch of the connection that asks; a superseded one changes nothing.
         epoch: Epoch,
         /// Filters of the subscriptions that end.
         filters: Vec<TopicFilter>,
@@ -119,7 +119,7 @@ pub enum Record {
     Bind {
         /// Client Identifier of the session.
         client: ClientId,
-        /// Of the connection.
+        /// The epoch of the connection that asks; a superseded one changes nothing.
         epoch: Epoch,
         /// One with a Packet Identifier that is in use replaces the older.
         bindings: Vec<Binding>,
@@ -128,7 +128,7 @@ pub enum Record {
     Received {
         /// Client Identifier of the session.
         client: ClientId,
-        /// Of the connection.
+        /// The epoch of the connection that asks; a superseded one changes nothing.
         epoch: Epoch,
         /// Of the deliveries.
         packet_ids: Vec<PacketId>,
@@ -154,7 +154,7 @@ pub enum Record {
     /// Refuse what connections of `client` older than `epoch` may still append here. Written before the CONNACK of a takeover whose
     /// previous node did not confirm that its connection is gone.
     Fence {
-        /// Whose connections.
+        /// The client that was taken over.
         client: ClientId,
         /// The newest attachment.
         epoch: Epoch,
@@ -163,7 +163,7 @@ pub enum Record {
     },
     /// The node that sends this stream has closed every connection of `client` below `epoch`: its fence is not needed any more.
     Unfence {
-        /// Whose connections.
+        /// The client that the fence was raised for.
         client: ClientId,
         /// As in the fence.
         epoch: Epoch,
@@ -172,14 +172,14 @@ pub enum Record {
     /// [ends it](crate::partition::PartitionCommand::EndStream), which it does when no partition takes anything from it any more: whoever
     /// gets what it held then, finds that nothing can come from before.
     Refuse {
-        /// Which life.
+        /// The life that is over, not that of the sender. An outbox cannot be refused.
         life: NodeLife,
     },
     /// A limit has removed messages of another partition, which sends this by its outbox. In each partition of sessions.
     Lost {
         /// Where they were.
         partition: PartitionId,
-        /// By topic.
+        /// What was removed, one entry per topic.
         topics: Vec<LostTopic>,
     },
     /// Shared deliveries of QoS 2 that their groups know to be done: the Session forgets their Packet Identifiers. In the partition of the
@@ -187,7 +187,7 @@ pub enum Record {
     Settle {
         /// Client Identifier of the session.
         client: ClientId,
-        /// Of the connection.
+        /// The epoch of the connection that asks; a superseded one changes nothing.
         epoch: Epoch,
         /// By partition, membership and position.
         deliveries: Vec<(PartitionId, MembershipId, Position)>,

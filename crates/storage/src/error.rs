@@ -87,7 +87,7 @@ pub enum Error {
     /// The directory has files in it, but none that says it is a data directory.
     #[error("{}: not empty, and not a data directory of this broker", path.display())]
     NotADataDirectory {
-        /// The directory.
+        /// The directory that was to be opened.
         path: PathBuf,
     },
     /// The key-value store is damaged, or has found a bug in itself.

@@ -15,7 +15,7 @@ pub enum Error {
     /// What the operating system says.
     #[error("{} cannot be read: {error}", path.display())]
     Unreadable {
-        /// The file.
+        /// The file that could not be read.
         path: PathBuf,
         /// What the system or the library says of it.
         error: io::Error,
@@ -23,7 +23,7 @@ pub enum Error {
     /// It begins something in PEM that is damaged.
     #[error("{} is not a PEM file: {error}", path.display())]
     NotPem {
-        /// The file.
+        /// The file with the damaged section.
         path: PathBuf,
         /// Where it goes wrong.
         error: pem::Error,
@@ -40,7 +40,7 @@ pub enum Error {
     /// A certificate in it cannot vouch for others.
     #[error("{} has no usable authority: {error}", path.display())]
     NoAuthority {
-        /// The file.
+        /// The file that was given as a list of authorities.
         path: PathBuf,
         /// What the system or the library says of it.
         error: rustls::Error,

@@ -33,7 +33,7 @@ impl Peer {
 pub enum Transport {
     /// Plain TCP.
     Tcp,
-    /// TLS.
+    /// TLS over TCP, without WebSocket.
     Tls,
     /// WebSocket over TCP.
     Ws,

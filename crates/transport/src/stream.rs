@@ -14,7 +14,7 @@ use crate::websocket::WebSocket;
 pub enum Stream {
     /// Plain TCP.
     Tcp(TcpStream),
-    /// TLS.
+    /// TLS over TCP, after the handshake.
     Tls(Box<TlsStream<TcpStream>>),
     /// WebSocket, over one of the others.
     Ws(Box<WebSocket>),

@@ -32,7 +32,7 @@ enum Asks {
 #[derive(Serialize)]
 pub(crate) struct Answer {
     allowed: bool,
-    /// In words.
+    /// The reason for the verdict, for people to read.
     why: &'static str,
     /// Rules that settle it.
     rules: Vec<acl::Row>,

@@ -69,7 +69,7 @@ fn no_more_than_needed<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<One>, D
 #[serde(deny_unknown_fields)]
 struct One {
     topic: String,
-    /// Text.
+    /// The payload as UTF-8 text.
     payload: Option<String>,
     /// Any bytes, instead.
     payload_base64: Option<String>,
@@ -82,7 +82,6 @@ struct One {
     expiry_s: Option<u32>,
     content_type: Option<String>,
     response_topic: Option<String>,
-    /// Text.
     correlation_data: Option<String>,
     #[serde(default)]
     user_properties: BTreeMap<String, String>,

@@ -34,14 +34,14 @@ const SECONDS_MAX: u64 = 3600;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TraceQuery {
-    /// One client.
+    /// The Client Identifier to trace.
     client: Option<String>,
     /// Topics that this filter matches.
     topic: Option<String>,
     /// With the beginnings of payloads.
     #[serde(default)]
     payload: bool,
-    /// How long.
+    /// Length of the trace: 1 to [`SECONDS_MAX`], by default [`SECONDS_DEFAULT`].
     seconds: Option<u64>,
 }
 

@@ -35,7 +35,7 @@ pub(super) struct Board {
     start: Instant,
     /// Publishers send nothing more.
     stop: AtomicBool,
-    /// Latencies count.
+    /// Latencies are recorded only while this is set.
     measuring: AtomicBool,
     pub(super) delivered: AtomicU64,
     pub(super) delivered_bytes: AtomicU64,
@@ -103,7 +103,7 @@ impl Times {
         shard.lock()
     }
 
-    /// All together.
+    /// The histograms of all tasks, merged.
     pub(super) fn all(&self) -> anyhow::Result<Histogram<u64>> {
         let mut all = histogram()?;
         for shard in 0..self.0.len() {

@@ -81,7 +81,7 @@ enum Shape {
         scenario: &'static str,
         pairs: usize,
     },
-    /// One topic.
+    /// All publishers and subscribers use one topic.
     Fanout {
         publishers: usize,
         subscribers: usize,

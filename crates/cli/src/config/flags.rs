@@ -17,7 +17,7 @@ pub(crate) struct ConfigArgs {
 }
 
 impl ConfigArgs {
-    /// No flags.
+    /// As if no flag was given: only `MAGPIE_CONFIG` can name a file.
     pub(crate) fn of_environment() -> Self {
         Self {
             file: std::env::var_os("MAGPIE_CONFIG").map(PathBuf::from),

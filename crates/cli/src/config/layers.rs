@@ -27,7 +27,7 @@ pub(crate) struct Layers {
     pub(crate) defaults: Option<PathBuf>,
     /// The configuration file, if one was named.
     pub(crate) file: Option<PathBuf>,
-    /// The environment.
+    /// Names and values of environment variables.
     pub(crate) variables: Vec<(String, String)>,
     /// Keys and texts from the command line.
     pub(crate) flags: Vec<(String, String)>,

@@ -89,7 +89,7 @@ impl<T: DeserializeOwned + Serialize> Paged<T> {
         &self.rows
     }
 
-    /// Prints them.
+    /// Prints the rows as JSON or as a table, and names the nodes that did not answer.
     pub(super) fn print(&self, json: bool, table: impl FnOnce(&[T]) -> Table) {
         let missing = self.missing.iter().flatten();
         missing.for_each(Missing::tell);

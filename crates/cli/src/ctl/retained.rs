@@ -58,7 +58,7 @@ struct Message {
 struct Details {
     #[serde(flatten)]
     message: Message,
-    /// Its beginning.
+    /// Only the beginning of a long payload.
     payload_text: String,
 }
 

@@ -51,7 +51,6 @@ impl Upgrade {
         self.to.is_some()
     }
 
-    /// For people.
     pub(super) fn sentence(&self) -> String {
         let Self { format, .. } = self;
         let Some(to) = self.to else {

@@ -25,7 +25,6 @@ pub(super) struct Plan {
     pub(super) ignored: Vec<String>,
 }
 
-/// One node.
 pub(super) struct NodePlan {
     pub(super) name: String,
     pub(super) mqtt_port: u16,

@@ -10,7 +10,7 @@ use super::format::indicator;
 /// What the payload becomes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Payload {
-    /// A string.
+    /// A JSON string.
     Text,
     /// What it is: it must be JSON.
     Json,

@@ -32,7 +32,7 @@ pub(crate) fn typed(line: &str) -> Command {
     without_settings("sh", &["-c", &format!("exec {}", line.trim())])
 }
 
-/// Several commands.
+/// Runs `line` in `sh`, so that it may hold several commands.
 pub(crate) fn shell(line: &str) -> Command {
     without_settings("sh", &["-c", line])
 }

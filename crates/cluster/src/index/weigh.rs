@@ -23,7 +23,7 @@ pub(crate) struct Weight {
 pub(crate) struct Cut {
     /// Messages up to here.
     pub(crate) upto: Position,
-    /// Those.
+    /// The weight of the messages up to `upto`.
     pub(crate) weight: Weight,
 }
 

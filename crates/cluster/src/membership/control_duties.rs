@@ -14,7 +14,6 @@ use super::silence::Silence;
 use crate::groups::{CONTROL, group_of};
 use crate::raft::{Members, RaftGroup};
 
-/// Between rounds.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// A change of voters that takes longer is looked at again.
 const CHANGE_WITHIN: Duration = Duration::from_secs(5);

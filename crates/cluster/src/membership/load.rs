@@ -18,9 +18,9 @@ const OLD_AFTER: Duration = Duration::from_secs(10);
 pub struct Load {
     /// Seconds since the node started.
     pub uptime_s: u64,
-    /// Attached clients.
+    /// Clients that are attached to the node now.
     pub clients: u64,
-    /// Their subscriptions.
+    /// Subscriptions of the attached clients.
     pub subscriptions: u64,
     /// PUBLISH packets from clients.
     pub messages_received: u64,
@@ -41,7 +41,7 @@ pub struct Load {
 /// What one member carries, as it said last.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeLoad {
-    /// Identity.
+    /// The member that reported this load.
     pub node: NodeId,
     /// Its name for people.
     pub name: String,

@@ -7,7 +7,6 @@ use tokio::time::Instant;
 
 use crate::duty::{Partition, propose};
 
-/// Between ticks.
 const TICK_EVERY: Duration = Duration::from_secs(1);
 /// What lies further back than this is not made up for: while nothing could be committed, no client could come back either.
 const MADE_UP_MAX: Duration = Duration::from_secs(3);

@@ -15,7 +15,6 @@ use crate::groups::group_of;
 use crate::raft::Metrics;
 use crate::stream::{Done, Stopping};
 
-/// Between rounds.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// A change of members that takes longer is looked at again.
 const CHANGE_WITHIN: Duration = Duration::from_secs(5);

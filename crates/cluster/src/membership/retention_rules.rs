@@ -32,7 +32,6 @@ pub(super) struct Ages {
     newest: Option<(u64, Instant)>,
 }
 
-/// One limit.
 struct Rule {
     filter: Option<TopicFilter>,
     age: Option<Duration>,

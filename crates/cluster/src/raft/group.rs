@@ -41,7 +41,7 @@ const COMMAND_BYTES_MAX: usize = 16 << 20;
 pub struct GroupParts<M: StateMachine> {
     /// Which group; the same on all nodes.
     pub group: GroupId,
-    /// This node.
+    /// This node's id, which is also its id in Raft.
     pub node: NodeId,
     /// The node-wide log.
     pub log: Log,
@@ -51,7 +51,7 @@ pub struct GroupParts<M: StateMachine> {
     pub channels: Channels,
     /// Where calls from other nodes find the group.
     pub registry: Registry,
-    /// Settings.
+    /// Timeouts and limits; checked when the group starts.
     pub config: Config,
     /// Told of everything that is applied.
     pub observer: Arc<dyn Observer<M>>,
@@ -77,7 +77,7 @@ pub enum StartError {
     /// The log or the checkpoint cannot be read.
     #[error("group {group}: {source}")]
     Storage {
-        /// The group.
+        /// The group that did not start.
         group: GroupId,
         /// Where and why.
         source: io::Error,
@@ -85,9 +85,9 @@ pub enum StartError {
     /// The settings contradict each other.
     #[error("group {group}: {reason}")]
     Config {
-        /// The group.
+        /// The group that did not start.
         group: GroupId,
-        /// Which ones.
+        /// Which settings conflict, for the operator.
         reason: String,
     },
 }

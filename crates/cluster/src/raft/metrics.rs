@@ -10,7 +10,7 @@ const CAUGHT_UP: u64 = 1024;
 /// A moment of a group on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Metrics {
-    /// Raft term.
+    /// The latest Raft term that this node has seen.
     pub term: u64,
     /// The leader of that term, if known.
     pub leader: Option<NodeId>,
@@ -42,7 +42,7 @@ impl Metrics {
 /// How far another member is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replication {
-    /// The member.
+    /// A voter or learner other than the leader.
     pub node: NodeId,
     /// Index up to which its log is known to be the leader's; `None` before its first answer.
     pub matched: Option<u64>,

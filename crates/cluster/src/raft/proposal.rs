@@ -25,7 +25,7 @@ pub enum ProposeError {
     /// Longer than an entry may be (see `RaftGroup::command_bytes_max`). Provably not proposed.
     #[error("a command of {bytes} bytes is too long")]
     TooLong {
-        /// Its length.
+        /// The length of the refused command.
         bytes: usize,
     },
 }

@@ -40,9 +40,9 @@ pub enum Purpose {
     Control,
     /// Questions that are answered when something has happened: many may be open at a time.
     Waiting,
-    /// Log replication.
+    /// Raft entries from a leader to its followers.
     Log,
-    /// Snapshots.
+    /// Raft snapshots, which are long and would delay entries.
     Snapshot,
     /// Publish streams, tails, peer links.
     Forwarding,

@@ -22,7 +22,7 @@ pub struct Peer {
     pub cluster: Option<ClusterId>,
     /// The calling node.
     pub node: NodeId,
-    /// Its life.
+    /// The caller's life, by which a superseded process is recognized.
     pub incarnation: Incarnation,
     /// The node it meant to call; `None` when it only knew an address.
     pub target: Option<NodeId>,

@@ -61,7 +61,7 @@ impl Identity {
 
 /// What this node says about itself in every call.
 pub struct Identity {
-    /// This node.
+    /// Stays the same when the node restarts.
     pub node: NodeId,
     /// This life of it.
     pub incarnation: Incarnation,

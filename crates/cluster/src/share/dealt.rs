@@ -40,7 +40,7 @@ pub struct DealtTail {
 
 /// A message for a member of a share group.
 pub struct DealtMessage {
-    /// Whose it is.
+    /// Which member gets the message, and at which QoS.
     pub dealt: Dealt,
     /// `None`: a limit has removed it, or there are too many to be read at once.
     pub message: Option<TailItem>,

@@ -68,7 +68,7 @@ struct Member {
     count: u32,
     queued: Instant,
     is_patient: bool,
-    /// Whose messages.
+    /// The publisher, who is marked overdue if the deadline passes.
     client: Option<ClientId>,
     /// `None` once its deadline passed and it was told that the outcome is unknown.
     done: Option<OnDone>,

@@ -27,7 +27,7 @@ pub(super) struct RemoteTail {
     sent: Option<u64>,
 }
 
-/// What arrived.
+/// One answer of the leader to a remote tail.
 pub(super) struct Chunk {
     pub(super) entries: Vec<Entry>,
     pub(super) upto: u64,

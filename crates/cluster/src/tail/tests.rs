@@ -14,7 +14,6 @@ use super::reader::{Read, Reader};
 use crate::index::tests::harness::{self, Replicas, publish};
 use crate::raft::Observer as _;
 
-/// One message.
 fn message() -> Record {
     let payload = Bytes::from(vec![b'x'; 100_000]);
     Record::Publish(publish("publisher", "chat/1", QoS::AtLeastOnce, payload))

@@ -28,7 +28,7 @@ pub struct Auth {
 pub struct AuthProperties {
     /// Authentication Method: required wherever there are properties (section 3.15.2.2.2).
     pub authentication_method: Text,
-    /// Authentication Data.
+    /// One step of the exchange; the Authentication Method defines its content.
     pub authentication_data: Option<Bytes>,
     /// Reason String, for people.
     pub reason_string: Option<Text>,

@@ -55,13 +55,13 @@ pub struct ConnAckProperties {
     pub shared_subscription_available: bool,
     /// Server Keep Alive in seconds, which replaces the client's [MQTT-3.1.2-21].
     pub server_keep_alive_s: Option<u16>,
-    /// Response Information.
+    /// A basis for the client's Response Topics; only sent if CONNECT asked for it.
     pub response_information: Option<Text>,
-    /// Server Reference.
+    /// Another server for the client to use (section 4.11).
     pub server_reference: Option<Text>,
-    /// Authentication Method.
+    /// The method that CONNECT named for enhanced authentication (section 4.12).
     pub authentication_method: Option<Text>,
-    /// Authentication Data.
+    /// The server's last step of enhanced authentication.
     pub authentication_data: Option<Bytes>,
 }
 

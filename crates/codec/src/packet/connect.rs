@@ -32,11 +32,11 @@ pub struct Connect {
     pub clean_start: bool,
     /// Keep Alive in seconds; 0 turns it off.
     pub keep_alive_s: u16,
-    /// User Name.
+    /// `None` if the User Name Flag is not set, which is not the same as an empty name.
     pub username: Option<Text>,
     /// Password. Before version 5 only with a user name [MQTT-3.1.2-22 v3.1.1].
     pub password: Option<Bytes>,
-    /// The Will.
+    /// `None` if the Will Flag is not set.
     pub will: Option<Box<Will>>,
     /// Version 5 only.
     pub properties: Option<Box<ConnectProperties>>,
@@ -45,13 +45,13 @@ pub struct Connect {
 /// The Will Message of a CONNECT and how it is to be published. `Debug` shows the payload's size only.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Will {
-    /// Will Topic.
+    /// The topic that the will is published to.
     pub topic: TopicName,
-    /// Will Payload.
+    /// At most 65,535 bytes, unlike the payload of a PUBLISH.
     pub payload: Bytes,
-    /// Will QoS.
+    /// The QoS that the will is published at.
     pub qos: QoS,
-    /// Will Retain.
+    /// Whether the will is published as a retained message.
     pub retain: bool,
     /// Will Delay Interval in seconds; default 0. Version 5 only.
     pub delay_interval_s: u32,

@@ -23,9 +23,9 @@ use crate::{
 pub struct Publish {
     /// DUP; never true at QoS 0 [MQTT-3.3.1-2].
     pub dup: bool,
-    /// QoS.
+    /// Holds for this hop only; a subscriber may get the message at a lower one.
     pub qos: QoS,
-    /// RETAIN.
+    /// From a client, asks the server to keep the message for later subscribers (section 3.3.1.3).
     pub retain: bool,
     /// The Packet Identifier; `Some` exactly at QoS 1 and 2.
     pub packet_id: Option<PacketId>,

@@ -31,7 +31,7 @@ pub struct SubscriptionOptions {
     pub no_local: bool,
     /// Retain As Published: messages keep the RETAIN flag they were published with.
     pub retain_as_published: bool,
-    /// Retain Handling.
+    /// Whether retained messages are sent when the subscription is made.
     pub retain_handling: RetainHandling,
     /// Of a shared subscription: its group keeps the messages of each topic in order. No bit of the packet says it; whoever reads its user
     /// properties sets it.

@@ -21,7 +21,7 @@ pub struct Matches {
 /// A shared subscription that matches.
 #[derive(Clone, Copy, Debug)]
 pub struct ShareMatch<'a, K, O> {
-    /// Its number.
+    /// Identifies the group within its router.
     pub id: GroupId,
     /// The share name.
     pub name: &'a str,
@@ -32,7 +32,7 @@ pub struct ShareMatch<'a, K, O> {
 }
 
 impl Matches {
-    /// Nothing.
+    /// An empty result, for a lookup to fill.
     pub fn new() -> Self {
         Self::default()
     }

@@ -31,7 +31,7 @@ pub enum ControlCommand {
     },
     /// A node wants to be a member.
     Join {
-        /// The newcomer.
+        /// The joining node, as it is to be recorded.
         member: Member,
         /// The member that is down, has the same address, and whose place it takes.
         replaces: Option<NodeId>,
@@ -71,7 +71,7 @@ pub enum ControlCommand {
     },
     /// The first or the last online subscriber of some filters on a node.
     Routes {
-        /// The node.
+        /// The node that the subscribers are connected to.
         node: NodeId,
         /// Its life; of another life than the present one nothing is taken.
         incarnation: Incarnation,
@@ -80,14 +80,14 @@ pub enum ControlCommand {
     },
     /// Replace the list of direct filters.
     SetDirect {
-        /// Topic filters.
+        /// The whole new list of Topic Filters.
         filters: Vec<String>,
     },
     /// Change users, rules or bans.
     Access(Change),
     /// The first step to a newer version: every member makes its data directory refuse older binaries, and confirms. Repeated until all have.
     PrepareRaise(Raise),
-    /// Take that back.
+    /// Cancel a raise of the version that has not taken effect.
     CancelRaise,
     /// The second step, which cannot be taken back.
     Raise {
@@ -116,7 +116,7 @@ pub enum ControlAnswer {
     Refused(String),
     /// The node's data directory was restored or copied: a newer life has announced itself.
     Fenced {
-        /// That life.
+        /// The newest life of the node that the cluster knows.
         newest: Incarnation,
     },
     /// This life of the node was declared down; it has to take a new one.

@@ -27,7 +27,7 @@ pub struct Member {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// It does.
+    /// Its life has not been declared over. The node may still be unreachable.
     Up,
     /// The control group has declared it over. The node comes back only with a new life.
     Down,

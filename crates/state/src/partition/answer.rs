@@ -81,7 +81,7 @@ pub struct Attached {
 /// An attachment that was replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Superseded {
-    /// Its epoch.
+    /// Always lower than the epoch of the attach that replaced it.
     pub epoch: Epoch,
     /// The node, in which life, that held it.
     pub holder: NodeLife,

@@ -35,7 +35,7 @@ pub enum PartitionCommand {
     /// Which partition this is, of how many. Proposed by a leader while the state [does not know](super::PartitionState::configured); only
     /// the first one counts.
     Configure {
-        /// This one.
+        /// The partition whose log holds this command.
         partition: PartitionId,
         /// All of the cluster.
         partitions: u16,
@@ -69,7 +69,7 @@ pub enum PartitionCommand {
     },
     /// A limit: every message up to a place goes, needed or not.
     Lose {
-        /// Inclusive.
+        /// The last position that is removed.
         upto: Position,
         /// What of that is told to the Sessions.
         told: Vec<LostTopic>,
@@ -88,30 +88,30 @@ pub enum PartitionCommand {
     },
     /// Members of share groups get messages that are in the log. What another deal or the members' going has overtaken does not count.
     Deal {
-        /// By group.
+        /// One entry for each share group that is dealt to.
         deals: Vec<GroupDeals>,
     },
     /// The same for groups that keep the messages of each topic in order. Since version 3.
     DealInOrder {
-        /// By group.
+        /// One entry for each share group that is dealt to.
         deals: Vec<OrderedDeals>,
     },
     /// The cluster's version was raised: what `apply` makes of records from here on may follow it. Proposed by a leader while the state is of an
     /// [older one](super::PartitionState::version).
     Raise {
-        /// To which.
+        /// A version that is not above the partition's changes nothing.
         to: Version,
     },
     /// What happens to Sessions here is told from now on, or not any more. Proposed by a leader whose configuration says so while the state
     /// [does](super::PartitionState::makes_events) something else. Since version 2.
     MakeEvents {
-        /// Whether.
+        /// True starts the events, false stops them.
         is_on: bool,
     },
     /// These messages are committed in a partition, and nobody knows yet whether one of the Sessions here [waits](super::PartitionState::awaits)
     /// for them. Since version 2.
     Await {
-        /// Of the messages.
+        /// The partition whose log holds the messages.
         partition: PartitionId,
         /// Whether they have been there for some seconds.
         late: bool,
@@ -138,7 +138,7 @@ pub enum PartitionCommand {
 /// Messages of one share group that are dealt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupDeals {
-    /// Which group.
+    /// The share group whose members get the messages.
     pub group: ShareGroupId,
     /// Every message of the group up to here is dealt, with these: those between where it was before and here that are not among them are
     /// not the group's.
@@ -150,7 +150,7 @@ pub struct GroupDeals {
 /// A message for a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deal {
-    /// Which message.
+    /// Where the message is in this partition's log.
     pub position: Position,
     /// Who gets it.
     pub member: MembershipId,
@@ -161,7 +161,7 @@ pub struct Deal {
 /// Messages of one share group that keeps order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OrderedDeals {
-    /// Which group.
+    /// The share group whose members get the messages.
     pub group: ShareGroupId,
     /// The group's [round](super::ShareGroup::round) when this was planned. In another one, nothing of it counts.
     pub round: u64,

@@ -46,7 +46,7 @@ struct Entry {
 /// What a key is to a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Known {
-    /// Nothing.
+    /// Never seen, or forgotten since.
     New,
     /// That of the same message, which was taken there.
     Repeat(Position),
@@ -84,7 +84,7 @@ impl Keys {
         self.generations.is_empty()
     }
 
-    /// Time passed.
+    /// Ages the keys, so that old ones are forgotten.
     pub(super) fn tick(&mut self, elapsed_ms: u32, changed: &mut Changed) {
         if self.is_empty() {
             return;

@@ -14,7 +14,7 @@ use crate::wire::read_u64;
 pub struct PartitionLimits {
     /// Sessions that outlive their connections.
     pub sessions_max: u64,
-    /// Retained messages.
+    /// Topics that have a retained message.
     pub retained_max: u64,
     /// Bytes of their records.
     pub retained_bytes_max: u64,

@@ -20,7 +20,7 @@ pub(super) const UNROUTED: PartitionId = PartitionId(u16::MAX);
 /// `has_control` set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutboxBatch {
-    /// Where to.
+    /// The partition that is to apply the records.
     pub target: PartitionId,
     /// Sequence number, from 1 for each target, without gaps.
     pub seq: u64,

@@ -13,7 +13,7 @@ use crate::{DecodeError, Position, Publish, PublishHead, Record, encode_publish}
 /// The retained message of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retained {
-    /// The topic.
+    /// Equals the topic of the message; lists are ordered by it.
     pub topic: TopicName,
     /// Where it was in the log: an order to compare with a subscription's `since`.
     pub position: Position,

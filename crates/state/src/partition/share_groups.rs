@@ -41,7 +41,6 @@ pub struct ShareMemberId {
     pub member: u64,
 }
 
-/// Who joins.
 #[derive(Debug)]
 pub(super) struct Joining {
     pub(super) at: ShareMemberId,

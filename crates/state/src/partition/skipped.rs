@@ -12,7 +12,7 @@ use crate::wire::read_u64;
 /// What to pass over at a log index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Skip<'a> {
-    /// Nothing.
+    /// Every record of the entry counts.
     Nothing,
     /// The whole entry.
     Whole,

@@ -36,7 +36,7 @@ pub struct StoredSession {
 pub struct SessionSummary {
     /// Client Identifier of the session.
     pub client: ClientId,
-    /// Incarnation.
+    /// The epoch of the attach that began the Session. It tells the client's Sessions apart.
     pub session: Epoch,
     /// The connection that is attached: its epoch, and the node that holds it.
     pub attached: Option<(Epoch, NodeLife)>,

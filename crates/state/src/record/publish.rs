@@ -16,7 +16,7 @@ use crate::{ClientId, DecodeError, Epoch};
 /// A published message, as it is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publish {
-    /// Who published.
+    /// The publisher, for No Local, fences and QoS 2 repeats.
     pub client: ClientId,
     /// Epoch of the publishing connection.
     pub epoch: Epoch,
@@ -50,7 +50,7 @@ pub struct Dedup {
 /// A publish without its message, borrowed: what [`encode_publish`] writes before it. The fields are those of [`Publish`].
 #[derive(Debug, Clone, Copy)]
 pub struct PublishHead<'a> {
-    /// Who published.
+    /// The publisher, for No Local, fences and QoS 2 repeats.
     pub client: &'a ClientId,
     /// Epoch of the publishing connection.
     pub epoch: Epoch,

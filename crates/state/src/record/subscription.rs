@@ -10,11 +10,11 @@ use crate::{DecodeError, PartitionId, Position};
 /// A subscription, as it is stored in its Session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredSubscription {
-    /// What for.
+    /// A Session has at most one subscription per filter.
     pub filter: TopicFilter,
-    /// Its options.
+    /// Retain Handling has a meaning of its own here: it says whether retained messages are still to be delivered.
     pub options: SubscriptionOptions,
-    /// Subscription Identifier.
+    /// The Subscription Identifier, which is sent with each matching message.
     pub id: Option<u32>,
     /// Messages above these positions belong to it: of one partition for a filter without wildcard, else of all.
     pub since: Vec<(PartitionId, Position)>,

@@ -50,7 +50,7 @@ impl fmt::Debug for Entry {
 pub struct Purged {
     /// The last entry that is gone.
     pub index: u64,
-    /// Its term.
+    /// The Raft term of the entry at `index`.
     pub term: u64,
     /// The caller's note.
     pub note: Bytes,

@@ -10,7 +10,7 @@ use crate::{PartitionId, Position, Stage};
 /// A message that may wait for somebody.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Awaited {
-    /// Its topic.
+    /// Matched against the subscriptions of the Sessions.
     pub topic: TopicName,
     /// Where it is, in the partition of the topic.
     pub position: Position,

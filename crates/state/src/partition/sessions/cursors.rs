@@ -46,7 +46,7 @@ pub(super) fn merge(cursors: &mut Vec<Cursor>, more: &[Cursor]) {
     cursors.retain(|cursor| cursor.floor > Position::START || !cursor.done.is_empty());
 }
 
-/// Adds floors.
+/// Raises each partition's cursor to its floor in `floors`.
 pub(super) fn merge_floors(cursors: &mut Vec<Cursor>, floors: &[(PartitionId, Position)]) {
     for (partition, floor) in floors {
         tidy(raise(cursors, *partition, *floor));

@@ -33,7 +33,7 @@ pub(super) struct Session {
     pub(super) owner: Option<Arc<str>>,
 }
 
-/// A connection.
+/// The connection that owns a Session now.
 #[derive(Debug)]
 pub(super) struct Attachment {
     pub(super) epoch: Epoch,

@@ -18,7 +18,7 @@ pub struct Dealt {
     pub membership: MembershipId,
     /// `$share/{name}/{filter}`.
     pub filter: TopicFilter,
-    /// Which message.
+    /// Where the message is in this partition's log.
     pub position: Position,
     /// At which QoS it gets it.
     pub qos: QoS,
@@ -113,7 +113,7 @@ impl Derived {
         self.dealt.insert((at.life, dealt, position, member));
     }
 
-    /// The reverse.
+    /// Undoes [`put`](Self::put).
     pub(super) fn take(
         &mut self,
         at: ShareMemberId,

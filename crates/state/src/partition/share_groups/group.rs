@@ -80,7 +80,7 @@ impl ShareGroup {
         }
     }
 
-    /// Which one.
+    /// Differs from the id of an earlier or later group of the same name.
     #[must_use]
     pub const fn id(&self) -> ShareGroupId {
         self.id
@@ -301,7 +301,7 @@ impl ShareMember {
         }
     }
 
-    /// Which one.
+    /// The position of the record that began this membership.
     #[must_use]
     pub const fn id(&self) -> MembershipId {
         self.id
