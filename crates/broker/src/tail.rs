@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use magpie_cluster::{Tail, TailBatch, TailItem, TailLost, Tailed};
+use magpie_cluster::{Tail, TailBatch, TailLost, Tailed};
 use magpie_inbox::Offered;
 use magpie_router::CacheLimits;
 use magpie_session::Eviction;
-use magpie_state::Position;
+use magpie_state::{LogMessage, Position};
 use tracing::warn;
 
 use crate::deliver::{Deliverer, Published};
@@ -55,7 +55,7 @@ fn deliver_all(deliverer: &mut Deliverer, subscribers: &Subscribers, batch: &Tai
     positions.pass(batch.partition, batch.index);
 }
 
-fn deliver(deliverer: &mut Deliverer, item: &TailItem) {
+fn deliver(deliverer: &mut Deliverer, item: &LogMessage) {
     let published = Published::new(
         &item.publisher,
         item.qos,

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_codec::TopicFilter;
 use magpie_state::partition::PartitionState;
-use magpie_state::{PartitionId, Position, Record};
+use magpie_state::{LogMessage, PartitionId, Position, Record};
 use tonic::Status;
 
 use crate::groups::Groups;
 use crate::index::{self, PartitionIndex, Records};
 use crate::proto;
 use crate::question::{here_or_leader, partition_id};
-use crate::{Cluster, Error, TailItem};
+use crate::{Cluster, Error};
 
 /// Most bytes of records in one answer, unless one record is longer.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
@@ -33,7 +33,7 @@ pub struct Fetch {
 #[derive(Default)]
 pub struct Fetched {
     /// In log order, of QoS 1 and 2.
-    pub items: Vec<TailItem>,
+    pub items: Vec<LogMessage>,
     /// Every message that is wanted up to here is among them. Without a cut by bytes, this is where the replica that was asked stands: not
     /// below what a replica on this node has handed to its tail.
     pub upto: Position,
@@ -116,7 +116,7 @@ impl Cluster {
         &self,
         partition: PartitionId,
         positions: Vec<Position>,
-    ) -> BoxFuture<'_, Result<Vec<TailItem>, Error>> {
+    ) -> BoxFuture<'_, Result<Vec<LogMessage>, Error>> {
         Box::pin(async move {
             let mut items = Vec::new();
             let mut rest = &positions[..];
@@ -236,7 +236,7 @@ impl Fetched {
     }
 }
 
-fn items(partition: PartitionId, records: &Records) -> Vec<TailItem> {
+fn items(partition: PartitionId, records: &Records) -> Vec<LogMessage> {
     let mut rest: Bytes = records.bytes.clone();
     let mut items = Vec::with_capacity(records.positions.len());
     for position in &records.positions {
@@ -244,7 +244,7 @@ fn items(partition: PartitionId, records: &Records) -> Vec<TailItem> {
         let Ok(Record::Publish(publish)) = Record::decode(&mut rest) else {
             break;
         };
-        items.push(TailItem::new(partition, *position, publish));
+        items.push(LogMessage::new(partition, *position, publish));
     }
     items
 }

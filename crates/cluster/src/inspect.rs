@@ -8,7 +8,8 @@ use futures::future::BoxFuture;
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
 use magpie_state::partition::{PartitionState, SessionSummary, StoredSession};
 use magpie_state::{
-    ClientId, Epoch, Incarnation, NodeId, NodeLife, PartitionId, Position, Publish, Record,
+    ClientId, Epoch, Incarnation, LogMessage, NodeId, NodeLife, PartitionId, Position, Publish,
+    Record,
 };
 use tonic::{Request, Status};
 
@@ -17,7 +18,7 @@ use crate::handle::Cluster;
 use crate::question::partition_id;
 use crate::rpc::MESSAGE_BYTES_MAX;
 use crate::stream::Done;
-use crate::{Attach, Error, Fetch, Fetched, TailItem, proto};
+use crate::{Attach, Error, Fetch, Fetched, proto};
 
 /// Rows of one answer.
 const ROWS_MAX: usize = 1000;
@@ -232,7 +233,7 @@ impl Cluster {
         filter: &'a TopicFilter,
         after: Option<&'a TopicName>,
         limit: usize,
-    ) -> BoxFuture<'a, Result<(Vec<TailItem>, bool), Error>> {
+    ) -> BoxFuture<'a, Result<(Vec<LogMessage>, bool), Error>> {
         Box::pin(async move {
             let limit = limit.clamp(1, ROWS_MAX);
             let settled = self.settle_retained(std::slice::from_ref(filter)).await;
@@ -259,7 +260,7 @@ impl Cluster {
         filter: &TopicFilter,
         after: Option<&TopicName>,
         limit: usize,
-    ) -> Result<(Vec<TailItem>, bool), Error> {
+    ) -> Result<(Vec<LogMessage>, bool), Error> {
         let (mut items, mut after) = (Vec::new(), after.cloned());
         let at_least = self.index_now(partition).await.max(at_least);
         loop {

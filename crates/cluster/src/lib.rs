@@ -80,7 +80,7 @@ pub use status::{
     Upgrade, UpgradeWaits,
 };
 pub use subscribe::{ShareMember, Watch};
-pub use tail::{Tail, TailBatch, TailItem, TailLost, Tailed};
+pub use tail::{Tail, TailBatch, TailLost, Tailed};
 pub use timing::Timing;
 
 /// Messages and services of `/proto/cluster.proto`.

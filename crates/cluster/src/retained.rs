@@ -6,13 +6,13 @@ use bytes::BytesMut;
 use futures::future::BoxFuture;
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::partition::{PartitionState, Retained};
-use magpie_state::{PartitionId, Position, Publish, Record};
+use magpie_state::{LogMessage, PartitionId, Position, Publish, Record};
 use tonic::Status;
 
 use crate::groups::Groups;
 use crate::handle::Cluster;
 use crate::question::{here_or_leader, partition_id};
-use crate::{Error, TailItem, proto};
+use crate::{Error, proto};
 
 /// A page ends after so many messages ...
 const PAGE_MESSAGES: usize = 256;
@@ -26,7 +26,7 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 /// A retained message.
 pub struct RetainedItem {
     /// With `retain` set.
-    pub item: TailItem,
+    pub item: LogMessage,
     /// It was delivered the direct way, and no tail offers it.
     pub is_direct: bool,
 }
@@ -156,7 +156,7 @@ impl Page {
         let items: Vec<RetainedItem> = alive
             .map(|(position, publish)| RetainedItem {
                 is_direct: publish.retain_only,
-                item: TailItem::new(partition, position, publish),
+                item: LogMessage::new(partition, position, publish),
             })
             .collect();
         RetainedPage {

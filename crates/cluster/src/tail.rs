@@ -14,7 +14,7 @@ mod serve;
 
 use std::time::Duration;
 
-use magpie_state::{NodeId, NodeLife, PartitionId};
+use magpie_state::{LogMessage, NodeId, NodeLife, PartitionId};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -93,10 +93,8 @@ pub struct TailBatch {
     /// Log index of the entry; all its messages have `index` as position.
     pub index: u64,
     /// In the order in which they were committed.
-    pub items: Vec<TailItem>,
+    pub items: Vec<LogMessage>,
 }
-
-pub use magpie_state::LogMessage as TailItem;
 
 impl Tail {
     pub(crate) fn new(parts: TailParts, passed: watch::Sender<u64>) -> Self {

@@ -15,13 +15,13 @@ pub struct LogMessage {
     pub position: Position,
     /// Who published, for No Local.
     pub publisher: ClientId,
-    /// QoS of the PUBLISH, 1 or 2.
+    /// QoS of the PUBLISH: 0 only if it is read as a retained message.
     pub qos: QoS,
     /// RETAIN flag of the PUBLISH, for Retain As Published.
     pub retain: bool,
     /// Wall clock time of acceptance, milliseconds since 1970, for the message expiry.
     pub published_ms: u64,
-    /// The Application Message.
+    /// Topic, payload and properties, shared by all receivers.
     pub message: Arc<Message>,
 }
 
@@ -39,7 +39,7 @@ impl LogMessage {
             mut message,
             ..
         } = publish;
-        // What was delivered the direct way was a message without a place.
+        // What was delivered the direct way has no id.
         if qos > QoS::AtMostOnce
             && !retain_only
             && let Some(message) = Arc::get_mut(&mut message)

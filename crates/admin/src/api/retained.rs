@@ -5,8 +5,8 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use magpie_cluster::TailItem;
 use magpie_codec::{TopicFilter, TopicName};
+use magpie_state::LogMessage;
 use serde::{Deserialize, Serialize};
 
 use super::page::{LIMIT_DEFAULT, limit};
@@ -115,8 +115,8 @@ pub(crate) async fn clear(
     Ok(StatusCode::NO_CONTENT)
 }
 
-impl From<&TailItem> for Message {
-    fn from(item: &TailItem) -> Self {
+impl From<&LogMessage> for Message {
+    fn from(item: &LogMessage) -> Self {
         let properties = item.message.properties.as_ref();
         Self {
             topic: item.message.topic.to_string(),

@@ -72,7 +72,7 @@ impl World {
 
     /// The tail hands out an entry with one message.
     fn deliver(&mut self, index: u64) {
-        let item = TailItem {
+        let item = LogMessage {
             position: Position::at(index, 0),
             publisher: ClientId(Text::from_static("publisher")),
             qos: QoS::AtLeastOnce,

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use magpie_codec::{QoS, TopicFilter};
 use magpie_state::partition::{Dealt, PartitionState};
-use magpie_state::{MembershipId, NodeId, NodeLife, PartitionId, Position};
+use magpie_state::{LogMessage, MembershipId, NodeId, NodeLife, PartitionId, Position};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
+use crate::Cluster;
 use crate::duty::Partition;
 use crate::groups::group_of;
 use crate::proto;
 use crate::rpc::MESSAGE_BYTES_MAX;
-use crate::{Cluster, TailItem};
 
 /// Deals that are handed out at once, about.
 const DEALS: usize = 1024;
@@ -43,7 +43,7 @@ pub struct DealtMessage {
     /// Which member gets the message, and at which QoS.
     pub dealt: Dealt,
     /// `None`: a limit has removed it, or there are too many to be read at once.
-    pub message: Option<TailItem>,
+    pub message: Option<LogMessage>,
 }
 
 impl Cluster {
@@ -164,7 +164,7 @@ impl DealtTail {
     }
 
     /// The first of them: whoever has room fetches the others one by one, and all together may be more than there is memory.
-    async fn fetch(&self, positions: &[Position]) -> Vec<TailItem> {
+    async fn fetch(&self, positions: &[Position]) -> Vec<LogMessage> {
         loop {
             let fetched = self.cluster.fetch_some_at(self.partition, positions);
             match fetched.await {

@@ -1,13 +1,12 @@
 //! From a log entry to messages.
 
 use magpie_state::partition::PartitionCommand;
-use magpie_state::{PartitionId, Position, Record};
+use magpie_state::{LogMessage, PartitionId, Position, Record};
 
-use super::TailItem;
 use super::reader::{Entry, Refused};
 
 /// The messages of an entry.
-pub(super) fn items(partition: PartitionId, entry: &Entry) -> Vec<TailItem> {
+pub(super) fn items(partition: PartitionId, entry: &Entry) -> Vec<LogMessage> {
     let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(&entry.command) else {
         return Vec::new();
     };
@@ -28,7 +27,7 @@ pub(super) fn items(partition: PartitionId, entry: &Entry) -> Vec<TailItem> {
             continue;
         };
         let position = Position::at(entry.index, place);
-        items.push(TailItem::new(partition, position, publish));
+        items.push(LogMessage::new(partition, position, publish));
     }
     items
 }

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use magpie_state::partition::{AppendAnswer, PartitionAnswer, PartitionState};
-use magpie_state::{PartitionId, Position};
+use magpie_state::{LogMessage, PartitionId, Position};
 use parking_lot::Mutex;
 
+use super::decode;
 use super::reader::{Entry, Refused};
-use super::{TailItem, decode};
 use crate::raft::Observer;
 
 /// Bytes of commands that a feed keeps; a reader that is further behind reads the log.
@@ -136,7 +136,7 @@ impl Feed {
         &self,
         partition: PartitionId,
         positions: &[Position],
-    ) -> Vec<TailItem> {
+    ) -> Vec<LogMessage> {
         let mut found = Vec::new();
         let mut rest = positions;
         while let Some(first) = rest.first() {
