@@ -52,7 +52,7 @@ struct Lane {
 /// Where a lane's messages come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Source {
-    /// The tail.
+    /// The tail, as it offers them.
     Live,
     /// The log. `missed`: the highest position that the tail offered and that was not taken.
     Behind { missed: Position },
@@ -169,14 +169,8 @@ impl Lanes {
         }
         let is_barred = lane.is_barred(ahead_max);
         match &mut lane.source {
-            Source::Behind { missed } => {
+            Source::Behind { missed } | Source::Resuming { missed, .. } => {
                 *missed = position.max(*missed);
-                Verdict::Deferred
-            }
-            Source::Resuming { missed, is_read } => {
-                *missed = position.max(*missed);
-                // Another partition may have no leader for long: until all subscriptions are known to the tail, the log is read.
-                *is_read = false;
                 Verdict::Deferred
             }
             Source::Live if has_room && !is_barred => {
@@ -422,7 +416,8 @@ impl Lane {
         match self.source {
             Source::Live => false,
             Source::Behind { .. } => true,
-            Source::Resuming { is_read, .. } => !is_read,
+            // It must not wait to be activated: another partition may have no leader for long.
+            Source::Resuming { missed, is_read } => !is_read || self.handed < missed,
         }
     }
 

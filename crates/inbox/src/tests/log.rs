@@ -191,9 +191,15 @@ fn what_is_offered_before_a_restored_session_is_active_is_read() {
 fn messages_come_while_another_partition_does_not_answer() {
     let mut world = lasting();
     world.reconnect();
-    assert_eq!(world.receive(), NOTHING);
+    let nothing = world.start_read(9);
     world.publish("t/a", 1);
-    assert_eq!(world.receive(), [1]);
+    world.answer(nothing).unwrap();
+    assert_eq!(world.receive(), [1], "offered during a read");
+    world.publish("t/a", 1);
+    assert_eq!(world.receive(), [2], "offered after the last read");
+    world.commit("t/a", 1);
+    world.lose(1);
+    assert_eq!(world.receive(), [3], "lost by the tail");
 }
 
 #[test]

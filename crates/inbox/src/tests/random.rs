@@ -132,10 +132,9 @@ impl Run {
         }
     }
 
-    /// Once all is quiet, the client gets everything.
+    /// Once all is quiet, the client gets everything, whether the session is active or not.
     fn finish(mut self) {
         self.world.offer(usize::MAX);
-        self.world.activate();
         for answer in std::mem::take(&mut self.under_way) {
             self.world.answer(answer).unwrap();
         }
