@@ -37,8 +37,8 @@ pub(crate) struct Permit {
 }
 
 impl Permit {
-    pub(crate) fn new(identity: Arc<Identity>, policy: Arc<Policy>, now: Instant) -> Self {
-        let expires_at = expiry(&identity, now);
+    pub(crate) fn new(identity: Arc<Identity>, policy: Arc<Policy>) -> Self {
+        let expires_at = expiry(&identity);
         Self {
             is_open: is_open(&identity, &policy),
             identity,
@@ -52,8 +52,8 @@ impl Permit {
     }
 
     /// It has shown anew who it is.
-    pub(crate) fn renew(&mut self, identity: Arc<Identity>, now: Instant) {
-        self.expires_at = expiry(&identity, now);
+    pub(crate) fn renew(&mut self, identity: Arc<Identity>) {
+        self.expires_at = expiry(&identity);
         self.identity = identity;
         self.adopt(Arc::clone(&self.policy));
     }
@@ -177,8 +177,9 @@ fn is_open(identity: &Identity, policy: &Policy) -> bool {
     subject.is_superuser || (policy.is_open() && subject.own_rules.is_none())
 }
 
-fn expiry(identity: &Identity, now: Instant) -> Option<Instant> {
+fn expiry(identity: &Identity) -> Option<Instant> {
     let at = identity.expires_at?;
     let left = at.duration_since(SystemTime::now()).unwrap_or_default();
-    now.checked_add(left)
+    // Read after the wall clock: with an older instant, the connection would end while its token is still good.
+    Instant::now().checked_add(left)
 }

@@ -224,7 +224,7 @@ impl Driver {
                 if permit.identity().extras.limits != identity.extras.limits {
                     self.rate = self.node.config.session.rate(&identity.extras.limits, now);
                 }
-                permit.renew(Arc::clone(&identity), now);
+                permit.renew(Arc::clone(&identity));
             }
             None => {
                 let limits = &identity.extras.limits;
@@ -232,7 +232,7 @@ impl Driver {
                 let packet_bytes_max = limits.packet_bytes_max(self.node.limits.packet_bytes_max);
                 self.session.limit_packet_bytes(packet_bytes_max);
                 self.decoder.limit_packet_bytes(packet_bytes_max as usize);
-                let permit = Permit::new(Arc::clone(&identity), policy, now);
+                let permit = Permit::new(Arc::clone(&identity), policy);
                 self.permit = Some(Box::new(permit));
             }
         }
