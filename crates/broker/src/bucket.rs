@@ -12,7 +12,7 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// A full one.
+    /// A bucket begins full.
     pub(crate) const fn new(per_s: u64, now: Instant) -> Self {
         Self {
             per_s,

@@ -39,7 +39,7 @@ pub struct ClientPlace {
 /// What a query found.
 #[derive(Debug, Clone, Default)]
 pub struct ClientPage {
-    /// In order.
+    /// Sorted as the query asks, so that pages of several nodes can be merged.
     pub clients: Vec<ClientInfo>,
     /// How many match, on this page, before or after it.
     pub total: usize,

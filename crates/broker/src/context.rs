@@ -66,7 +66,7 @@ pub(crate) struct NodeContext {
     pub(crate) stop: CancellationToken,
 }
 
-/// Counts of now.
+/// How many connections and subscriptions a node has at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Totals {
     /// Open client connections, those included that have not said CONNECT.

@@ -29,7 +29,6 @@ impl DroppedPublishes {
         }
     }
 
-    /// One was dropped.
     pub(crate) fn note(&self, client: &ClientId, reason: ReasonCode) {
         let why = if reason == ReasonCode::PacketTooLarge {
             self.too_large.increment(1);

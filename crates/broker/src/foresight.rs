@@ -17,7 +17,7 @@ pub struct Foresight {
     pub connected: usize,
     /// How many of them would lose something.
     pub losing: usize,
-    /// Some of those.
+    /// Examples of the clients that would lose something.
     pub losers: Vec<Loser>,
 }
 

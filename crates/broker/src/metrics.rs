@@ -207,7 +207,6 @@ impl Dropped {
         }
     }
 
-    /// Counts some.
     pub(crate) fn count(&self, cause: DropCause, messages: u64) {
         let counter = match cause {
             DropCause::MailboxFull => &self.mailbox_full,

@@ -350,7 +350,7 @@ impl Node {
         self.context.access.traces.end(id);
     }
 
-    /// Counts of now.
+    /// Counts the connections and subscriptions of this node; it visits every connection.
     #[must_use]
     pub fn totals(&self) -> Totals {
         self.context.totals(&self.context.registry.handles())

@@ -111,7 +111,7 @@ impl Durables {
 
 /// What is known of a report that was made.
 struct Reported {
-    /// As told last.
+    /// The floors of the last report.
     floors: Vec<Position>,
     /// Records that the cluster has not taken, in their order: they come first.
     unsent: VecDeque<Record>,

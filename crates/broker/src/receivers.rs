@@ -28,7 +28,7 @@ pub struct ReceiverPlace {
 /// Some of those that match.
 #[derive(Debug, Clone, Default)]
 pub struct ReceiverPage {
-    /// In order.
+    /// Sorted, so that pages of several nodes can be merged.
     pub receivers: Vec<ReceiverInfo>,
     /// There are more behind the last one.
     pub has_more: bool,

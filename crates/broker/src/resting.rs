@@ -28,7 +28,7 @@ const ASKED_MAX: usize = 64;
 /// What is to be committed of a session before its connection lets go of it.
 #[derive(Debug, Default)]
 pub(crate) struct Turned {
-    /// Laid to rest.
+    /// Subscriptions that rest from now on.
     resting: Vec<StoredSubscription>,
     /// At rest, and to be woken.
     waking: Vec<StoredSubscription>,

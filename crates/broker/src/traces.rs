@@ -39,14 +39,14 @@ pub struct TraceWanted {
     pub client: Option<ClientId>,
     /// Topics that the filter matches.
     pub topic: Option<TopicFilter>,
-    /// With payloads.
+    /// Whether events show payloads too.
     pub payload: bool,
 }
 
 /// What has happened since the last question.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Traced {
-    /// In order.
+    /// The oldest first.
     pub events: Vec<TraceEvent>,
     /// How many there were for which there was no room.
     pub left_out: u64,
@@ -73,7 +73,7 @@ pub struct TraceEvent {
     /// Of SUBSCRIBE and UNSUBSCRIBE.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<String>,
-    /// Of a message.
+    /// Only a PUBLISH has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub qos: Option<u8>,
     /// RETAIN is set.
@@ -94,7 +94,7 @@ pub struct TraceEvent {
     /// The beginning of the payload, if it was asked for: what is no UTF-8 is replaced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<String>,
-    /// In words.
+    /// What else there is to say of it, for people to read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
     /// The client's address, with CONNECT and refusals.

@@ -20,7 +20,7 @@ const SLICES_MAX: usize = 16;
 /// A queue of bytes.
 #[derive(Debug, Default)]
 pub(crate) struct WriteBuffer {
-    /// Before `small`.
+    /// These are written before `small`.
     pieces: VecDeque<Bytes>,
     pieces_bytes: usize,
     /// Borrowed from the thread while there is something in it.

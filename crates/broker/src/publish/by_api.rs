@@ -17,7 +17,7 @@ use crate::deliver::Deliverer;
 use crate::handle::Handle;
 use crate::mailbox::{MailboxConfig, Post, Taken};
 
-/// For one request.
+/// The cache of receivers lives only as long as one request.
 const CACHE: CacheLimits = CacheLimits {
     entries_max: 1024,
     bytes_max: 256 << 10,
@@ -26,7 +26,7 @@ const CACHE: CacheLimits = CacheLimits {
 /// A message that no client's connection publishes.
 #[derive(Debug, Clone)]
 pub struct NewMessage {
-    /// The message itself.
+    /// Topic, payload and properties.
     pub message: Message,
     /// How it is published. At QoS 0, nobody waits for it.
     pub qos: QoS,
@@ -39,29 +39,29 @@ pub struct NewMessage {
 /// Why a message was not published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotPublished {
-    /// Certainly not.
+    /// The message was not stored, and nobody gets it.
     #[error("the partition of the topic has no leader now: try again")]
     NoLeader,
-    /// Nobody knows.
+    /// The message may have been stored: a repeat without a key can deliver it twice.
     #[error(
         "the partition of the topic did not answer: the message may have been published, so repeat it with its key"
     )]
     Unknown,
-    /// Certainly not.
+    /// The message was not stored, and nobody gets it.
     #[error("the disk of the node has too little room for more messages")]
     NoRoom,
-    /// Certainly not.
+    /// The message was not stored, and nobody gets it.
     #[error(
         "there is no room for one more: cluster.retained_max, cluster.retained_bytes_max or cluster.keys_max"
     )]
     Full,
-    /// Not this one.
+    /// Only the earlier message with this key was published.
     #[error("the key belongs to another message of the last ten minutes")]
     KeyInUse,
-    /// Certainly not.
+    /// The message was not stored, and nobody gets it.
     #[error("a key needs QoS 1 or 2, and a topic that is not of the direct class")]
     KeyUnknown,
-    /// Certainly not.
+    /// The message was not stored, and nobody gets it.
     #[error("keys need data format 2: `magpie ctl upgrade` when all nodes have this version")]
     TooEarly,
 }

@@ -26,7 +26,7 @@ pub(super) struct Citation {
 
 /// A place in the sources, as the page shows it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct CitingItem {
     pub(super) path: String,
     pub(super) item: Option<String>,
 }
@@ -58,16 +58,16 @@ impl Citations {
     }
 
     /// Where a rule is enforced.
-    pub(super) fn code_of(&self, book: &Rulebook, rule: &Rule) -> Vec<Place> {
+    pub(super) fn code_of(&self, book: &Rulebook, rule: &Rule) -> Vec<CitingItem> {
         self.places(book, rule, false)
     }
 
     /// The tests that show it.
-    pub(super) fn tests_of(&self, book: &Rulebook, rule: &Rule) -> Vec<Place> {
+    pub(super) fn tests_of(&self, book: &Rulebook, rule: &Rule) -> Vec<CitingItem> {
         self.places(book, rule, true)
     }
 
-    fn places(&self, book: &Rulebook, rule: &Rule, is_in_test: bool) -> Vec<Place> {
+    fn places(&self, book: &Rulebook, rule: &Rule, is_in_test: bool) -> Vec<CitingItem> {
         let mut places: Vec<_> = self
             .citations
             .iter()
@@ -76,7 +76,7 @@ impl Citations {
             .filter(|citation| citation.is_in_a_test || !is_in_test)
             // What our client does shows nothing of the server.
             .filter(|citation| !rule.binds_server() || !citation.is_of_a_client())
-            .map(|citation| Place {
+            .map(|citation| CitingItem {
                 path: citation.path.clone(),
                 item: citation.item.clone(),
             })

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::citations::{Citations, Place};
+use super::citations::{Citations, CitingItem};
 use super::rules::{Binds, Lacks, Rule, Rulebook};
 
 const INTRO: &str = "\
@@ -159,7 +159,7 @@ fn put_rule(page: &mut String, book: &Rulebook, rule: &Rule, citations: &Citatio
 }
 
 /// Each file once, with what is in it.
-fn places(places: &[Place]) -> String {
+fn places(places: &[CitingItem]) -> String {
     let mut text = String::new();
     let mut path = "";
     for place in places {
