@@ -34,7 +34,8 @@ def build():
                           f"git fetch --depth 1 origin {COMMIT}\n{packed.stderr.decode()}")
         subprocess.run(["tar", "-x", "-C", str(sources)], input=packed.stdout, check=True)
         copy_libraries(Path(home, "target", "debug"))
-        environment = {**os.environ, "CARGO_TARGET_DIR": f"{home}/target"}
+        # With today's profile, or the libraries would be built again.
+        environment = {"CARGO_PROFILE_DEV_DEBUG": "false", **os.environ, "CARGO_TARGET_DIR": f"{home}/target"}
         # With the same features as today's tests. One that runs the binary has it built.
         command = [os.environ.get("CARGO", "cargo"), "test", "--locked", "--workspace", "--no-run", "--test", "start"]
         subprocess.run(command, cwd=sources, env=environment, check=True)

@@ -133,7 +133,7 @@ impl Groups {
                 if !is_tended && !group.is_stopped() {
                     tended.insert(
                         partition,
-                        tokio::spawn(duty::until_stopped(
+                        crate::task::spawn(duty::until_stopped(
                             stop.clone(),
                             group.clone(),
                             tend(partition, group),

@@ -76,7 +76,7 @@ impl PartitionIndex {
     /// The index of a replica, which is built in the background until the replica stops.
     pub(crate) fn start(group: RaftGroup<PartitionState>) -> Arc<Self> {
         let index = Arc::new(Self::new(group));
-        tokio::spawn(Arc::clone(&index).follow_on());
+        crate::task::spawn(Arc::clone(&index).follow_on());
         index
     }
 

@@ -54,6 +54,7 @@ mod stream;
 mod subscribe;
 mod tail;
 mod takeover;
+mod task;
 mod timing;
 mod weigh;
 

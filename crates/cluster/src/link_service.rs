@@ -137,7 +137,7 @@ impl proto::links_server::Links for LinkService {
         let peer = Peer::of(&request)?;
         let (acks, acked) = mpsc::channel(ACKS);
         let service = self.clone();
-        tokio::spawn(service.take_frames(peer, request.into_inner(), acks));
+        crate::task::spawn(service.take_frames(peer, request.into_inner(), acks));
         Ok(Response::new(Box::pin(ReceiverStream::new(acked))))
     }
 

@@ -188,17 +188,17 @@ impl Membership {
             this.inner.registry.hold_back();
             this.start_control().await?;
             this.start_partitions_on_disk().await?;
-            tokio::spawn(this.clone().clear());
+            crate::task::spawn(this.clone().clear());
         }
-        tokio::spawn(this.clone().find_cluster());
-        tokio::spawn(this.clone().announce());
-        tokio::spawn(this.clone().look_for_members());
-        tokio::spawn(this.clone().ping_all());
-        tokio::spawn(this.clone().place_replicas());
-        tokio::spawn(this.clone().lead_control());
-        tokio::spawn(this.clone().watch_readiness());
-        tokio::spawn(this.clone().stand_in_for_the_gone());
-        tokio::spawn(this.clone().keep_format());
+        crate::task::spawn(this.clone().find_cluster());
+        crate::task::spawn(this.clone().announce());
+        crate::task::spawn(this.clone().look_for_members());
+        crate::task::spawn(this.clone().ping_all());
+        crate::task::spawn(this.clone().place_replicas());
+        crate::task::spawn(this.clone().lead_control());
+        crate::task::spawn(this.clone().watch_readiness());
+        crate::task::spawn(this.clone().stand_in_for_the_gone());
+        crate::task::spawn(this.clone().keep_format());
         Ok(this)
     }
 

@@ -46,7 +46,7 @@ impl proto::partitions_server::Partitions for PartitionService {
     ) -> Result<Response<Self::AppendStream>, Status> {
         let stream = sender_of(&request)?;
         let (answers, answered) = mpsc::channel(ANSWERS);
-        tokio::spawn(
+        crate::task::spawn(
             self.clone()
                 .take_batches(stream, request.into_inner(), answers),
         );

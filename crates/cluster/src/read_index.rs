@@ -41,7 +41,7 @@ impl ReadIndexes {
     pub(crate) fn start(partition: PartitionId, parts: ReadIndexParts) -> Self {
         let (questions, asked) = mpsc::channel(WAITING_MAX);
         let (deadline, stop) = (parts.deadline, parts.stop.clone());
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             stop.run_until_cancelled(run(partition, parts, asked)).await;
         });
         Self {
@@ -175,7 +175,7 @@ mod tests {
             stop: CancellationToken::new(),
         };
         let indexes = ReadIndexes::start(PartitionId(0), parts);
-        let first = tokio::spawn({
+        let first = crate::task::spawn({
             let indexes = indexes.clone();
             async move { indexes.ask().await }
         });

@@ -94,7 +94,7 @@ impl Routes {
             inner: Arc::new(inner),
         };
         let task = routes.clone();
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = task.run() => {}

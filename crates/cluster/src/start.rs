@@ -200,7 +200,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         }),
     };
     let services = parts.services(&cluster, &guard, &registry);
-    tokio::spawn(run(cluster.clone(), parts, disk, listener, services));
+    crate::task::spawn(run(cluster.clone(), parts, disk, listener, services));
     Ok((cluster, taken_events))
 }
 
@@ -336,7 +336,7 @@ impl Parts {
         let read_indexes: Vec<_> = partitions()
             .map(|partition| ReadIndexes::start(partition, reads.clone()))
             .collect();
-        tokio::spawn(read_index::judge_replicas(
+        crate::task::spawn(read_index::judge_replicas(
             self.groups.clone(),
             read_indexes.clone(),
             self.stop.clone(),
@@ -420,7 +420,7 @@ async fn run(
     services: Services,
 ) {
     let stop = parts.stop.clone();
-    let served = tokio::spawn(rpc::serve(
+    let served = crate::task::spawn(rpc::serve(
         listener,
         cluster.inner.tls.clone(),
         services,
@@ -431,14 +431,14 @@ async fn run(
         if let Ok(known) = settings.wait_for(Option::is_some).await
             && let Some(known) = &*known
         {
-            tokio::spawn(share::run(parts.shares(known.partitions)));
-            tokio::spawn(awaited::run(parts.shares(known.partitions)));
+            crate::task::spawn(share::run(parts.shares(known.partitions)));
+            crate::task::spawn(awaited::run(parts.shares(known.partitions)));
             // Set once, here.
             let _ = cluster
                 .inner
                 .formed
                 .set(parts.form(known, &cluster.inner.log));
-            tokio::spawn(outbox::run(parts.outbox(cluster.clone())));
+            crate::task::spawn(outbox::run(parts.outbox(cluster.clone())));
             cluster.inner.is_formed.send_replace(true);
         }
         follow_control(&cluster, &parts).await;

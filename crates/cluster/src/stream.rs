@@ -128,7 +128,9 @@ impl Stream {
         let overdue = Arc::new(Overdue::new());
         let (queue, queued) = mpsc::channel(QUEUED_MAX);
         let bytes_max = parts.queue_bytes;
-        tokio::spawn(sender::Sender::new(partition, parts, queued, Arc::clone(&overdue)).run());
+        crate::task::spawn(
+            sender::Sender::new(partition, parts, queued, Arc::clone(&overdue)).run(),
+        );
         Self {
             queue,
             bytes: Arc::new(Semaphore::new(bytes_max)),

@@ -125,7 +125,7 @@ impl Takeover {
     pub(crate) async fn attach(&self, attach: Attach) -> Result<Attached, Error> {
         let (client, takeover) = (attach.client.clone(), self.clone());
         let (tell, mut told) = oneshot::channel();
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let outcome = takeover.attach_to_the_end(attach).await;
             if let Err(Ok(attached)) = tell.send(outcome) {
                 takeover.detach(attached.undo(client));
@@ -311,7 +311,9 @@ impl Takeover {
             }
             // The previous node lowers the fences when it has ended the connection.
             let (takeover, client) = (self.clone(), client.clone());
-            tokio::spawn(async move { takeover.tell_until_gone(client, epoch, holder).await });
+            crate::task::spawn(
+                async move { takeover.tell_until_gone(client, epoch, holder).await },
+            );
         }
         let left = told.and_then(|told| told.left);
         // Only the progress of the direct predecessor counts. That of an older connection is out of date.

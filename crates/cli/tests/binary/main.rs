@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod api_surface;
 mod clients;
 mod cluster;
 mod common;
@@ -11,5 +12,4 @@ mod imports;
 #[path = "../../../../tests/ports.rs"]
 mod ports;
 mod start;
-mod surface;
 mod tls;

@@ -89,7 +89,7 @@ impl LinkQueue {
         let link = Self {
             inner: Arc::new(inner),
         };
-        tokio::spawn(link.clone().run());
+        crate::task::spawn(link.clone().run());
         link
     }
 

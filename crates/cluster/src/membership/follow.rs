@@ -37,14 +37,14 @@ impl Membership {
         inner.groups.set_control(group);
         self.follow_state();
         self.follow_policy().await;
-        tokio::spawn(self.clone().follow(applied));
+        crate::task::spawn(self.clone().follow(applied));
         Ok(())
     }
 
     /// A group that stopped itself stops the node.
     pub(super) fn watch_failure(&self, mut failure: watch::Receiver<Option<Failure>>) {
         let (fatal, stop) = (self.inner.fatal.clone(), self.inner.stop.clone());
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
                 failed = failure.wait_for(Option::is_some) => {

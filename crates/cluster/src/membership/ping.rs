@@ -30,7 +30,7 @@ impl Membership {
                 .begin_round(self.inner.config.quorum_lost_after);
             for (node, _) in self.addresses() {
                 if node != self.node() && self.inner.peers.begin(node) {
-                    tokio::spawn(self.clone().ping(node));
+                    crate::task::spawn(self.clone().ping(node));
                 }
             }
             let usual = self.inner.config.heartbeat * 2;

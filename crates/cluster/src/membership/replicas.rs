@@ -78,7 +78,7 @@ impl Membership {
 
     fn begin_duty(&self, group: &Partition, duty: impl Future<Output = ()> + Send + 'static) {
         let stop = self.inner.stop.clone();
-        tokio::spawn(duty::until_stopped(stop, group.clone(), duty));
+        crate::task::spawn(duty::until_stopped(stop, group.clone(), duty));
     }
 
     /// Starts and removes replicas until the node stops.

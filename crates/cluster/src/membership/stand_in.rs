@@ -87,7 +87,7 @@ impl Membership {
         let first = group.group().0 as usize % others.len();
         let turn = (others.len() + place - first) % others.len();
         let this = self.clone();
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let all = u32::try_from(others.len()).unwrap_or(u32::MAX);
             let mut pause = TURN * u32::try_from(turn).unwrap_or(u32::MAX);
             let mut term = group.leadership().term;

@@ -55,7 +55,7 @@ async fn a_leader_is_not_waited_for_when_there_is_another() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let directory = Directory::default();
     directory.set(NodeId(2), listener.local_addr().unwrap().to_string());
-    tokio::spawn(rpc::serve(listener, None, Routes::new(Silent), pending()));
+    crate::task::spawn(rpc::serve(listener, None, Routes::new(Silent), pending()));
     let (groups, leaders) = (Groups::default(), Leaders::default());
     leaders.hint(group_of(PARTITION), NodeId(2));
     let asking = Asking {

@@ -184,7 +184,7 @@ impl<M: StateMachine> RaftGroup<M> {
             config: Arc::clone(&config),
             hold,
         };
-        tokio::spawn(retention.run(stop.clone()));
+        crate::task::spawn(retention.run(stop.clone()));
         registry.add(
             group,
             raft.clone(),
@@ -490,7 +490,7 @@ fn watch_raft<M: StateMachine>(
     let mut server = raft.server_metrics();
     let (leadership, watched_leadership) = watch::channel(Leadership::default());
     let (fatal, watched_fatal) = watch::channel(None);
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         loop {
             let now = {
                 let server = server.borrow_watched();

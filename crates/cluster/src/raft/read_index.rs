@@ -45,7 +45,7 @@ impl ReadQueue {
     /// Starts the task that runs the rounds; it ends when the queue is dropped.
     pub(super) fn start(raft: Raft, within: Duration) -> Self {
         let (waiting, asked) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(run(raft, within, asked));
+        crate::task::spawn(run(raft, within, asked));
         Self { waiting }
     }
 

@@ -51,7 +51,7 @@ pub async fn serve(
         .max_concurrent_streams(STREAMS_MAX)
         .add_routes(services);
     let (sender, incoming) = mpsc::channel(OPENING_MAX);
-    tokio::spawn(accept(listener, tls, sender));
+    crate::task::spawn(accept(listener, tls, sender));
     server
         .serve_with_incoming_shutdown(ReceiverStream::new(incoming), stop)
         .await
@@ -78,7 +78,7 @@ async fn accept(
             continue;
         };
         let (tls, sender) = (tls.clone(), sender.clone());
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let _permit = permit;
             let _ = stream.set_nodelay(true);
             match open(stream, tls.as_deref()).await {

@@ -203,7 +203,7 @@ pub(crate) fn serve_dealt(
     stop: CancellationToken,
 ) -> mpsc::Receiver<Result<proto::DealtChunk, Status>> {
     let (chunks, sent) = mpsc::channel(CHUNKS);
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         loop {
             let (dealt, upto) = tokio::select! {
                 () = stop.cancelled() => return,

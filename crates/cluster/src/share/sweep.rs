@@ -75,7 +75,7 @@ impl Sweep {
         self.away = away;
         if !absent.is_empty() {
             let asking = ask_all(Arc::clone(parts), partition, group.clone(), absent);
-            self.asking = Some(tokio::spawn(asking));
+            self.asking = Some(crate::task::spawn(asking));
         }
     }
 }

@@ -52,7 +52,7 @@ impl Feeds {
             interest,
             chunks,
         };
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
                 _ = served.run(first, requests) => {}

@@ -67,7 +67,7 @@ impl Takeover {
             return;
         }
         let (stream, takeover) = (stream.clone(), self.clone());
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             loop {
                 let mut sent = pin!(takeover.sent(way));
                 while tokio::time::timeout(LOOK_EVERY, &mut sent).await.is_err() {

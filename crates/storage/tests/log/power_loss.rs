@@ -230,7 +230,9 @@ fn run(seed: u64) {
 fn a_loss_of_power_takes_nothing_that_was_acknowledged() {
     let seeds = std::env::var("STORAGE_SEEDS").ok();
     let seeds: u64 = seeds.and_then(|text| text.parse().ok()).unwrap_or(60);
-    for seed in 0..seeds {
-        run(seed);
-    }
+    std::thread::scope(|scope| {
+        for first in 0..4 {
+            scope.spawn(move || (first..seeds).step_by(4).for_each(run));
+        }
+    });
 }

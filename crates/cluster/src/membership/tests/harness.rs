@@ -211,7 +211,7 @@ impl Nodes {
             let services = Routes::new(registry.service(&guard))
                 .add_service(formation)
                 .add_service(members);
-            tokio::spawn(rpc::serve(listener, None, services, std::future::pending()));
+            crate::task::spawn(rpc::serve(listener, None, services, std::future::pending()));
             Ok::<_, StartError>(membership)
         })?;
         let node = Node {
