@@ -14,7 +14,7 @@ use crate::clock;
 use crate::handle::Handle;
 use crate::mailbox::Post;
 
-/// The inbox repeats a question as soon as it has an answer that is of no use, so such an answer waits this long.
+/// Pause after a read that failed or found its replica behind: the inbox asks again as soon as it has the answer.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// Pages of retained messages that are searched for an unacknowledged copy.

@@ -24,7 +24,7 @@ const ENDED_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(crate) struct Deals {
     known: HashMap<Deal, Known, foldhash::fast::RandomState>,
-    /// The deals that found no room, oldest first. Entries that wait no longer go at the next read.
+    /// The deals that found no room, oldest first. The next read removes stale entries.
     waiting: VecDeque<Deal>,
     /// Those that have dealt something to this connection.
     memberships: HashMap<Membership, Member, foldhash::fast::RandomState>,
@@ -164,7 +164,7 @@ impl Deals {
         Some(DealDone::Unbound(deal))
     }
 
-    /// Its group knows that it is done, and the session's partition that this is so.
+    /// Forgets a deal once its group and the session's partition know that it is done.
     pub(crate) fn settled(&mut self, deal: Deal) {
         self.known.remove(&deal);
     }

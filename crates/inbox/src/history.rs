@@ -15,7 +15,7 @@ use crate::origin::{Origin, Positions, position_in};
 /// Changes of one subscription that are remembered. With more, the oldest messages come under the options that followed.
 const CHANGES_MAX: usize = 8;
 
-/// Has an entry only for a subscription that began or changed behind what some lane may still read.
+/// Has an entry only for a subscription that began or changed after what some lane may still read.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     recent: HashMap<TopicFilter, Timeline>,

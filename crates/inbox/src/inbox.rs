@@ -30,10 +30,11 @@ const DEALT_ROOM: Weight = Weight {
 };
 
 /// Gives a connection its next delivery, and asks for what is not in memory. It asks only while there is room, so a slow client costs no
-/// more memory than the limit of its queue and one answer.
+/// more memory than the limit of its queue and one answer of each kind.
 ///
 /// The task goes in rounds: [`exchange`](Self::exchange); whatever `handle_*` has come up; [`poll_delivery`](Self::poll_delivery) and
-/// [`poll_question`](Self::poll_question) until `None`. It may sleep after a round in which nothing happened, until a message is offered.
+/// [`poll_question`](Self::poll_question) until `None`. It may sleep after a round in which nothing happened, until an offer, an
+/// answer or an acknowledgement comes.
 #[derive(Debug, Default)]
 pub struct Inbox {
     /// Taken from the queue all at once, so that a burst of messages takes the lock once.
@@ -247,6 +248,7 @@ impl Inbox {
         found.retain(|(position, _)| lanes.take_read(partition, *position));
         lanes.read_upto(partition, page.upto, page.items.is_empty());
         if !lanes.must_read() {
+            // A restored session has an entry for each subscription. Those of quiet live lanes stay until `shrink`.
             let are_past = |positions: &Positions| lanes.are_past(positions, |_| Position::START);
             self.history.forget(are_past);
         }

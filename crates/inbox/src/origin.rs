@@ -1,4 +1,4 @@
-//! Where a delivery comes from. Only this file knows how that is written in a [`Token`], and in a stored session.
+//! Where a delivery comes from, and how that is written in a [`Token`], and in a stored session.
 
 use magpie_codec::{PacketId, QoS};
 use magpie_session::Token;

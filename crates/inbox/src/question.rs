@@ -6,7 +6,7 @@ use magpie_state::{LogMessage, PartitionId, Position};
 use crate::deals::Deferred;
 use crate::retained_read::RetainedRead;
 
-/// Messages to be read. Each question needs an [`Answer`], also when the read fails: there is no other of its kind before.
+/// Messages to be read. Each question needs an [`Answer`], also when the read fails: until then the inbox asks no other of its kind.
 #[derive(Debug)]
 pub enum Question {
     /// The next ones for a lane that is behind.
@@ -33,7 +33,7 @@ pub enum Answer {
 pub struct LogRead {
     /// Whose log is to be read.
     pub partition: PartitionId,
-    /// A message is wanted if any of these matches. The answer may leave them out.
+    /// A message is wanted if any of these matches. The driver may take this list; the inbox does not need it back.
     pub filters: Vec<TopicFilter>,
     /// Only messages above this position are wanted.
     pub after: Position,

@@ -79,6 +79,9 @@ impl Queue {
         match delivery.token.into() {
             Origin::Log(partition, position) if delivery.qos > QoS::AtMostOnce => {
                 if !has_room && self.lanes.is_none() {
+                    if self.is_stopped {
+                        return Offered::Ignored;
+                    }
                     self.lanes = Some(Box::new(Lanes::of_connection()));
                 }
                 let lanes = self.lanes.as_mut();
@@ -147,7 +150,7 @@ impl Queue {
     }
 
     /// Opens the lanes for a subscription of QoS 1 or 2, before the tails know of it. `begun` are the log indexes that they are at.
-    /// A read may be ahead of them and is not repeated, so the indexes `since`, behind which the subscription begins, are raised to it.
+    /// A read may be ahead of them and is not repeated, so this raises `since`, where the subscription begins, to what was read.
     pub fn open_lanes(&mut self, begun: &[(PartitionId, u64)], since: &mut [(PartitionId, u64)]) {
         if let Some(lanes) = &mut self.lanes {
             lanes.raise(since);

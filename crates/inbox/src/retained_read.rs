@@ -80,7 +80,7 @@ impl RetainedRead {
     }
 
     /// Reads only replicas that have applied these log indexes. A retained message of QoS 0 is stored after its delivery, so it may lie
-    /// behind the beginning of a subscription that has to find it.
+    /// after the beginning of a subscription that has to find it.
     pub fn require(&mut self, indexes: &[(PartitionId, u64)]) {
         let indexes: Arc<[_]> = indexes.into();
         for scan in &mut self.scans {

@@ -22,7 +22,7 @@ use crate::weight::Weight;
 
 impl Inbox {
     /// From now on the session outlives its connection. A client that leaves a message unacknowledged gets at most `ahead_max` from that
-    /// partition until it acknowledges.
+    /// partition, and the rest of one read, until it acknowledges.
     pub fn make_lasting(&mut self, queue: &impl QueueLock, ahead_max: usize) {
         self.lasts = true;
         queue.with_queue(|queue| queue.lanes = Some(Box::new(Lanes::new(ahead_max))));
@@ -96,7 +96,7 @@ impl Inbox {
     /// The connection has ended: empties the queue, and gives what is to be stored if the session lasts. `passed`: how far the tails have
     /// offered everything.
     pub fn close(
-        mut self,
+        &mut self,
         queue: &impl QueueLock,
         session: Option<&Session>,
         passed: impl Fn(PartitionId) -> Position,

@@ -296,7 +296,7 @@ impl World {
     }
 
     fn close(&mut self) -> SessionProgress {
-        let inbox = std::mem::take(&mut self.inbox);
+        let mut inbox = std::mem::take(&mut self.inbox);
         inbox
             .close(&self.queue, Some(&self.session()), |_| {
                 Position::end_of(self.passed)

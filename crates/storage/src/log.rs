@@ -61,8 +61,8 @@ const IDLE_AFTER: Duration = Duration::from_millis(10);
 /// How a log is kept.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Length of a segment file, a multiple of 4096, at least 64 KiB. Default 64 MiB. 17 MiB in debug builds, which has room for the
-    /// longest entry: each node of a test writes three of them when it starts.
+    /// Length of a segment file, a multiple of 4096, at least 64 KiB. Default 64 MiB. Debug builds use 17 MiB, enough for the
+    /// longest entry, because each node of a test fills three segments when it starts.
     pub segment_bytes: u32,
     /// Segments kept ready beside the one being written. They are the reserve when the disk is
     /// full. Default 2.

@@ -121,7 +121,8 @@ impl Driver {
 
     /// Gives how far the session is, if it lasts.
     fn close_inbox(&mut self) -> Option<SessionProgress> {
-        let (inbox, session) = (std::mem::take(&mut self.inbox), self.session.session());
+        // Freed when this returns, outside the lock that other sessions of the partition wait for.
+        let (mut inbox, session) = (std::mem::take(&mut self.inbox), self.session.session());
         let passed = |partition| self.node.subscribers.positions.passed(partition);
         let close = || inbox.close(&*self.handle.mailbox, session, passed);
         self.node.durables.end(&self.handle, close)

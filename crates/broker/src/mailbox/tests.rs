@@ -7,7 +7,7 @@ use magpie_cluster::Submitted;
 use magpie_codec::{Message, QoS, TopicName};
 use magpie_inbox::Origin;
 use magpie_session::{Delivery, Ticket};
-use magpie_state::PartitionId;
+use magpie_state::{PartitionId, Position};
 use tokio::sync::oneshot;
 
 use super::*;
@@ -137,6 +137,32 @@ fn a_full_mailbox_drops_qos_0_and_ends_on_qos_1() {
     assert_eq!(push(QoS::AtMostOnce), Offered::Ignored);
     assert!(take(&mailbox, &woken, &mut taken, true).is_ready());
     assert_eq!(taken.eviction, Some(Eviction::QuotaExceeded));
+}
+
+/// Nothing else would make an idle task read the log.
+#[test]
+fn a_gap_wakes_the_task() {
+    let (mailbox, woken) = (mailbox(100, 1 << 20), Arc::new(Woken::default()));
+    Inbox::default().make_lasting(&*mailbox, 1000);
+    mailbox.with_queue(|queue| queue.open_lanes(&[(PartitionId(0), 0)], &mut []));
+    assert!(take(&mailbox, &woken, &mut Taken::default(), false).is_pending());
+    let (after, upto) = (Position::end_of(0), Position::end_of(9));
+    mailbox.offer(&mut Wakes::default(), |queue, _| {
+        queue.miss(PartitionId(0), after, upto)
+    });
+    assert_eq!(woken.0.load(Ordering::SeqCst), 1);
+}
+
+/// As many as a hundred publishers may have under way, and more.
+#[test]
+fn the_default_has_room_for_many_small_messages() {
+    let (mailbox, mut wakes) = (Mailbox::new(&MailboxConfig::default()), Wakes::default());
+    for _ in 0..25_000 {
+        assert_eq!(
+            offer(&mailbox, QoS::AtLeastOnce, &mut wakes),
+            Offered::Queued
+        );
+    }
 }
 
 #[test]

@@ -71,6 +71,14 @@ fn a_full_queue_turns_to_the_log_and_back() {
         world.publish("t/a", 1);
         assert_eq!(world.take(9), [7]);
         assert!(world.ask().is_none());
+        for number in 1..=7 {
+            world.acknowledge(number);
+        }
+        let queue = world.queue.get_mut();
+        assert!(
+            queue.is_done_upto(|_| Position(u64::MAX)),
+            "nothing is remembered"
+        );
     }
 }
 
@@ -104,6 +112,21 @@ fn a_new_subscription_begins_behind_what_a_read_has_passed() {
         let was_read = *partition == home(&world.log[0]);
         assert_eq!(since.index(), if was_read { 7 } else { 0 });
     }
+}
+
+#[test]
+fn the_log_is_not_read_while_a_subscription_takes_effect() {
+    let mut world = lasting();
+    world.reconnect();
+    world.inbox.exchange(world.queue.get_mut(), false);
+    let session = world.session();
+    let mut ask = |is_subscribing| {
+        world
+            .inbox
+            .poll_question(&world.queue, &session, PARTITIONS, is_subscribing)
+    };
+    assert!(ask(true).is_none());
+    assert!(ask(false).is_some());
 }
 
 #[test]
