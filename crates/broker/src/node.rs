@@ -9,7 +9,7 @@ use std::time::Duration;
 use magpie_access::Policy;
 use magpie_audit::Audit;
 use magpie_auth::Authenticator;
-use magpie_cluster::{Cluster, Events, Load};
+use magpie_cluster::{Cluster, Events, Load, OpaqueArc};
 use magpie_codec::{MessageId, TopicName};
 use magpie_inbox::{QueueLock, Weight};
 use magpie_session::{Eviction, SubscriptionChange};
@@ -41,7 +41,8 @@ const OBSERVE_EVERY: Duration = Duration::from_secs(5);
 /// The broker of this node. Cheap to clone.
 #[derive(Clone)]
 pub struct Node {
-    context: Arc<NodeContext>,
+    /// Opaque, because each handler of the HTTP API holds a node. Connections get the inner pointer.
+    context: OpaqueArc<Arc<NodeContext>>,
     listening: Arc<Mutex<Listening>>,
 }
 
@@ -90,7 +91,7 @@ impl Node {
             context.stop.clone(),
         ));
         Ok(Self {
-            context,
+            context: OpaqueArc::new(context),
             listening: Arc::default(),
         })
     }

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::duty::{self, Partition};
 use crate::index::PartitionIndex;
 use crate::leaders::Leaders;
+use crate::opaque_arc::OpaqueArc;
 use crate::raft::{GroupId, RaftGroup};
 
 /// The control group of every cluster.
@@ -33,7 +34,7 @@ pub(crate) const fn group_of(partition: PartitionId) -> GroupId {
 /// The groups of this node, as they come and go. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Groups {
-    inner: Arc<LocalReplicas>,
+    inner: OpaqueArc<LocalReplicas>,
 }
 
 #[derive(Default)]

@@ -21,6 +21,7 @@ use crate::leaders::Leaders;
 use crate::link::{Links, Targets};
 use crate::membership::Membership;
 use crate::newest::Newest;
+use crate::opaque_arc::OpaqueArc;
 use crate::question::Asking;
 use crate::read_index::ReadIndexes;
 use crate::routes::Routes;
@@ -39,7 +40,7 @@ use crate::{
 /// crate that calls it.
 #[derive(Clone)]
 pub struct Cluster {
-    pub(crate) inner: Arc<Subsystems>,
+    pub(crate) inner: OpaqueArc<Subsystems>,
 }
 
 pub(crate) struct Subsystems {

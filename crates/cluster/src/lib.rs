@@ -30,6 +30,7 @@ mod link_service;
 mod membership;
 mod needed;
 mod newest;
+mod opaque_arc;
 mod outbox;
 mod partition_service;
 mod passed;
@@ -70,6 +71,7 @@ pub use inspect::WaitingMessages;
 pub use magpie_storage::holder as data_dir_holder;
 pub use membership::{Load, NodeLoad};
 pub use newest::{Retaining, Room, Unawaited};
+pub use opaque_arc::OpaqueArc;
 pub use publish::{
     Committed, Direct, DirectOutcome, Exception, ShareTarget, Submission, Submitted,
 };

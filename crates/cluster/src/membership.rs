@@ -49,6 +49,7 @@ use crate::fatal::FatalSwitch;
 use crate::groups::{Groups, group_of};
 use crate::identity_file::IdentityFile;
 use crate::leaders::Leaders;
+use crate::opaque_arc::OpaqueArc;
 use crate::question::Asking;
 use crate::raft::{Observer, Registry};
 use crate::rpc::{Channels, Guard, Identity};
@@ -86,7 +87,7 @@ pub(crate) struct MembershipParts {
 /// This node's part in the cluster. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Membership {
-    inner: Arc<LocalMember>,
+    inner: OpaqueArc<LocalMember>,
 }
 
 struct LocalMember {
@@ -144,7 +145,7 @@ impl Membership {
     /// A group on disk that cannot be opened.
     pub(crate) async fn start(parts: MembershipParts) -> Result<Self, StartError> {
         let this = Self {
-            inner: Arc::new(LocalMember {
+            inner: OpaqueArc::new(LocalMember {
                 config: parts.config,
                 file: parts.identity_file,
                 identity: parts.identity,

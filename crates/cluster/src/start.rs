@@ -27,6 +27,7 @@ use crate::link::Links;
 use crate::link_service::LinkService;
 use crate::membership::{Membership, MembershipParts};
 use crate::newest::Newest;
+use crate::opaque_arc::OpaqueArc;
 use crate::outbox::{self, OutboxParts, Sent};
 use crate::partition_service::PartitionService;
 use crate::proto;
@@ -169,7 +170,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         stop.clone(),
     );
     let cluster = Cluster {
-        inner: Arc::new(Subsystems {
+        inner: OpaqueArc::new(Subsystems {
             life,
             tls,
             routes: Routes::start(

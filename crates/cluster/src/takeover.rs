@@ -34,7 +34,6 @@ mod pending;
 mod quota;
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -48,6 +47,7 @@ use tonic::{Request, Status};
 use crate::groups::Groups;
 use crate::leaders::Leaders;
 use crate::membership::Membership;
+use crate::opaque_arc::OpaqueArc;
 use crate::outbox::Sent;
 use crate::rpc::{Channels, MESSAGE_BYTES_MAX, Purpose};
 use crate::stream::{Done, LastWords, Stream};
@@ -72,7 +72,7 @@ const FENCED: &str = "fenced";
 /// Attaches clients of this node, and ends connections that others superseded. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Takeover {
-    inner: Arc<TakeoverState>,
+    inner: OpaqueArc<TakeoverState>,
 }
 
 /// What takeovers need to know of their node.
@@ -109,7 +109,7 @@ impl Takeover {
             count(how, 0);
         }
         Self {
-            inner: Arc::new(TakeoverState {
+            inner: OpaqueArc::new(TakeoverState {
                 parts,
                 partitions,
                 detaching: Detaching::default(),

@@ -29,6 +29,7 @@ use super::retention::Retention;
 use super::service::Registry;
 use super::stored::Stored;
 use super::transport::Transport;
+use crate::opaque_arc::OpaqueArc;
 use crate::rpc::Channels;
 
 /// A command counts at least so much towards the bytes in flight.
@@ -105,13 +106,13 @@ pub struct Leadership {
 
 /// Handle to one Raft group; cheap to clone. The group runs until [`stop`](Self::stop).
 pub struct RaftGroup<M: StateMachine> {
-    pub(super) inner: Arc<RunningGroup<M>>,
+    pub(super) inner: OpaqueArc<RunningGroup<M>>,
 }
 
 impl<M: StateMachine> Clone for RaftGroup<M> {
     fn clone(&self) -> Self {
         Self {
-            inner: Arc::clone(&self.inner),
+            inner: self.inner.clone(),
         }
     }
 }
@@ -192,7 +193,7 @@ impl<M: StateMachine> RaftGroup<M> {
             Arc::clone(&config),
         );
         Ok(Self {
-            inner: Arc::new(RunningGroup {
+            inner: OpaqueArc::new(RunningGroup {
                 group,
                 node,
                 reads: ReadQueue::start(raft.clone(), config.read_within),

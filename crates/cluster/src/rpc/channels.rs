@@ -23,6 +23,7 @@ use super::serve::{
 };
 use super::socket::Socket;
 use super::tls::NodeTls;
+use crate::opaque_arc::OpaqueArc;
 
 /// A dial that takes longer, once the address is known, has failed.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
@@ -53,7 +54,7 @@ pub enum Purpose {
 /// All channels of this node. Cheap to clone. Used inside a tokio runtime, on which the connections then run.
 #[derive(Clone)]
 pub struct Channels {
-    inner: Arc<ChannelPool>,
+    inner: OpaqueArc<ChannelPool>,
 }
 
 struct ChannelPool {
@@ -84,7 +85,7 @@ impl Channels {
         tls: Option<Arc<NodeTls>>,
     ) -> Self {
         Self {
-            inner: Arc::new(ChannelPool {
+            inner: OpaqueArc::new(ChannelPool {
                 identity,
                 directory,
                 names: Names::default(),

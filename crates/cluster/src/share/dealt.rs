@@ -83,7 +83,7 @@ impl DealtTail {
 
     /// The next deals, and the index up to which that is all.
     async fn read(&mut self) -> Option<(Vec<Dealt>, u64)> {
-        let inner = std::sync::Arc::clone(&self.cluster.inner);
+        let inner = self.cluster.inner.clone();
         let partition = self.partition;
         let mut moved = inner.groups.changed();
         loop {
