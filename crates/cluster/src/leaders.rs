@@ -94,6 +94,22 @@ impl Leaders {
         }
     }
 
+    /// Waits for `answer` of `leader`, unless another node takes over `group` first.
+    ///
+    /// A leader whose machine has died is silent, and its connections break only seconds after the election.
+    pub(crate) async fn while_led_by<T>(
+        &self,
+        group: GroupId,
+        leader: NodeId,
+        answer: impl Future<Output = T>,
+    ) -> Option<T> {
+        tokio::select! {
+            biased;
+            answer = answer => Some(answer),
+            () = self.is_another(group, leader) => None,
+        }
+    }
+
     /// Changes whenever some group's leader does.
     pub(crate) fn changes(&self) -> Changes {
         Changes(self.known.subscribe())

@@ -259,9 +259,10 @@ impl Outbox {
             .chain(batches.iter().cloned())
             .collect();
         let call = client.append(tokio_stream::iter(sent));
-        let answers = tokio::time::timeout(OPEN_WITHIN, call).await;
-        let mut answers = match answers {
-            Ok(Ok(response)) => response.into_inner(),
+        let opening = tokio::time::timeout(OPEN_WITHIN, call);
+        let (leaders, target) = (&self.parts.leaders, group_of(self.target));
+        let mut answers = match leaders.while_led_by(target, leader, opening).await {
+            Some(Ok(Ok(response))) => response.into_inner(),
             _ => return Err(Left::Broken),
         };
         for batch in batches {

@@ -61,12 +61,9 @@ impl Asking<'_> {
         }
         let mut request = Request::new(question);
         request.set_timeout(within);
-        tokio::select! {
-            biased;
-            answer = Q::send(request, self.channels.forwarding(leader)) => Some(answer.ok()?.into_inner()),
-            // One whose machine died is silent, and its connection breaks seconds later.
-            () = self.leaders.is_another(group, leader) => None,
-        }
+        let call = Q::send(request, self.channels.forwarding(leader));
+        let answer = self.leaders.while_led_by(group, leader, call).await?;
+        Some(answer.ok()?.into_inner())
     }
 }
 
@@ -152,4 +149,4 @@ pub(crate) fn partition_id(number: u32) -> Result<PartitionId, Status> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -193,20 +193,15 @@ impl Tail {
             self.parts.interest.set_remote(partition, None);
         }
         let from = self.position.map_or(0, |position| position + 1);
-        let leader = self.parts.leaders.leader(group_of(partition));
+        let (leaders, group) = (&self.parts.leaders, group_of(partition));
+        let leader = leaders.leader(group);
         let elsewhere = leader.filter(|leader| *leader != self.parts.life.node);
         // Only a leader on another node can be asked. If this node leads, nobody can fill a gap; if none is known, wait.
         if let Some(leader) = elsewhere {
             let channel = self.parts.channels.forwarding(leader);
-            if let Some(remote) = RemoteTail::open(
-                channel,
-                partition,
-                from,
-                everything,
-                self.parts.interest.clone(),
-            )
-            .await
-            {
+            let interest = self.parts.interest.clone();
+            let opening = RemoteTail::open(channel, partition, from, everything, interest);
+            if let Some(Some(remote)) = leaders.while_led_by(group, leader, opening).await {
                 self.source = Source::Remote(Box::new(remote), leader);
                 return;
             }
@@ -214,9 +209,9 @@ impl Tail {
             self.give_up_gap();
             return;
         }
-        let mut leaders = self.parts.leaders.changes();
+        let mut changes = leaders.changes();
         tokio::select! {
-            () = leaders.next() => {}
+            () = changes.next() => {}
             _ = self.moved.changed() => {}
             () = tokio::time::sleep(RETRY_AFTER) => {}
         }

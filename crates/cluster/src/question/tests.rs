@@ -1,74 +1,79 @@
 //! Leaders that answer late, or never.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::convert::Infallible;
-use std::future::{Pending, pending};
-use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::future::pending;
+use std::net::TcpListener;
+use std::pin::pin;
 use std::time::Duration;
 
-use magpie_state::{ClusterId, Incarnation};
-use tokio::net::TcpListener;
+use magpie_state::{ClusterId, Incarnation, NodeLife};
 use tokio::time::{Instant, sleep, timeout};
-use tonic::body::Body;
-use tonic::codegen::http;
-use tonic::server::NamedService;
-use tonic::service::Routes;
 
 use super::*;
 use crate::proto;
-use crate::rpc::{self, Directory, Identity, Secret};
+use crate::rpc::{Directory, Identity, Secret};
 
 const PARTITION: PartitionId = PartitionId(0);
-const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A leader whose connections live on and whose answers never come.
-#[derive(Clone)]
-struct Silent;
-
-impl NamedService for Silent {
-    const NAME: &'static str = "magpie.cluster.v1.Partitions";
+/// What node 1 knows of a leader that accepts connections and never answers. For tests whose clock is paused.
+pub(crate) struct SilentLeader {
+    /// Of node 1.
+    pub(crate) life: NodeLife,
+    pub(crate) leaders: Leaders,
+    pub(crate) channels: Channels,
+    group: GroupId,
+    _listener: TcpListener,
 }
 
-impl tower::Service<http::Request<Body>> for Silent {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = Pending<Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
+impl SilentLeader {
+    pub(crate) fn of(partition: PartitionId) -> Self {
+        let life = NodeLife {
+            node: NodeId(1),
+            incarnation: Incarnation {
+                counter: 1,
+                nonce: 1,
+            },
+        };
+        let identity = Identity::new(life.node, life.incarnation, Secret::new(b"secret"));
+        assert!(identity.join(ClusterId(7)));
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let directory = Directory::default();
+        directory.set(NodeId(2), listener.local_addr().unwrap().to_string());
+        let (leaders, group) = (Leaders::default(), group_of(partition));
+        leaders.hint(group, NodeId(2));
+        Self {
+            life,
+            leaders,
+            channels: Channels::new(identity, directory),
+            group,
+            _listener: listener,
+        }
     }
 
-    fn call(&mut self, _: http::Request<Body>) -> Self::Future {
-        pending()
+    /// Checks that `call` waits for this leader, and that it ends when another one is elected.
+    pub(crate) async fn replace_during<T>(&self, call: impl Future<Output = T>) -> T {
+        /// Longer than a pause between two tries, far shorter than any timeout.
+        const MOMENT: Duration = Duration::from_millis(100);
+        let mut call = pin!(call);
+        assert!(timeout(MOMENT, &mut call).await.is_err(), "it did not wait");
+        self.leaders.hint(self.group, NodeId(3));
+        let ended = timeout(MOMENT, call).await;
+        ended.expect("it still waits for the old leader")
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_is_not_waited_for_when_there_is_another() {
-    let incarnation = Incarnation {
-        counter: 1,
-        nonce: 1,
-    };
-    let identity = Identity::new(NodeId(1), incarnation, Secret::new(b"secret"));
-    assert!(identity.join(ClusterId(7)));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let directory = Directory::default();
-    directory.set(NodeId(2), listener.local_addr().unwrap().to_string());
-    crate::task::spawn(rpc::serve(listener, None, Routes::new(Silent), pending()));
-    let (groups, leaders) = (Groups::default(), Leaders::default());
-    leaders.hint(group_of(PARTITION), NodeId(2));
+    let leader = SilentLeader::of(PARTITION);
     let asking = Asking {
-        node: NodeId(1),
-        groups: &groups,
-        leaders: &leaders,
-        channels: &Channels::new(Arc::clone(&identity), directory),
+        node: leader.life.node,
+        groups: &Groups::default(),
+        leaders: &leader.leaders,
+        channels: &leader.channels,
     };
-    let asked = asking.leader(PARTITION, proto::ReadIndexRequest::default(), PATIENCE * 60);
-    let elected = async { leaders.hint(group_of(PARTITION), NodeId(3)) };
-    let both = futures::future::join(asked, elected);
-    let (answer, ()) = timeout(PATIENCE, both).await.expect("not waited for");
-    assert!(answer.is_none());
+    let patience = Duration::from_secs(60);
+    let asked = asking.leader(PARTITION, proto::ReadIndexRequest::default(), patience);
+    assert!(leader.replace_during(asked).await.is_none());
 }
 
 /// By a clock that the test owns.

@@ -124,7 +124,8 @@ impl DealtTail {
                 partition: u32::from(self.partition.0),
                 after: self.after,
             };
-            let opened = tokio::time::timeout(OPEN_WITHIN, client.dealt(request)).await;
+            let opening = tokio::time::timeout(OPEN_WITHIN, client.dealt(request));
+            let opened = inner.leaders.while_led_by(group, leader, opening).await?;
             self.remote = Some((opened.ok()?.ok()?.into_inner(), leader));
         }
         let (chunks, leader) = self.remote.as_mut()?;

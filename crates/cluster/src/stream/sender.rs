@@ -157,7 +157,8 @@ impl Sender {
 
     /// A link to the leader, if one is known and can be reached.
     async fn connect(&mut self) -> Option<(NodeId, Link)> {
-        let leader = self.parts.leaders.leader(group_of(self.partition))?;
+        let (leaders, id) = (&self.parts.leaders, group_of(self.partition));
+        let leader = leaders.leader(id)?;
         if leader == self.parts.life.node {
             let group = self.parts.groups.partition(self.partition)?;
             let (answers, answered) = mpsc::channel(2 * WINDOW);
@@ -180,7 +181,12 @@ impl Sender {
         };
         batches.send(hello).await.ok()?;
         let call = client.append(tokio_stream::wrappers::ReceiverStream::new(requests));
-        let response = tokio::time::timeout(OPEN_WITHIN, call).await.ok()?.ok()?;
+        let opening = tokio::time::timeout(OPEN_WITHIN, call);
+        let response = leaders
+            .while_led_by(id, leader, opening)
+            .await?
+            .ok()?
+            .ok()?;
         Some((
             leader,
             Link::There {
@@ -578,6 +584,7 @@ mod tests {
     use super::*;
     use crate::groups::Groups;
     use crate::leaders::Leaders;
+    use crate::question::tests::SilentLeader;
     use crate::rpc::{Channels, Directory, Identity, Secret};
     use crate::stream::Records;
 
@@ -619,6 +626,15 @@ mod tests {
         });
         assert!(sender.make_batch());
         sender
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_to_a_silent_leader_is_given_up_when_another_is_elected() {
+        let leader = SilentLeader::of(PARTITION);
+        let mut sender = sender(leader.leaders.clone());
+        sender.parts.channels = leader.channels.clone();
+        let link = leader.replace_during(sender.connect()).await;
+        assert!(link.is_none());
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! Readers of a replica whose log is purged, on a real log.
+//! Readers of a replica whose log is purged, on a real log, and a tail whose leader falls silent.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
@@ -6,12 +6,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use magpie_codec::QoS;
-use magpie_state::Record;
 use magpie_state::partition::{AppendAnswer, PartitionAnswer, PartitionCommand};
+use magpie_state::{PartitionId, Record};
 
 use super::feed::{Fed, Feed};
 use super::reader::{Read, Reader};
+use super::{Source, Tail, TailParts};
 use crate::index::tests::harness::{self, Replicas, publish};
+use crate::question::tests::SilentLeader;
 use crate::raft::Observer as _;
 
 fn message() -> Record {
@@ -90,4 +92,23 @@ fn what_is_no_message_is_no_gap_either() {
         matches!(feed.read(2, 6, 1 << 20), Fed::Behind { complete_from: 3 }),
         "it was not there by then"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_leader_is_given_up_as_source_when_another_is_elected() {
+    let partition = PartitionId(0);
+    let leader = SilentLeader::of(partition);
+    let parts = TailParts {
+        partition,
+        life: leader.life,
+        groups: Default::default(),
+        leaders: leader.leaders.clone(),
+        channels: leader.channels.clone(),
+        feeds: Default::default(),
+        interest: Default::default(),
+        stop: Default::default(),
+    };
+    let mut tail = Tail::new(parts, Default::default());
+    leader.replace_during(tail.find_source()).await;
+    assert!(matches!(tail.source, Source::None));
 }

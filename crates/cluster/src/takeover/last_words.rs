@@ -84,13 +84,17 @@ impl Takeover {
     /// Returns when a batch of an outbox is committed in its target, or the node stops.
     async fn sent(&self, way: Way) {
         let parts = &self.inner.parts;
+        let group = group_of(way.source);
         let mut again = Again::new(&parts.leaders);
         loop {
-            let is_sent = match parts.leaders.leader(group_of(way.source)) {
+            let is_sent = match parts.leaders.leader(group) {
                 Some(leader) if leader == parts.life.node => {
                     parts.sent.wait(&parts.groups, way).await
                 }
-                Some(leader) => self.is_sent_by(leader, way).await,
+                Some(leader) => {
+                    let asking = self.is_sent_by(leader, way);
+                    parts.leaders.while_led_by(group, leader, asking).await == Some(true)
+                }
                 None => false,
             };
             if is_sent {

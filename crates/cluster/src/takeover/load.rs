@@ -82,7 +82,8 @@ impl Takeover {
         epoch: Epoch,
     ) -> Option<Option<StoredSession>> {
         let parts = &self.inner.parts;
-        let leader = parts.leaders.leader(group_of(self.partition_of(client)))?;
+        let group = group_of(self.partition_of(client));
+        let leader = parts.leaders.leader(group)?;
         if leader == parts.life.node {
             return None;
         }
@@ -94,7 +95,9 @@ impl Takeover {
             epoch: epoch.0,
         });
         request.set_timeout(APPLIED_WITHIN);
-        let reply = sessions.load(request).await.ok()?.into_inner();
+        let call = sessions.load(request);
+        let reply = parts.leaders.while_led_by(group, leader, call).await?;
+        let reply = reply.ok()?.into_inner();
         if reply.session.is_empty() {
             return Some(None);
         }
