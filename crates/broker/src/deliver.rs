@@ -8,6 +8,7 @@ use magpie_inbox::{Offered, Origin};
 use magpie_router::{CacheLimits, MatchCache};
 use magpie_session::Delivery;
 use magpie_state::{ClientId, PartitionId, Position};
+use smallvec::SmallVec;
 
 use crate::clock;
 use crate::mailbox::Wakes;
@@ -208,7 +209,8 @@ fn push(
         qos: published.qos.min(grant.qos),
         // [MQTT-3.3.1-12], [MQTT-3.3.1-13], [MQTT-3.3.1-9 v3.1.1]
         retain: published.retain && grant.retain_as_published,
-        subscription_ids: grant.ids.clone(),
+        // Unlike `clone`, this copies them in one piece.
+        subscription_ids: SmallVec::from_slice(&grant.ids),
         token: match published.position {
             Some(position) => Origin::Log(partition, position).into(),
             None => Origin::Nowhere.into(),

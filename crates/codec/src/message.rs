@@ -102,6 +102,7 @@ impl Message {
 
     /// About how many bytes of memory it keeps: topic, payload and properties, each of which a publisher can make large.
     #[must_use]
+    #[inline]
     pub fn bytes(&self) -> usize {
         let properties = self.properties.as_deref();
         self.topic.as_str().len()

@@ -262,6 +262,10 @@ impl<V> FilterMap<V> {
         topic: &str,
         mut f: impl FnMut(u32) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
+        // Each message of QoS 0 is matched against the share groups, and usually there are none.
+        if self.is_empty() {
+            return ControlFlow::Continue(());
+        }
         if let Some(id) = self.find_exact(topic) {
             f(id)?;
         }

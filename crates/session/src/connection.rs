@@ -90,6 +90,7 @@ impl Connection {
     }
 
     /// Takes a packet from the client. Only to be called while [`wants_packets`](Self::wants_packets).
+    #[inline]
     pub fn handle_packet(&mut self, packet: Packet, now: Instant) {
         if !self.wants_packets() {
             return self.close(CloseCause::Evicted(Eviction::QuotaExceeded));
@@ -228,6 +229,7 @@ impl Connection {
     }
 
     /// Takes a message for the client. Only to be called while [`can_accept`](Self::can_accept) its QoS.
+    #[inline]
     pub fn handle_delivery(&mut self, delivery: Delivery, now: Instant) {
         if !self.can_accept(delivery.qos) {
             return self.close(CloseCause::Evicted(Eviction::QuotaExceeded));
@@ -238,6 +240,7 @@ impl Connection {
     }
 
     /// Whether a delivery of this QoS can be taken now. At QoS 1 and 2: whether the window is open.
+    #[inline]
     pub fn can_accept(&self, qos: QoS) -> bool {
         matches!(
             &self.state,
@@ -246,6 +249,7 @@ impl Connection {
     }
 
     /// Whether the next packet can be taken. While false, the socket is not to be read, and decoded bytes are to wait.
+    #[inline]
     pub fn wants_packets(&self) -> bool {
         match &self.state {
             State::AwaitingConnect { .. } => true,
@@ -306,11 +310,13 @@ impl Connection {
     }
 
     /// The next thing to do, if any.
+    #[inline]
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
     /// What every input ends with.
+    #[inline]
     fn settle(&mut self, result: Result<(), CloseCause>, now: Instant) {
         let result = match &mut self.state {
             State::Established(established) => established.take_leave(result),

@@ -313,6 +313,7 @@ impl Established {
     }
 
     /// Backpressure: what is past these is left in the socket.
+    #[inline]
     pub(crate) fn wants_packets(&self) -> bool {
         let receive_maximum = usize::from(self.receive_maximum());
         // A v5 client knows our Receive Maximum, so one packet more is read, to see whether it keeps to it; its PINGREQ

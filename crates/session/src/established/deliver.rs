@@ -16,6 +16,7 @@ use crate::{CloseCause, Delivery, Note, Outcome, Output};
 
 impl Established {
     /// Whether the window is open. What an earlier connection sent comes first.
+    #[inline]
     pub(crate) fn can_accept(&self, qos: QoS) -> bool {
         // [MQTT-3.3.4-9], [MQTT-4.9.0-2]: and nothing but messages waits for it [MQTT-3.3.4-10], [MQTT-4.9.0-3].
         let is_open = || {
@@ -26,6 +27,7 @@ impl Established {
     }
 
     /// The caller has asked [`can_accept`](Self::can_accept).
+    #[inline]
     pub(crate) fn handle_delivery(
         &mut self,
         delivery: Delivery,
