@@ -152,7 +152,7 @@ impl Cluster {
             Ok::<_, Error>((*partition, group, is_fresh))
         });
         let groups = futures::future::try_join_all(groups).await?;
-        let looking = tokio::task::spawn_blocking(move || {
+        let looking = crate::task::spawn_blocking(move || {
             let looked = groups.iter();
             let looked = looked.flat_map(|(partition, group, _)| look(*partition, group));
             let found = looked.collect();

@@ -216,7 +216,7 @@ struct OnDisk {
 
 async fn open_disk(config: &Arc<Config>) -> Result<OnDisk, StartError> {
     let config = Arc::clone(config);
-    let opened = tokio::task::spawn_blocking(move || {
+    let opened = crate::task::spawn_blocking(move || {
         let in_dir =
             |error: magpie_storage::Error| StartError::from_storage(&config.data_dir, &error);
         let dir = Arc::new(DataDir::open(&config.data_dir, config.newest.0).map_err(in_dir)?);
@@ -475,7 +475,7 @@ async fn keep_reserve(dir: &Arc<DataDir>) {
         tokio::time::sleep(KEEP_RESERVE_EVERY).await;
         let dir = Arc::clone(dir);
         // It fails only if it panics, which ends the process.
-        let _ = tokio::task::spawn_blocking(move || dir.keep_reserve()).await;
+        let _ = crate::task::spawn_blocking(move || dir.keep_reserve()).await;
     }
 }
 

@@ -147,7 +147,7 @@ impl PartitionIndex {
         let index = if rows.is_empty() {
             TopicIndex::new(trimmed)
         } else {
-            tokio::task::spawn_blocking(move || load_rows(&stored, trimmed, &rows))
+            crate::task::spawn_blocking(move || load_rows(&stored, trimmed, &rows))
                 .await
                 .map_err(io::Error::other)??
         };

@@ -35,7 +35,7 @@ impl PartitionIndex {
         if !is_row && !stored.needs_disk(first) {
             return collect(&stored, &cache, &found);
         }
-        tokio::task::spawn_blocking(move || collect(&stored, &cache, &found))
+        crate::task::spawn_blocking(move || collect(&stored, &cache, &found))
             .await
             .map_err(io::Error::other)?
     }

@@ -257,7 +257,7 @@ impl Membership {
         cluster: ClusterId,
         write: impl FnOnce() -> Result<(), magpie_storage::Error> + Send + 'static,
     ) -> Result<(), String> {
-        let written = tokio::task::spawn_blocking(write).await;
+        let written = crate::task::spawn_blocking(write).await;
         written
             .map_err(|error| error.to_string())?
             .map_err(|error| error.to_string())?;

@@ -157,7 +157,7 @@ impl Membership {
         }
         if format != wanted {
             let file = self.inner.file.clone();
-            let written = tokio::task::spawn_blocking(move || file.set_format(wanted)).await;
+            let written = crate::task::spawn_blocking(move || file.set_format(wanted)).await;
             if let Ok(Err(error)) = &written {
                 tracing::warn!(%error, "the data format was not written down");
             }

@@ -152,7 +152,7 @@ impl<M: StateMachine> Driver<M> {
         let receiving = Arc::clone(&self.shared.receiving).lock_owned().await;
         let from = from.read_owned().await;
         let own = Arc::clone(&self.shared.checkpoint).read_owned().await;
-        tokio::task::spawn_blocking(move || {
+        crate::task::spawn_blocking(move || {
             let mut staging = own.stage()?;
             let mut after: Option<Vec<u8>> = None;
             loop {
@@ -288,7 +288,7 @@ impl<M: StateMachine> AppliedState<M> {
         };
         self.wait_for_log().await?;
         let store = self.store.clone();
-        let meta = tokio::task::spawn_blocking(move || {
+        let meta = crate::task::spawn_blocking(move || {
             // What is copied lies in the log in the order of the keys.
             rows.sort_unstable_by(|a, b| a.key.cmp(&b.key));
             let mut log = ReadBack::<M>::new(store);
@@ -402,7 +402,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         };
         let mut checkpoint = Arc::clone(&self.shared.checkpoint).write_owned().await;
         let store = self.shared.store.clone();
-        let (machine, checkpoint, receiving) = tokio::task::spawn_blocking(move || {
+        let (machine, checkpoint, receiving) = crate::task::spawn_blocking(move || {
             let (staging, receiving) = *staged;
             let machine: M = load(&store, |after| staging.rows_after(after, LOAD_BYTES))?;
             checkpoint.install(staging)?;
@@ -434,7 +434,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         self.shared.applied.send_replace(index);
         fail_point!("snapshot.installed", [index.to_le_bytes()]);
         // Drop the old rows last, so that a reader who misses some sees that the count has changed.
-        tokio::task::spawn_blocking(move || {
+        crate::task::spawn_blocking(move || {
             let _receiving = receiving;
             checkpoint.drop_replaced()
         })

@@ -158,7 +158,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let store = LogStore::new(log, group, config.append_bytes_max);
         let driver = {
             let store = store.clone();
-            tokio::task::spawn_blocking(move || Driver::open(key_value, group, store, observer))
+            crate::task::spawn_blocking(move || Driver::open(key_value, group, store, observer))
         };
         let cannot = |source| match store.unreadable() {
             Some(why) => StartError::Newer(why),
@@ -467,7 +467,7 @@ pub async fn erase(log: &Log, store: &Arc<dyn KeyValue>, group: GroupId) -> io::
         .map_err(io::Error::other)?
         .map_err(io::Error::other)?;
     let store = Arc::clone(store);
-    tokio::task::spawn_blocking(move || checkpoint::remove(&*store, group))
+    crate::task::spawn_blocking(move || checkpoint::remove(&*store, group))
         .await
         .map_err(io::Error::other)?
 }

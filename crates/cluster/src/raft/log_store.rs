@@ -89,7 +89,7 @@ impl LogStore {
             return read(&self.log, self.group).map_err(io::Error::other);
         }
         let (log, group, range) = (self.log.clone(), self.group, range.clone());
-        tokio::task::spawn_blocking(move || log.read(group, range, bytes_max))
+        crate::task::spawn_blocking(move || log.read(group, range, bytes_max))
             .await
             .map_err(io::Error::other)?
             .map_err(io::Error::other)

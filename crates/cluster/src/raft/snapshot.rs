@@ -272,7 +272,7 @@ pub(super) async fn receive(
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
-    tokio::task::spawn_blocking(work)
+    crate::task::spawn_blocking(work)
         .await
         .map_err(|error| Status::internal(error.to_string()))?
         .map_err(|error| Status::internal(error.to_string()))

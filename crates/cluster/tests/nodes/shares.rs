@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::join_all;
 use magpie_cluster::{DealtMessage, ShareMember};
 use magpie_codec::{QoS, TopicFilter};
 use magpie_state::{Epoch, PartitionId, Record, ShareSession};
@@ -36,10 +37,11 @@ fn session(id: &str, epoch: u64) -> Option<ShareSession> {
 }
 
 async fn publish_jobs(node: &Node, numbers: std::ops::Range<u32>) {
-    for number in numbers {
+    let jobs = numbers.map(async |number| {
         let topic = format!("jobs/{}", number % 7);
         assert_committed(&publish(node, &topic, &number.to_string()).await);
-    }
+    });
+    join_all(jobs).await;
 }
 
 /// What was dealt to a member of a node next.
@@ -153,10 +155,11 @@ async fn chats_are_written_in_order_though_a_node_dies_that_writes_and_leads() {
         join_group(node, number, None, number == 1).await;
     }
     for number in 0..MESSAGES {
-        for chat in 0..CHATS {
+        let chats = (0..CHATS).map(async |chat| {
             let outcome = publish(&nodes[0], &format!("jobs/{chat}"), &number.to_string()).await;
             assert_committed(&outcome);
-        }
+        });
+        join_all(chats).await;
     }
     let written = Mutex::default();
     let (third, second) = (nodes.pop().unwrap(), nodes.pop().unwrap());

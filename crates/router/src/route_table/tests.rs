@@ -103,25 +103,26 @@ proptest! {
     #[test]
     fn routes_as_the_naive_table(steps in prop::collection::vec(step(), 1..200)) {
         let mut table = RouteTable::new();
-        let mut model: BTreeMap<(&str, u64), u32> = BTreeMap::new();
+        let mut model: BTreeMap<(&str, u64), (TopicFilter, u32)> = BTreeMap::new();
         for (text, node, members) in steps {
             let members = if filter(text).is_shared() { members } else { members.min(1) };
             let before = match members {
                 0 => model.remove(&(text, node)),
-                _ => model.insert((text, node), members),
+                _ => model.insert((text, node), (filter(text), members)),
             };
-            prop_assert_eq!(table.set_members(&filter(text), node, members), Ok(before.unwrap_or(0)));
+            prop_assert_eq!(table.set_members(&filter(text), node, members), Ok(before.map_or(0, |(_, members)| members)));
             for text in ["a", "a/b", "b"] {
-                let here = || model.iter().filter(|((it, _), _)| filter(it).matches(&topic(text)));
-                let expected: BTreeSet<u64> =
-                    here().filter(|((it, _), _)| !filter(it).is_shared()).map(|((_, node), _)| *node).collect();
-                prop_assert_eq!(nodes(&table, text), expected.into_iter().collect::<Vec<_>>());
-                let mut expected: BTreeSet<(String, u64, u32)> = BTreeSet::new();
-                for ((it, node), members) in here().filter(|((it, _), _)| filter(it).is_shared()) {
-                    expected.insert(((*it).to_owned(), *node, *members));
+                let name = topic(text);
+                let (mut plain, mut expected) = (BTreeSet::new(), BTreeSet::new());
+                for ((it, node), (filter, members)) in model.iter().filter(|(_, (it, _))| it.matches(&name)) {
+                    match filter.is_shared() {
+                        true => expected.insert(((*it).to_owned(), *node, *members)),
+                        false => plain.insert(*node),
+                    };
                 }
+                prop_assert_eq!(nodes(&table, text), plain.into_iter().collect::<Vec<_>>());
                 let mut met = BTreeSet::new();
-                table.for_each_share(&topic(text), |route| {
+                table.for_each_share(&name, |route| {
                     for (node, members) in route.members() {
                         met.insert((format!("$share/{}/{}", route.name(), route.filter()), node, members));
                     }
