@@ -7,12 +7,11 @@
 pub(crate) mod frame;
 mod sender;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::BytesMut;
 use magpie_codec::QoS;
 use magpie_state::NodeId;
 use parking_lot::Mutex;
@@ -22,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::rpc::Channels;
 use crate::{Direct, DirectOutcome};
 
-use sender::LinkQueue;
+use sender::{Burst, LinkQueue};
 
 /// Nodes that are to get a message, and whether their plain subscribers are meant (or only members of share groups).
 pub(crate) type Targets = SmallVec<[(NodeId, bool); 4]>;
@@ -85,37 +84,16 @@ impl Links {
                 done: Mutex::new(Some(done)),
             })
         });
-        for (message, targets) in &messages {
-            self.send_one(message, targets, pending.as_ref());
+        for (node, burst) in encode_by_node(&messages) {
+            for qos in self.queue(node).push(burst, pending.as_ref()) {
+                count_dropped(if qos == QoS::AtMostOnce { "0" } else { "1" }, 1);
+                if let Some(pending) = &pending {
+                    pending.settle(DirectOutcome::Unknown);
+                }
+            }
         }
         if let Some(pending) = &pending {
             pending.settle(DirectOutcome::Received);
-        }
-    }
-
-    fn send_one(&self, message: &Direct, targets: &Targets, pending: Option<&Arc<Pending>>) {
-        let mut plain_bytes = None;
-        for (node, plain) in targets {
-            let has_shares = message.shares.iter().any(|share| share.node == *node);
-            let encode = || frame::encode(message, *node, *plain, BytesMut::new()).freeze();
-            // The usual case is encoded once, for all.
-            let bytes = if *plain && !has_shares {
-                plain_bytes.get_or_insert_with(encode).clone()
-            } else {
-                encode()
-            };
-            if self.queue(*node).push(bytes, pending.cloned()) {
-                continue;
-            }
-            let qos = if message.qos == QoS::AtMostOnce {
-                "0"
-            } else {
-                "1"
-            };
-            count_dropped(qos, 1);
-            if let Some(pending) = pending {
-                pending.settle(DirectOutcome::Unknown);
-            }
         }
     }
 
@@ -156,6 +134,26 @@ impl Links {
         };
         links.entry(node).or_insert_with(start).clone()
     }
+}
+
+/// Sorts messages by target, so that each link is locked and woken once for all of them.
+fn encode_by_node(messages: &[(Direct, Targets)]) -> BTreeMap<NodeId, Burst> {
+    let mut bursts: BTreeMap<NodeId, Burst> = BTreeMap::new();
+    for (message, targets) in messages {
+        let mut plain_bytes = None;
+        for &(node, plain) in targets {
+            let has_shares = message.shares.iter().any(|share| share.node == node);
+            let encode = || frame::encode(message, node, plain);
+            // The usual case is encoded once, for all.
+            let bytes = if plain && !has_shares {
+                plain_bytes.get_or_insert_with(encode).clone()
+            } else {
+                encode()
+            };
+            bursts.entry(node).or_default().push((message.qos, bytes));
+        }
+    }
+    bursts
 }
 
 fn count_dropped(qos: &'static str, messages: u64) {

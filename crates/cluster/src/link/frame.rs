@@ -1,7 +1,5 @@
 //! The bytes of a direct message on a link.
 
-use std::sync::Arc;
-
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use magpie_codec::TopicFilter;
 use magpie_state::{Epoch, NodeId, PublishHead, Record, encode_publish};
@@ -9,10 +7,14 @@ use magpie_state::{Epoch, NodeId, PublishHead, Record, encode_publish};
 use crate::{Direct, ShareTarget};
 
 const PLAIN: u8 = 1;
+/// Room for flags, numbers and lengths, so that a message without share groups is written without growing its buffer.
+const HEAD_BYTES: usize = 72;
 
-/// A message for one node, behind what `out` holds: flags, the share groups that have a member chosen there, and the message as it
+/// A message for one node: flags, the share groups that have a member chosen there, and the message as it
 /// would be stored.
-pub(crate) fn encode(message: &Direct, node: NodeId, plain: bool, mut out: BytesMut) -> BytesMut {
+pub(crate) fn encode(message: &Direct, node: NodeId, plain: bool) -> Bytes {
+    let bytes = HEAD_BYTES + message.publisher.0.len() + message.message.bytes();
+    let mut out = BytesMut::with_capacity(bytes);
     let shares = || message.shares.iter().filter(|share| share.node == node);
     out.put_u8(if plain { PLAIN } else { 0 });
     out.put_u8(u8::try_from(shares().count().min(255)).unwrap_or(255));
@@ -35,7 +37,7 @@ pub(crate) fn encode(message: &Direct, node: NodeId, plain: bool, mut out: Bytes
         owner: None,
     };
     encode_publish(&head, &message.message, &mut out);
-    out
+    out.freeze()
 }
 
 /// Takes one message off the front of `buf`, as node `ours` got it. `None`: not of this version.
@@ -66,7 +68,7 @@ pub(crate) fn decode(buf: &mut Bytes, ours: NodeId) -> Option<Direct> {
         qos: publish.qos,
         retain: publish.retain,
         published_ms: publish.published_ms,
-        message: Arc::clone(&publish.message),
+        message: publish.message,
         plain,
         shares,
     })
@@ -75,6 +77,8 @@ pub(crate) fn decode(buf: &mut Bytes, ours: NodeId) -> Option<Direct> {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::sync::Arc;
 
     use magpie_codec::{Message, QoS, Text, TopicName};
     use magpie_state::ClientId;
@@ -102,7 +106,7 @@ mod tests {
             plain: true,
             shares: vec![share(1), share(2)],
         };
-        let bytes = encode(&message, NodeId(2), false, BytesMut::new()).freeze();
+        let bytes = encode(&message, NodeId(2), false);
         let mut buf = bytes.clone();
         let got = decode(&mut buf, NodeId(2)).unwrap();
         assert!(buf.is_empty() && !got.plain && got.retain);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use magpie_codec::QoS;
 use magpie_state::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
@@ -31,6 +32,9 @@ const OPEN_WITHIN: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// How often deadlines are looked at.
 const DEADLINES_EVERY: Duration = Duration::from_millis(200);
+
+/// Encoded messages that are queued together, in order.
+pub(super) type Burst = Vec<(QoS, Bytes)>;
 
 /// Messages for one node. Cheap to clone.
 #[derive(Clone)]
@@ -93,22 +97,24 @@ impl LinkQueue {
         link
     }
 
-    /// Queues a message; false if there is no room.
-    pub(super) fn push(&self, bytes: Bytes, pending: Option<Arc<Pending>>) -> bool {
+    /// Queues the messages that there is room for, and returns the QoS of each of the others.
+    pub(super) fn push(&self, burst: Burst, pending: Option<&Arc<Pending>>) -> Vec<QoS> {
+        let mut dropped = Vec::new();
         let mut queue = self.inner.queue.lock();
-        let weight = weight(&bytes);
-        if queue.closed || queue.bytes + weight > self.inner.bytes_max {
-            return false;
+        let at = Instant::now();
+        for (qos, bytes) in burst {
+            let weight = weight(&bytes);
+            if queue.closed || queue.bytes + weight > self.inner.bytes_max {
+                dropped.push(qos);
+                continue;
+            }
+            queue.bytes += weight;
+            let pending = pending.cloned();
+            queue.messages.push_back(Queued { bytes, at, pending });
         }
-        queue.bytes += weight;
-        queue.messages.push_back(Queued {
-            bytes,
-            at: Instant::now(),
-            pending,
-        });
         drop(queue);
         self.inner.more.notify_one();
-        true
+        dropped
     }
 
     pub(super) fn depth(&self) -> usize {
@@ -185,16 +191,16 @@ impl LinkQueue {
         let mut deadlines = tokio::time::interval(DEADLINES_EVERY);
         loop {
             let more = self.inner.more.notified();
-            let frame = self.inner.queue.lock().frame(next);
-            let count = u64::from(frame.count);
+            let has_unsent = self.inner.queue.lock().unsent(next).len() > 0;
             tokio::select! {
                 biased;
                 ack = acks.message() => self.acknowledge(ack.ok()??.upto),
-                permit = frames.reserve(), if count > 0 => {
-                    next = frame.first + count;
+                permit = frames.reserve(), if has_unsent => {
+                    let frame = self.inner.queue.lock().frame(next);
+                    next = frame.first + u64::from(frame.count);
                     permit.ok()?.send(frame);
                 }
-                () = more, if count == 0 => {}
+                () = more, if !has_unsent => {}
                 _ = deadlines.tick() => self.pass_deadlines(),
             }
         }
@@ -241,25 +247,32 @@ impl Queue {
         }
     }
 
-    /// Whatever is queued from number `next` on and not acknowledged, up to a frame's size.
-    fn frame(&self, next: u64) -> proto::LinkFrame {
-        let next = next.max(self.first);
-        let from = usize::try_from(next - self.first)
+    /// Whatever is queued from number `next` on and not acknowledged.
+    fn unsent(&self, next: u64) -> impl ExactSizeIterator<Item = &Bytes> {
+        let from = usize::try_from(next.saturating_sub(self.first))
             .unwrap_or(usize::MAX)
             .min(self.messages.len());
-        let mut bytes = BytesMut::new();
-        let mut count = 0;
-        for queued in self.messages.range(from..).take(FRAME_MESSAGES) {
-            if count > 0 && bytes.len() + queued.bytes.len() > FRAME_BYTES {
+        self.messages.range(from..).map(|queued| &queued.bytes)
+    }
+
+    /// As much of what is [unsent](Self::unsent) as fits into a frame.
+    fn frame(&self, next: u64) -> proto::LinkFrame {
+        let (mut count, mut bytes) = (0, 0);
+        for message in self.unsent(next).take(FRAME_MESSAGES) {
+            if count > 0 && bytes + message.len() > FRAME_BYTES {
                 break;
             }
-            bytes.extend_from_slice(&queued.bytes);
+            bytes += message.len();
             count += 1;
         }
+        let mut messages = BytesMut::with_capacity(bytes);
+        for message in self.unsent(next).take(count as usize) {
+            messages.extend_from_slice(message);
+        }
         proto::LinkFrame {
-            first: next,
+            first: next.max(self.first),
             count,
-            messages: bytes.freeze(),
+            messages: messages.freeze(),
         }
     }
 }
@@ -270,7 +283,35 @@ fn weight(bytes: &Bytes) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use magpie_state::PartitionId;
+
     use super::*;
+    use crate::question::tests::SilentLeader;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_is_queued_as_far_as_there_is_room_and_cut_into_frames() {
+        let peer = SilentLeader::of(PartitionId(0));
+        let (room, stop) = (2 * FRAME_BYTES, CancellationToken::new());
+        let link = LinkQueue::start(NodeId(2), peer.channels, room, Duration::MAX, stop);
+        let large = Bytes::from(vec![b'x'; FRAME_BYTES + 1]);
+        let burst = vec![
+            (QoS::AtLeastOnce, "a".into()),
+            (QoS::AtLeastOnce, "b".into()),
+            (QoS::AtLeastOnce, large.clone()),
+            (QoS::ExactlyOnce, large.clone()),
+            (QoS::AtLeastOnce, "c".into()),
+        ];
+        assert_eq!(link.push(burst, None), [QoS::ExactlyOnce]);
+        let frame = |next| {
+            let frame = link.inner.queue.lock().frame(next);
+            (frame.first, frame.count, frame.messages)
+        };
+        assert_eq!(frame(0), (1, 2, "ab".into()));
+        assert_eq!(frame(3), (3, 1, large));
+        assert_eq!(frame(4), (4, 1, "c".into()));
+        link.acknowledge(1);
+        assert_eq!(frame(0), (2, 1, "b".into()), "after the link broke");
+    }
 
     /// Else the other side would take all that comes for repeats: as when a node restarts, is told the numbers by the link to its former life, and
     /// that link is then ended with that life.
