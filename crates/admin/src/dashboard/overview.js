@@ -18,6 +18,8 @@ const TILES = [
   ['dropped', 'dropped / s', perSecond], ['subscriptions', 'subscriptions', count], ['sessions_waiting', 'clients away', count], ['retained', 'retained', count],
 ];
 const COUNTED = { received: 'messages_received', sent: 'messages_sent', dropped: 'messages_dropped' };
+/** Each node counts these in the partitions that it leads. */
+const OF_LEADERS = ['sessions_waiting', 'retained'];
 
 export async function show(main, { signal }) {
   const alarms = make('div', { 'aria-live': 'polite' });
@@ -29,6 +31,8 @@ export async function show(main, { signal }) {
   const samples = [];
   const live = [];
   let [minutes, past] = [SPANS[0][1], []];
+  // Names of the nodes that did not answer when they were asked for alarms; `null` until they have been asked.
+  let silent = null;
 
   function drawCharts() {
     const until = Date.now();
@@ -59,8 +63,10 @@ export async function show(main, { signal }) {
 
   async function lookAtNodes() {
     try {
-      const [{ nodes: members }, status] = await Promise.all([ask('nodes', { signal }), ask('status', { signal })]);
-      const sample = { at: performance.now(), loads: new Map(members.filter((node) => node.load).map((node) => [node.id, node.load])) };
+      const [told, status] = await Promise.all([ask('nodes', { signal }), ask('status', { signal })]);
+      const members = told.nodes.map((node) => (isSilent(node, silent) ? { ...node, state: 'silent', load: null } : node));
+      const loads = new Map(members.filter((node) => node.load).map((node) => [node.id, node.load]));
+      const sample = { at: performance.now(), loads, leaders: status.groups.map((group) => group.leader) };
       if (samples.length && sample.at - samples.at(-1).at > MINUTE_MS / 2) samples.length = 0; // Nobody looked.
       samples.push(sample);
       while (samples.length > 2 && sample.at - samples[1].at >= RATE_OVER_MS) samples.shift();
@@ -68,9 +74,11 @@ export async function show(main, { signal }) {
       const sum = (key) => rows.reduce((total, node) => total + (node[key] ?? node.load?.[key] ?? 0), 0);
       const now = Object.fromEntries(TILES.map(([key]) => [key, sum(key)]));
       const isLong = sample.at - samples[0].at >= RATE_OVER_MS_MIN;
+      const isWhole = members.every((node) => node.load || node.state === 'down');
       // Until there is something to compare with, the last minute tells.
-      if (!isLong) for (const key of Object.keys(COUNTED)) now[key] = past.at(-1)?.[key] ?? null;
-      for (const [key, , say] of TILES) tiles[key].textContent = say(now[key]);
+      if (!isLong) for (const key of Object.keys(COUNTED)) now[key] = isWhole ? past.at(-1)?.[key] ?? null : null;
+      if (!isWhole || silent === null || !haveSameLeaders(samples)) for (const key of OF_LEADERS) now[key] = null;
+      for (const [key, , say] of TILES) tiles[key].textContent = isWhole ? say(now[key]) : now[key] ? `≥ ${say(now[key])}` : '–';
       tiles.dropped.className = now.dropped > 0 ? 'warn' : '';
       if (live.length && Date.now() - live.at(-1).at > MINUTE_MS / 2) live.length = 0;
       if (isLong) live.push({ at: Date.now(), ...now });
@@ -101,6 +109,9 @@ export async function show(main, { signal }) {
       const told = await ask('alarms', { signal });
       const all = [...told.alarms, ...told.missing.map(({ node, error }) => ({ severity: 'warning', node, text: `${error}.` }))];
       alarms.replaceChildren(...(all.length ? [make('ul', { class: 'card alarms', 'aria-label': 'What is wrong now' }, all.map(alarm))] : []));
+      const before = silent;
+      silent = told.missing.filter(({ error }) => error === 'does not answer').map(({ node }) => node);
+      if (silent.join() !== before?.join()) await lookAtNodes();
     } catch {
       // Likewise.
     }
@@ -115,6 +126,17 @@ function alarm({ severity, node, text }) {
   const goesOn = /^[a-z]/.test(text);
   return make('li', {}, make('b', { class: severity === 'critical' ? 'bad' : 'warn' }, severity === 'critical' ? 'Critical' : 'Warning'),
     make('span', {}, node ? make('strong', {}, node) : null, node ? (goesOn ? ' ' : ': ') : '', text));
+}
+
+/** It takes a majority to say that a node is down: until then a dead one is `up`. A node without a version may be too old to tell its load. */
+function isSilent(node, silent) {
+  return node.state === 'up' && (silent?.includes(node.name) || (!node.load && node.version !== null));
+}
+
+/** Whether each partition has kept a leader that tells its load. Otherwise a sum over the nodes may have a partition twice, or not at all. */
+function haveSameLeaders(samples) {
+  const { leaders, loads } = samples.at(-1);
+  return leaders.every((leader, at) => loads.has(leader) && samples.every((sample) => sample.leaders[at] === leader));
 }
 
 /** Messages per second of a node between two samples; nothing if it is silent, or has just come. */
@@ -135,7 +157,7 @@ function showNodes(place, nodes, status, again) {
     { title: 'Clients', is: 'n', cell: (node) => count(node.load?.clients) },
     { title: 'In / s', is: 'n', cell: (node) => perSecond(node.received) },
     { title: 'Out / s', is: 'n', cell: (node) => perSecond(node.sent) },
-    { title: 'Leads', is: 'n', cell: (node) => count(leads(node.id)) },
+    { title: 'Leads', is: 'n', cell: (node) => (node.state === 'up' ? count(leads(node.id)) : '–') },
     { title: 'MQTT', cell: (node) => node.mqtt_addr },
     { title: '', is: 'do', cell: (node) => (node.state === 'down' ? button('Remove', () => remove(node).then(again), { class: 'quiet danger' }) : '') },
   ];
@@ -144,7 +166,7 @@ function showNodes(place, nodes, status, again) {
 
 function state(node, status) {
   if (node.this && !status.ready) return make('span', { class: 'bad', title: status.not_ready }, status.draining ? 'draining' : 'not ready');
-  return make('span', { class: node.state === 'up' ? 'good' : 'bad' }, node.state);
+  return make('span', { class: node.state === 'up' ? 'good' : 'bad' }, node.state === 'silent' ? 'does not answer' : node.state);
 }
 
 /** A node that listens everywhere is where this page came from, on another port. */
