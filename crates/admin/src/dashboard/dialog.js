@@ -1,6 +1,6 @@
 // Questions to the person in front of the page.
 
-import { make, field, wrong } from './dom.js';
+import { make, field, whileDisabled, wrong } from './dom.js';
 
 /**
  * Shows a dialog until it is answered. `submit` gets the values of its fields, and may throw to keep it open; what it answers is the dialog's answer, `null` if it
@@ -14,16 +14,15 @@ export function dialog({ title, text, fields = [], yes, isDangerous = false, isN
     const form = make('form', {
       submit: async (event) => {
         event.preventDefault();
-        confirm.disabled = true;
         told.replaceChildren();
-        try {
-          answer = (await submit(values(form))) ?? true;
-          if (!stays) shown.close();
-        } catch (error) {
-          told.replaceChildren(wrong(error));
-        } finally {
-          confirm.disabled = false;
-        }
+        await whileDisabled(confirm, async () => {
+          try {
+            answer = (await submit(values(form))) ?? true;
+            if (!stays) shown.close();
+          } catch (error) {
+            told.replaceChildren(wrong(error));
+          }
+        });
       },
     }, make('h2', {}, title), [text].flat().filter(Boolean).map((part) => (typeof part === 'string' ? make('p', {}, part) : part)), fields, told,
     make('div', { class: 'row end' }, isNeeded || isOnlyShown ? null : make('button', { type: 'button', click: () => shown.close() }, stays ? 'Close' : 'Cancel'), confirm));

@@ -35,6 +35,8 @@ export function button(text, press, properties) {
 /** Does something while a control cannot be used. The focus comes back to it, or to what is there in its place, unless it has gone elsewhere. */
 export async function whileDisabled(control, work) {
   const focused = document.activeElement;
+  const view = control.closest('main');
+  const at = view ? focusable(view).indexOf(focused) : -1;
   control.disabled = true;
   try {
     await work();
@@ -44,8 +46,15 @@ export async function whileDisabled(control, work) {
       const hidden = control.closest('[hidden]');
       const there = hidden ? hidden.parentElement.querySelector(':scope > button:not([hidden]), :scope > form:not([hidden]) button') : focused;
       there?.focus();
+      // Its row was drawn anew, or is gone.
+      if (!focused.isConnected && at >= 0) (focusable(view).slice(0, at + 1).at(-1) ?? view).focus();
     }
   }
+}
+
+/** In the order of the Tab key. */
+function focusable(place) {
+  return Array.from(place.querySelectorAll('a, button, input, select, summary')).filter((control) => !control.closest('[hidden]'));
 }
 
 let fields = 0;
@@ -79,8 +88,7 @@ export function wrong(error) {
 
 /** New content in the place of old, with the focus where it was. */
 export function renew(place, ...children) {
-  const places = () => Array.from(place.querySelectorAll('a, button, input, select, summary'));
-  const at = places().indexOf(document.activeElement);
+  const at = focusable(place).indexOf(document.activeElement);
   place.replaceChildren(...children);
-  if (at >= 0) places()[at]?.focus();
+  if (at >= 0) focusable(place)[at]?.focus();
 }

@@ -1,6 +1,6 @@
 // A table in pages, with a search: only what is seen is asked for, however long the list is.
 
-import { button, field, make, wrong } from './dom.js';
+import { button, field, make, renew, wrong } from './dom.js';
 import { count } from './words.js';
 
 const ROWS = 50;
@@ -9,9 +9,9 @@ const LOOKED_THROUGH = 20;
 
 /**
  * A list that is searched by `find`, a set of fields, and loaded by `load(search, after, limit, signal)`, which answers `{ rows, next }` and may add a
- * `total` and who is `missing`. What is searched for stays in the address of the page.
+ * `total` and who is `missing`. What is searched for stays in the address of the page; `hint` is shown if it is not found.
  */
-export function list({ name, columns, find = [], query, load, empty, signal, actions = [] }) {
+export function list({ name, columns, find = [], query, load, empty, hint = '', signal, actions = [] }) {
   const search = Object.fromEntries(find.map((one) => [one.name, query.get(one.name) ?? one.choices?.[0][0] ?? '']));
   const place = make('div', { class: 'card' });
   const told = make('div', { 'aria-live': 'polite' });
@@ -40,7 +40,7 @@ export function list({ name, columns, find = [], query, load, empty, signal, act
       }
       [earlier, after, next] = [before, from, page.next ?? null];
       told.replaceChildren(...(page.missing ?? []).map(({ node, error }) => make('p', { class: 'note warn' }, `${node} ${error}: what it knows is not in this list.`)));
-      place.replaceChildren(page.rows.length ? table(name, columns, page.rows) : make('p', { class: 'empty soft' }, isSearched() ? 'Nothing is like that.' : empty));
+      renew(place, page.rows.length ? table(name, columns, page.rows) : make('p', { class: 'empty soft' }, isSearched() ? `Nothing is like that. ${hint}` : empty));
       const first = earlier.length * ROWS + 1;
       const isCounted = page.total !== undefined && page.rows.length > 0;
       const pageNumber = earlier.length || next ? `Page ${earlier.length + 1}` : '';
