@@ -5,10 +5,19 @@ import { askToken } from './dialog.js';
 const KEPT = 'magpie-token';
 /** Longer than the node takes for anything. */
 const ANSWER_WITHIN_MS = 20_000;
+/** What `magpie ctl` has for a request, by its method and its path without the name. */
+const COMMANDS = {
+  'GET clients/subscriptions': 'clients show NAME', 'DELETE clients': 'kick NAME',
+  'GET sessions': 'sessions show NAME', 'DELETE sessions': 'sessions delete NAME',
+  'GET retained': 'retained show NAME', 'DELETE retained': 'retained clear NAME',
+  'GET users/devices': 'user devices NAME', 'POST users': 'user add NAME', 'DELETE users': 'user remove NAME',
+  'PUT users/password': 'user passwd NAME', 'PUT users/superuser': 'user superuser NAME true|false',
+};
 let asking = null;
 
 /** What the node answers to a path below `/api/v1/`; `null` if there is nothing to say. Throws an Error with a sentence for people. */
 export async function ask(path, { method = 'GET', body, signal } = {}) {
+  refuseDots(method, path);
   for (;;) {
     const token = sessionStorage.getItem(KEPT);
     const headers = { 'magpie-dashboard': '1' };
@@ -24,6 +33,14 @@ export async function ask(path, { method = 'GET', body, signal } = {}) {
     if (answer.ok) return told ? JSON.parse(told) : null;
     throw Object.assign(new Error(sentence(told) ?? `The node refused this with status ${answer.status}.`), { status: answer.status });
   }
+}
+
+/** A browser takes `.` and `..` out of a path, also if they are escaped: the request would go to another route. */
+function refuseDots(method, path) {
+  const [kind, name, ...rest] = path.split('?')[0].split('/');
+  if (name !== '.' && name !== '..') return;
+  const command = COMMANDS[`${method} ${[kind, ...rest].join('/')}`]?.replace('NAME', `"${name}"`) ?? '--help';
+  throw Object.assign(new Error(`A browser cannot send this name. Use: magpie ctl ${command}`), { isUnsendable: true });
 }
 
 async function reach(url, request) {

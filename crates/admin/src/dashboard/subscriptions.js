@@ -16,11 +16,12 @@ export function show(main, { query, signal }) {
     find: [{ name: 'topic', label: 'Who gets this topic?', placeholder: 'chat/g/42' }, { name: 'prefix', label: 'Client id begins with' }],
     columns: [
       { title: 'Client id', cell: (row) => linkTo(row.client) },
-      { title: 'Filter', cell: (row) => make('span', { class: 'mono' }, row.filter) },
-      { title: 'QoS', cell: (row) => (row.resting ? `${row.qos}, rests` : row.qos) },
-      { title: 'Node', cell: (row) => row.node ?? 'away' },
+      { title: 'Filter', cell: (row) => row.whyUnknown ?? make('span', { class: 'mono' }, row.filter) },
+      { title: 'QoS', is: 'brief', cell: (row) => (row.resting ? `${row.qos}, rests` : row.qos ?? '–') },
+      { title: 'Node', is: 'brief', cell: (row) => row.node ?? 'away' },
     ],
     empty: 'No connected client has subscribed to anything.',
+    hint: 'A client that is away is found by a topic that it gets, or under Sessions.',
     load: ({ topic, prefix }, after, limit, until) => (topic ? receivers(topic, prefix, after, limit, until) : ofClients(prefix, after, limit, until)),
   });
   main.append(make('h1', {}, 'Subscriptions'), subscriptions.element);
@@ -44,6 +45,7 @@ async function ofClients(prefix, after, limit, signal) {
     } catch (error) {
       // It has just gone.
       if (error.status === 404) return [];
+      if (error.isUnsendable) return [{ client: id, node, whyUnknown: error.message }];
       throw error;
     }
   }));
