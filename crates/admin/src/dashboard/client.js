@@ -5,25 +5,28 @@ import { editBan } from './bans.js';
 import { dialog } from './dialog.js';
 import { button, facts, make, wrong } from './dom.js';
 import { table } from './list.js';
-import { isStored } from './sessions.js';
+import { besideShared, isStored } from './sessions.js';
 import { linkToUser } from './users.js';
 import { ago, bytes, count, expiry, moment, some } from './words.js';
 
 /** The most that the node tells at once, and about as many as a client may have. */
 const SUBSCRIPTIONS = 10_000;
+/** A ban reaches the other nodes a moment after the answer: so often, and with such pauses, the page looks whether the client has gone. */
+const LOOKS_AFTER_BAN = 10;
+const LOOK_EVERY_MS = 200;
 
 export async function show(main, { id, signal }) {
   const content = make('div', {});
   const again = async () => {
-    const [connection, found, subscriptions] = await Promise.all([
+    const [connection, found, subscribed] = await Promise.all([
       connected(id, signal), known([404], one('sessions', id), signal), known([404, 503], path(`${one('clients', id)}/subscriptions`, { limit: SUBSCRIPTIONS }), signal),
     ]);
-    const session = found && isStored(found) ? found : null;
-    content.replaceChildren(...parts(id, connection, session, subscriptions?.subscriptions ?? session?.subscriptions ?? null, act));
+    const session = found && (found.whyUnknown || isStored(found)) ? found : null;
+    content.replaceChildren(...parts(id, connection, session, subscribed ?? session ?? {}, act));
   };
   /** Does something to the client, and shows what has become of it. */
-  const act = async (question) => {
-    if (await dialog(question)) await again().catch((error) => content.prepend(wrong(error)));
+  const act = async (work) => {
+    if (await work()) await again().catch((error) => content.prepend(wrong(error)));
   };
   main.append(make('h1', {}, id), content);
   await again();
@@ -35,17 +38,27 @@ async function connected(id, signal) {
   return clients[0]?.id === id ? { client: clients[0], missing: [] } : { client: null, missing };
 }
 
-/** `null` if the answer is one of these: not there (404), or known by a node alone that does not tell (503). */
+/** Answers whether the client was banned, once its connection has ended. */
+async function ban(id) {
+  if (!await editBan({ target: `client:${id}` })) return false;
+  for (let looks = 0; looks < LOOKS_AFTER_BAN && (await connected(id)).client; looks += 1) {
+    await new Promise((resolve) => setTimeout(resolve, LOOK_EVERY_MS));
+  }
+  return true;
+}
+
+/** `null` if the answer is one of these: not there (404), or known by a node alone that does not tell (503). `whyUnknown` if it cannot be asked for. */
 async function known(unknown, what, signal) {
   try {
     return await ask(what, { signal });
   } catch (error) {
     if (unknown.includes(error.status)) return null;
+    if (error.isUnsendable) return { whyUnknown: error.message };
     throw error;
   }
 }
 
-function parts(id, { client, missing }, session, subscriptions, act) {
+function parts(id, { client, missing }, session, { subscriptions, whyUnknown }, act) {
   const disconnect = {
     title: `Disconnect ${id}?`, text: 'It may come back at once, and its session stays. To keep it away, ban it.', yes: 'Disconnect', isDangerous: true,
     submit: () => ask(path(one('clients', id), { nodes: 'all' }), { method: 'DELETE' }),
@@ -56,19 +69,19 @@ function parts(id, { client, missing }, session, subscriptions, act) {
   };
   return [
     make('div', { class: 'row' },
-      client ? button('Disconnect', () => act(disconnect)) : null,
-      session ? button('End the session', () => act(end)) : null,
-      button('Ban', () => editBan({ target: `client:${id}` }))),
+      client ? button('Disconnect', () => act(() => dialog(disconnect))) : null,
+      session ? button('End the session', () => act(() => dialog(end))) : null,
+      button('Ban', () => act(() => ban(id)))),
     make('div', { class: 'columns' }, make('section', {}, make('h2', {}, 'Connection'), make('div', { class: 'card pad' }, client ? connection(client) : absent(missing))),
-      make('section', {}, make('h2', {}, 'Session'), make('div', { class: 'card pad' }, session ? stored(session) : 'It has no session that outlives its connection.'))),
-    make('h2', {}, `Subscriptions (${count(Math.max(subscriptions?.length ?? 0, client?.subscriptions ?? 0))})`),
+      make('section', {}, make('h2', {}, 'Session'), make('div', { class: 'card pad' }, session ? session.whyUnknown ?? stored(session) : 'It has no session that outlives its connection.'))),
+    make('h2', {}, `Subscriptions (${count(whyUnknown ? client?.subscriptions : Math.max(subscriptions?.length ?? 0, client?.subscriptions ?? 0))})`),
     make('div', { class: 'card' }, subscriptions?.length ? table('Subscriptions', [
       { title: 'Filter', cell: ({ filter }) => make('span', { class: 'mono' }, filter) },
       { title: 'QoS', cell: ({ qos }) => qos },
       { title: 'State', cell: ({ resting }) => (resting ? 'rests: no right now' : '–') },
       { title: 'Id', cell: (subscription) => subscription.id ?? '–' },
       { title: 'Options', cell: ({ no_local: local, retain_as_published: retain }) => [local && 'not its own messages', retain && 'retain flag as published'].filter(Boolean).join(', ') || '–' },
-    ], subscriptions) : make('p', { class: 'empty soft' }, subscriptions || !(client?.subscriptions || missing.length) ? 'It has subscribed to nothing.' : 'Only the node that it is connected to knows them.')),
+    ], subscriptions) : make('p', { class: 'empty soft' }, whyUnknown ?? (subscriptions || !(client?.subscriptions || missing.length) ? 'It has subscribed to nothing.' : 'Only the node that it is connected to knows them.'))),
   ];
 }
 
@@ -91,7 +104,7 @@ function connection(client) {
 function stored(session) {
   return facts([
     ['Expires', expiry(session.expiry_s)],
-    ['Waits for it', `${session.waiting_complete ? '' : 'more than '}${some(session.waiting_messages, 'message')}, ${bytes(session.waiting_bytes)}`],
+    ['Waits for it', `${session.waiting_complete ? '' : 'more than '}${some(session.waiting_messages, 'message')}, ${bytes(session.waiting_bytes)}${besideShared(session)}`],
     ['Being delivered', some(session.inflight.length, 'message')],
     ['Lost to limits', some(session.lost_messages, 'message')],
   ]);

@@ -33,6 +33,11 @@ export function isStored(session) {
   return session.expiry_s > 0;
 }
 
+/** What is to be said beside the messages that wait for a session, if it is a member of a share group. */
+export function besideShared({ subscriptions }) {
+  return subscriptions.some(({ filter }) => filter.startsWith('$share/')) ? ' of its own; what waits for its share group is not counted' : '';
+}
+
 /** Questions about sessions that are under way at once. */
 const lanes = Array.from({ length: 4 }, () => Promise.resolve());
 let turn = 0;
@@ -47,9 +52,11 @@ function waiting(session, signal) {
     if (!place.isConnected) return;
     try {
       const told = await ask(one('sessions', session.client), { signal });
-      place.textContent = told.waiting_messages ? `${told.waiting_complete ? '' : 'more than '}${some(told.waiting_messages, 'message')}, ${bytes(told.waiting_bytes)}` : 'nothing';
+      const own = told.waiting_messages ? `${told.waiting_complete ? '' : 'more than '}${some(told.waiting_messages, 'message')}, ${bytes(told.waiting_bytes)}` : 'nothing';
+      place.textContent = `${own}${besideShared(told)}`;
     } catch (error) {
-      place.textContent = error.status === 404 ? 'it has ended' : '–';
+      if (error.isUnsendable) place.textContent = error.message;
+      else place.textContent = error.status === 404 ? 'it has ended' : '–';
     }
   });
   return place;

@@ -25,7 +25,7 @@ export function show(main, { id, query, signal }) {
       return { rows, ...page };
     },
   });
-  main.append(make('h1', {}, `Devices of ${id}`), devices.element);
+  main.append(make('h1', {}, `Devices of ${id}`), make('p', { class: 'soft' }, 'Messages that wait for a share group are not counted for its members.'), devices.element);
 }
 
 function waiting({ waiting_messages: messages, waiting_bytes: size, waiting_complete: isAll }) {
