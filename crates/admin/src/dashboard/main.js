@@ -1,6 +1,7 @@
 // The frame of the dashboard: the menu, which view is shown, and how the cluster is.
 
 import { ask, every, forgetToken, hasToken } from './api.js';
+import { dialog } from './dialog.js';
 import { make, wrong } from './dom.js';
 import { some } from './words.js';
 import * as bans from './bans.js';
@@ -89,6 +90,12 @@ forget.addEventListener('click', () => {
 window.addEventListener('hashchange', () => {
   go();
   main.focus();
+});
+// What a button does may fail outside of a dialog, too. A plain Error is a sentence for people; others are faults of the page, and stay in the console.
+window.addEventListener('unhandledrejection', (event) => {
+  if (event.reason?.name !== 'Error') return;
+  event.preventDefault();
+  dialog({ title: 'That did not work', text: wrong(event.reason), yes: 'Close', isOnlyShown: true });
 });
 go();
 every(LOOK_EVERY_MS, new AbortController().signal, look);

@@ -17,7 +17,7 @@ export function show(main, { query, signal }) {
     columns: [
       { title: 'Topic', cell: ({ topic }) => button(topic, () => look(topic), { class: 'quiet mono' }) },
       { title: 'From', cell: ({ publisher }) => linkTo(publisher) },
-      { title: 'QoS', cell: ({ qos }) => qos },
+      { title: 'QoS', is: 'brief', cell: ({ qos }) => qos },
       { title: 'Size', is: 'n', cell: (message) => bytes(message.payload_bytes) },
       { title: 'Published', is: 'brief', cell: (message) => moment(message.published_ms) },
       { title: '', is: 'do', cell: ({ topic }) => [
@@ -26,6 +26,7 @@ export function show(main, { query, signal }) {
       ] },
     ],
     empty: 'No topic has a retained message.',
+    hint: 'The whole topic has to match: home/# finds all below home.',
     load: async ({ filter }, after, limit, until) => {
       const page = await ask(path('retained', { filter, after, limit }), { signal: until });
       return { rows: page.messages, next: page.next };
@@ -33,7 +34,11 @@ export function show(main, { query, signal }) {
   });
 
   async function look(topic) {
-    const message = await ask(one('retained', topic));
+    const message = await ask(one('retained', topic)).catch(async (error) => {
+      // It was cleared meanwhile.
+      if (error.status === 404) await topics.show();
+      throw error;
+    });
     const content = payload(Uint8Array.from(atob(message.payload_base64), (character) => character.charCodeAt(0)), message.payload_bytes);
     await dialog({
       title: topic,
