@@ -19,9 +19,9 @@ export function show(main, { query, signal }) {
     columns: [
       { title: 'Client id', cell: (client) => linkTo(client.id) },
       { title: 'User', cell: (client) => (client.user === null ? '–' : linkToUser(client.user)) },
-      { title: 'Node', cell: (client) => client.node ?? '–' },
-      { title: 'Address', cell: (client) => client.remote },
-      { title: 'MQTT', cell: (client) => client.version },
+      { title: 'Node', is: 'brief', cell: (client) => client.node ?? '–' },
+      { title: 'Address', is: 'brief', cell: (client) => client.remote },
+      { title: 'MQTT', is: 'brief', cell: (client) => client.version },
       { title: 'Connected for', is: 'brief', cell: (client) => ago(client.connected_at_ms) },
       { title: 'Subscriptions', is: 'n', cell: (client) => count(client.subscriptions) },
       { title: 'Published', is: 'n', cell: (client) => count(client.messages_received) },
