@@ -62,6 +62,15 @@ def overview(page, nodes):
     wait_until("a dead node is told", 40, lambda: text in page.text(), every=0.5)
 
 
+def no_majority(page, nodes):
+    """Nobody can say that the second dead node is down. The page neither calls it up, nor takes a part of the cluster for the whole."""
+    nodes[1].kill()
+    page.open("overview")
+    wait_until("the silent node is told", 40, lambda: page.lines("[aria-label=Nodes] td:nth-child(2)")[1:2] == ["does not answer"], every=0.2)
+    tiles = page.lines(".tile b")
+    check(all(tile[0] in "≥–" for tile in tiles) and tiles[-2:] == ["–", "–"], f"one node of three counts {tiles}")
+
+
 def lists(page, _):
     page.open("clients")
     page.see(f"1 to 50 of {PHONES}")
@@ -117,6 +126,46 @@ def as_text(page, nodes):
         page.press("Close")
 
 
+def shared(page, nodes):
+    """Messages that wait for a share group are not counted for its member, and the page says so."""
+    worker = packets.connected(nodes[0].mqtt, "worker", properties=packets.session_expiry(600))
+    worker.send(packets.subscribe(["$share/workers/jobs"], qos=1))
+    worker.expect(packets.SUBACK)
+    worker.close(in_order=True)
+    for view in ("sessions?prefix=worker", "client/worker"):
+        page.open(view)
+        page.see("what waits for its share group is not counted")
+
+
+def dots(page, nodes):
+    """A browser takes `.` and `..` out of a path. The page names the command for them, and shows the rest."""
+    for name in (".", ".."):
+        with contextlib.closing(packets.connected(nodes[0].mqtt, name, keep_alive_s=0)) as client:
+            client.send(packets.subscribe(["dots"]) + packets.publish(name, b"dots", qos=1, packet_id=2, retain=True))
+            for _ in range(2):
+                client.expect(packets.SUBACK, packets.PUBACK)
+            page.open("subscriptions")
+            page.see(f'magpie ctl clients show "{name}"')
+            page.see("chat/g/00")
+            page.open(f"client/{name}")
+            page.press("Disconnect")
+            page.press("Disconnect")
+            page.see(f'magpie ctl kick "{name}"')
+            page.press("Cancel")
+            page.open("retained")
+            page.press(name)
+            page.see(f'magpie ctl retained show "{name}"')
+            page.press("Close")
+            page.press(f"Remove the retained message of {name}")
+            page.press("Remove")
+            page.see(f'magpie ctl retained clear "{name}"')
+            page.press("Cancel")
+
+
+def focus(page, name):
+    wait_until(f"the focus is on {name!r}", 15, lambda: page.focused() == name)
+
+
 def rules(page, _):
     """Before a rule is added or removed, the page says what that does."""
     page.open("rules")
@@ -153,10 +202,16 @@ def users_and_bans(page, nodes):
     page.press("Remove anna")
     page.press("Remove")
     page.see("There are no users here")
+    focus(page, "Refresh")
     banned = packets.connected(nodes[2].mqtt, "banned", keep_alive_s=0)
     page.open("bans")
     page.press("Ban somebody")
+    page.choose("What is banned", "IP address")
     page.fill("Which one", "banned")
+    page.press("Ban")
+    wait_until("what is no address is refused", 15, lambda: page.count("dialog [role=alert]"))
+    focus(page, "Ban")
+    page.choose("What is banned", "client id")
     page.choose("How long", "for an hour")
     page.press("Ban")
     page.rows(1)
@@ -166,6 +221,7 @@ def users_and_bans(page, nodes):
     page.fill("Reason", "noise")
     page.press("Ban")
     page.see("noise")
+    focus(page, "Change the ban of client:banned")
     check(page.lines("main tbody td")[1] == until != "for ever", "another reason has changed the end of a ban")
     page.press("Lift the ban of client:banned")
     page.press("Lift the ban")
@@ -223,11 +279,14 @@ def main():
             ("clients are searched and paged, on all nodes", lists),
             ("what is not on the first page is counted and found", long_lists),
             ("topics, client ids and payloads stay text", as_text),
+            ("what waits for a share group is not called nothing", shared),
+            ("names that a browser cannot send are left to magpie ctl", dots),
             ("a rule is added and removed, and the page says before what that does", rules),
-            ("users and bans are added and removed", users_and_bans),
+            ("users and bans are added and removed, and the focus stays", users_and_bans),
             ("the test client and stock clients talk", messages),
             ("all nodes are counted, and one that dies is told", overview),
             ("at 390 pixels nothing is cut off", narrow),
+            ("without a majority, no dead node is up and no sum is wrong", no_majority),
         ):
             suite.step(name, step, page, nodes)
         for client in connected:
