@@ -59,6 +59,7 @@ const ARROWS: [(&str, &[&str]); 20] = [
     (
         "cli",
         &[
+            "access",
             "admin",
             "audit",
             "auth",

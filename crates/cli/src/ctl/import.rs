@@ -8,11 +8,15 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow, bail};
 use serde_json::Value;
 
-/// The text of a file; `-` is standard input.
+/// The text of a file, with `\n` for each kind of line end; `-` is standard input.
 ///
 /// # Errors
 /// It cannot be read, or is no text.
 pub(super) fn read_text(path: &Path) -> anyhow::Result<String> {
+    Ok(as_saved(path)?.replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+fn as_saved(path: &Path) -> anyhow::Result<String> {
     if path.to_str() != Some("-") {
         return magpie_auth::read_text(path)
             .with_context(|| format!("{} cannot be read", path.display()));

@@ -69,3 +69,11 @@ fn users_come_with_their_passwords() {
     assert_eq!(code, 1);
     assert!(error.contains("stays as it is"), "{error}");
 }
+
+#[test]
+fn lines_may_end_with_a_carriage_return_alone() {
+    let node = Node::start();
+    let file = save("ann:one\rben:two\r");
+    let import = format!("ctl user import {} --dry-run", file.path().display());
+    assert_eq!(node.prints(&import), "line 1: ann\nline 2: ben\n");
+}

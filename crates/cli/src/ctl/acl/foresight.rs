@@ -70,22 +70,21 @@ impl Care {
         self.dry_run
     }
 
-    /// Whether rules may be imported without so many others that cannot be said here: a deny that is left out opens something. Who cannot be
-    /// asked has to have said so.
+    /// Whether rules may be imported although so many lines are left out, or mean something else here. A script has to say `--yes`.
     ///
     /// # Errors
     /// The operator does not want it.
-    pub(super) fn agrees_without(&self, left_out: usize) -> anyhow::Result<()> {
-        if left_out == 0 || self.dry_run || self.yes {
+    pub(super) fn agrees_to_differences(&self, lines: usize) -> anyhow::Result<()> {
+        if lines == 0 || self.dry_run || self.yes {
             return Ok(());
         }
         if !can_be_asked() {
             bail!(
-                "{left_out} lines cannot be taken; nothing was changed. To go on without them, add --yes"
+                "{lines} lines cannot be taken as they are; nothing was changed. To go on all the same, add --yes"
             );
         }
         confirm(&format!(
-            "Go on without the {left_out} lines that are left out?"
+            "{lines} lines cannot be taken as they are. Go on?"
         ))
     }
 

@@ -41,6 +41,9 @@ struct Line {
     line: usize,
     text: String,
     becomes: Becomes,
+    /// Why its rule forbids more here than there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stricter: Option<String>,
 }
 
 /// What a file says, in the order in which its broker looks at it.
@@ -75,8 +78,9 @@ impl ImportArgs {
         if rules.is_empty() {
             bail!("{} has no rule that can be taken", self.file.display());
         }
-        let left_out = imported.lines.iter().filter(|line| line.is_left_out());
-        self.care.agrees_without(left_out.count())?;
+        let lines = imported.lines.iter();
+        let differing = lines.filter(|line| line.is_left_out() || line.stricter.is_some());
+        self.care.agrees_to_differences(differing.count())?;
         if !self.care.agrees(node, &change, json)? {
             return Ok(());
         }
@@ -90,6 +94,15 @@ impl ImportArgs {
 }
 
 impl Line {
+    const fn new(line: usize, text: String, becomes: Becomes) -> Self {
+        Self {
+            line,
+            text,
+            becomes,
+            stricter: None,
+        }
+    }
+
     const fn rule(&self) -> Option<&NewRule> {
         match &self.becomes {
             Becomes::Rule(rule) => Some(rule),
@@ -105,16 +118,16 @@ impl Line {
 impl Imported {
     fn text(&self) -> String {
         let mut text = String::new();
-        for Line {
-            line,
-            text: said,
-            becomes,
-        } in &self.lines
-        {
-            text += &match becomes {
-                Becomes::Rule(rule) => format!("line {line}: {rule}\n"),
-                Becomes::LeftOut(why) => format!("line {line}: LEFT OUT, {why}: {said}\n"),
+        for line in &self.lines {
+            let told = match (&line.becomes, &line.stricter) {
+                (Becomes::Rule(rule), None) => rule.to_string(),
+                (Becomes::Rule(rule), Some(why)) => format!("STRICTER, {why}: {rule}"),
+                (Becomes::LeftOut(why), _) => format!("LEFT OUT, {why}: {}", line.text),
             };
+            text += &format!("line {}: {told}\n", line.line);
+        }
+        if self.lines.iter().any(Line::is_left_out) {
+            text += "A deny that is left out forbids nothing: what another rule allows stays allowed.\n";
         }
         text + self.note + "\n"
     }
@@ -126,7 +139,7 @@ fn read(text: &str) -> anyhow::Result<Imported> {
         return emqx::from_json(text);
     }
     if mosquitto::is_one(text) {
-        return Ok(mosquitto::read(text));
+        return mosquitto::read(text);
     }
     emqx::from_csv(text).context(
         "this is neither an acl_file of Mosquitto nor rules of EMQX; for what `magpie ctl acl list` prints, use `magpie ctl acl add --file`",

@@ -4,10 +4,13 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::NewRule;
 use crate::ctl::import::read_text;
+
+/// What ends a word that was quoted as for a shell, or by a word processor. A deny with them in its pattern would match nothing.
+const QUOTES: [char; 4] = ['\'', '"', '’', '”'];
 
 /// Reads the rules; `-` is standard input.
 ///
@@ -49,13 +52,15 @@ fn from_json(text: &str) -> anyhow::Result<Vec<NewRule>> {
     let rules = file.as_array().or_else(|| file["rules"].as_array());
     let rules = rules.context("this is not what `magpie ctl --json acl list` prints")?;
     let read = |(number, rule): (usize, &Value)| {
-        let rule = Listed::deserialize(rule).with_context(|| format!("rule {number}"))?;
-        Ok(NewRule {
+        let place = || format!("rule {number}");
+        let rule = Listed::deserialize(rule).with_context(place)?;
+        let rule = NewRule {
             effect: rule.effect,
             action: rule.action,
             who: rule.who,
             pattern: rule.pattern,
-        })
+        };
+        checked(rule).with_context(place)
     };
     (1..).zip(rules).map(read).collect()
 }
@@ -78,12 +83,23 @@ fn from_line(line: &str) -> anyhow::Result<NewRule> {
              for spaces within a name or a pattern, use what `magpie ctl --json acl list` prints"
         );
     };
-    Ok(NewRule {
+    if let Some(word) = [who, pattern].iter().find(|it| it.ends_with(QUOTES)) {
+        bail!(
+            "write {word} without quotation marks; if they are a part of it, use what `magpie ctl --json acl list` prints"
+        );
+    }
+    checked(NewRule {
         effect: effect.to_owned(),
         action: action.to_owned(),
         who: who.to_owned(),
         pattern: pattern.to_owned(),
     })
+}
+
+/// A node would refuse the same rules, but cannot name their lines.
+fn checked(rule: NewRule) -> anyhow::Result<NewRule> {
+    magpie_access::Rule::deserialize(json!(rule))?;
+    Ok(rule)
 }
 
 #[cfg(test)]
@@ -123,6 +139,10 @@ mod tests {
         for text in [
             "allow all everybody a/#\nallow all a/#",
             "\nallow all user:jane doe a/#",
+            "\nalow all everybody a/#",
+            "\nallow all everybody a/#/b",
+            "\ndeny all everybody 'meters/+/secret'",
+            "\ndeny all user:\"ann\" a",
         ] {
             let error = format!("{:#}", parse(text).unwrap_err());
             assert!(error.starts_with("line 2: "), "{error}");

@@ -51,7 +51,7 @@ impl fmt::Display for Row {
 /// Lists are written with commas, as in a CSV file. `None` for nothing.
 fn plain(value: &Value) -> Option<String> {
     let text = match value {
-        Value::Null | Value::Object(_) => return None,
+        Value::Null => return None,
         Value::String(text) => text.clone(),
         Value::Array(values) => values
             .iter()
@@ -67,7 +67,7 @@ fn plain(value: &Value) -> Option<String> {
 /// fields.
 ///
 /// # Errors
-/// There are no heads, or a quotation mark is not closed.
+/// There are no heads, a quotation mark is not closed, or a line has more fields than there are heads.
 pub(in crate::ctl) fn from_csv(text: &str, heads: &[&str]) -> anyhow::Result<Vec<Row>> {
     let separator = separator(text, heads).with_context(|| {
         format!(
@@ -81,11 +81,14 @@ pub(in crate::ctl) fn from_csv(text: &str, heads: &[&str]) -> anyhow::Result<Vec
         match &names {
             None => {
                 let found: Vec<String> = record.iter().map(|name| head(name)).collect();
-                if found.iter().any(|name| heads.contains(&name.as_str())) {
-                    names = Some(found);
-                }
+                names = are_heads(&found, heads).then_some(found);
             }
             Some(names) => {
+                if record.iter().skip(names.len()).any(|it| !it.is_empty()) {
+                    bail!(
+                        "line {number} has more fields than there are heads: put a value with {separator:?} in it into quotation marks"
+                    );
+                }
                 let fields = names.iter().cloned().zip(record);
                 let fields: Vec<_> = fields.filter(|(_, value)| !value.is_empty()).collect();
                 if !fields.is_empty() {
@@ -105,8 +108,9 @@ pub(in crate::ctl) fn has_heads(text: &str, heads: &[&str]) -> bool {
 /// What is between the heads, and so between all fields.
 fn separator(text: &str, heads: &[&str]) -> Option<char> {
     let is_heads = |line: &str, separator: char| {
-        let mut names = line.split(separator);
-        names.any(|name| heads.contains(&head(name.trim_matches('"')).as_str()))
+        let names = line.split(separator);
+        let names: Vec<String> = names.map(|name| head(name.trim_matches('"'))).collect();
+        are_heads(&names, heads)
     };
     text.lines().find_map(|line| {
         let separators = [',', ';', '\t'];
@@ -115,12 +119,19 @@ fn separator(text: &str, heads: &[&str]) -> Option<char> {
     })
 }
 
+/// Whether a line with these names is the one with the heads. A comment that names them is not; `#` alone is the head of row numbers.
+fn are_heads(names: &[String], heads: &[&str]) -> bool {
+    let first = names.first().map_or("", String::as_str);
+    let is_comment = first.starts_with('#') && first != "#";
+    !is_comment && names.iter().any(|name| heads.contains(&name.as_str()))
+}
+
 /// The name of a column, however it was written.
 fn head(name: &str) -> String {
     name.trim().to_lowercase().replace([' ', '-'], "_")
 }
 
-/// Records with their lines (RFC 4180).
+/// Records with their lines (RFC 4180). Spaces around a field count only within quotation marks.
 fn records(text: &str, separator: char) -> anyhow::Result<Vec<(usize, Vec<String>)>> {
     let mut records = Vec::new();
     let mut record = Vec::new();
@@ -128,6 +139,10 @@ fn records(text: &str, separator: char) -> anyhow::Result<Vec<(usize, Vec<String
     let (mut line, mut begun_in) = (1, 1);
     // Of a field in quotation marks, and whether it is closed.
     let mut quoted = None;
+    let value = |field: &str, quoted: Option<bool>| match quoted {
+        Some(_) => field.to_owned(),
+        None => field.trim().to_owned(),
+    };
     let mut letters = text.chars().peekable();
     while let Some(letter) = letters.next() {
         line += usize::from(letter == '\n');
@@ -143,21 +158,22 @@ fn records(text: &str, separator: char) -> anyhow::Result<Vec<(usize, Vec<String
                 quoted = Some(false);
             }
             ('\n', _) => {
-                record.push(field.trim().to_owned());
+                record.push(value(&field, quoted));
                 records.push((begun_in, std::mem::take(&mut record)));
                 (field, quoted, begun_in) = (String::new(), None, line);
             }
             _ if letter == separator => {
-                record.push(field.trim().to_owned());
+                record.push(value(&field, quoted));
                 (field, quoted) = (String::new(), None);
             }
+            (_, Some(true)) if letter.is_whitespace() => {}
             _ => field.push(letter),
         }
     }
     if quoted == Some(false) {
         bail!("line {begun_in} has a quotation mark that is not closed");
     }
-    record.push(field.trim().to_owned());
+    record.push(value(&field, quoted));
     records.push((begun_in, record));
     Ok(records)
 }
@@ -192,5 +208,22 @@ mod tests {
         let told = |text: &str| from_csv(text, &["user_id"]).unwrap_err().to_string();
         assert!(told("ann,x\n").contains("heads"));
         assert!(told("user_id,salt\nann,\"x\n").contains("line 2"));
+        assert!(told("user_id,password\nann,ab,cd\n").starts_with("line 2 has more fields"));
+    }
+
+    #[test]
+    fn spaces_count_within_quotation_marks() {
+        let text = "#,user_id,password\r\n1, ann , \" x y \" \r\n";
+        let mut rows = from_csv(text, &["user_id"]).unwrap();
+        assert_eq!(rows[0].take(&["user_id"]).unwrap(), "ann");
+        assert_eq!(rows[0].take(&["password"]).unwrap(), " x y ");
+    }
+
+    #[test]
+    fn a_comment_is_not_taken_for_the_heads() {
+        assert!(!has_heads("# name, password\nann:x\n", &["password"]));
+        let text = "# name, password\npassword,user_id\nx,ann\n";
+        let mut rows = from_csv(text, &["password"]).unwrap();
+        assert_eq!(rows[0].take(&["password"]).unwrap(), "x");
     }
 }

@@ -85,6 +85,9 @@ impl ImportArgs {
             false => emqx::from_csv(&text, self.salt_position),
         };
         let mut lines = lines.with_context(|| self.file.display().to_string())?;
+        if lines.is_empty() {
+            bail!("{} has no user", self.file.display());
+        }
         leave_out_known(node, &mut lines)?;
         let taken = lines.iter().filter(|line| line.secret.is_ok()).count();
         match (json, self.dry_run) {

@@ -55,11 +55,7 @@ fn imported(rows: Vec<Row>) -> Imported {
             Ok((stage, becomes)) => (stage, becomes),
             Err(why) => (0, Becomes::LeftOut(why)),
         };
-        stages[stage].push(Line {
-            line,
-            text,
-            becomes,
-        });
+        stages[stage].push(Line::new(line, text, becomes));
     }
     Imported {
         lines: stages.into_iter().flatten().collect(),
@@ -117,8 +113,8 @@ fn who(row: &mut Row) -> Result<(usize, String), String> {
     let mut user = row.take(&["username", "user"]);
     let mut client = row.take(&["clientid", "client_id"]);
     match kind.as_deref() {
-        Some("username") => user = named,
-        Some("clientid") => client = named,
+        Some("username") => user = Some(named.or(user).ok_or("it names no user")?),
+        Some("clientid") => client = Some(named.or(client).ok_or("it names no client id")?),
         Some("all") | None if named.is_none() => {}
         other => {
             return Err(format!(

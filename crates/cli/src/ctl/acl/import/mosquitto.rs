@@ -1,5 +1,7 @@
 //! The `acl_file` of Mosquitto.
 
+use anyhow::bail;
+
 use super::{Becomes, Imported, Line, becomes};
 
 const NOTE: &str = "Mosquitto lets clients subscribe to anything, and keeps from them what they may not read. Here a subscription is refused unless rules allow \
@@ -16,7 +18,9 @@ pub(super) fn is_one(text: &str) -> bool {
     })
 }
 
-pub(super) fn read(text: &str) -> Imported {
+/// # Errors
+/// A line is of no known kind. If it was meant to name a user, the lines behind it would give their rights to somebody else.
+pub(super) fn read(text: &str) -> anyhow::Result<Imported> {
     let mut who = "anonymous".to_owned();
     // A client's own lines come before the patterns, and in each what is denied before what is allowed.
     let mut stages: [Vec<Line>; 4] = Default::default();
@@ -25,8 +29,7 @@ pub(super) fn read(text: &str) -> Imported {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
-        let rest = rest.trim_start_matches(' ');
+        let (word, rest) = first_word(line).unwrap_or((line, ""));
         let (stage, becomes) = match word {
             "user" if !rest.is_empty() => {
                 who = format!("user:{rest}");
@@ -40,29 +43,27 @@ pub(super) fn read(text: &str) -> Imported {
                 let (denies, becomes) = rule("everybody", rest);
                 (2 + usize::from(!denies), becomes)
             }
-            _ => {
-                let why = "a line begins with topic, pattern or user".to_owned();
-                (0, Becomes::LeftOut(why))
-            }
+            _ => bail!(
+                "line {number} is none of `user NAME`, `topic ...` and `pattern ...`: {line:?}"
+            ),
         };
-        stages[stage].push(Line {
-            line: number,
-            text: line.to_owned(),
-            becomes,
-        });
+        stages[stage].push(Line::new(number, line.to_owned(), becomes));
     }
-    Imported {
+    Ok(Imported {
         lines: stages.into_iter().flatten().collect(),
         note: NOTE,
-    }
+    })
+}
+
+/// The first word and the rest, if there is a rest.
+fn first_word(text: &str) -> Option<(&str, &str)> {
+    let (word, rest) = text.split_once(char::is_whitespace)?;
+    Some((word, rest.trim_start()))
 }
 
 /// Whether it denies, and what it becomes.
 fn rule(who: &str, rest: &str) -> (bool, Becomes) {
-    let (access, topic) = match rest.split_once(' ') {
-        Some((access, topic)) => (access, topic.trim_start_matches(' ')),
-        None => ("readwrite", rest),
-    };
+    let (access, topic) = first_word(rest).unwrap_or(("readwrite", rest));
     let (effect, action) = match access {
         "read" => ("allow", "subscribe"),
         "write" => ("allow", "publish"),

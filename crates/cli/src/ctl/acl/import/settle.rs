@@ -2,7 +2,8 @@
 
 use super::{Becomes, Line, NewRule};
 
-/// Takes out each deny that would win here over an allow that comes first there. `lines` are in the order in which the other broker looks at them.
+/// Settles each deny that would win here over an allow that comes first there. It is left out if that opens nothing; else it stays, and forbids
+/// too much. `lines` are in the order in which the other broker looks at them.
 pub(super) fn settle(lines: &mut [Line]) {
     let rules: Vec<Option<(usize, NewRule)>> = lines
         .iter()
@@ -24,9 +25,21 @@ pub(super) fn settle(lines: &mut [Line]) {
         let Some(first) = allows(&rules[..at], rule) else {
             continue;
         };
-        line.becomes = Becomes::LeftOut(format!(
-            "line {first} allows some of it and comes first there, but here a deny always wins. The rest is refused as long as no rule allows it"
-        ));
+        let conflict = format!(
+            "line {first} allows some of it and comes first there, but here a deny always wins"
+        );
+        match allows(&rules[at..], rule) {
+            Some(later) => {
+                line.stricter = Some(format!(
+                    "{conflict}. It stays, or line {later} would open what it denies"
+                ));
+            }
+            None => {
+                line.becomes = Becomes::LeftOut(format!(
+                    "{conflict}. The rest is refused as long as no rule allows it"
+                ));
+            }
+        }
     }
 }
 

@@ -8,6 +8,7 @@ fn told(text: &str) -> Vec<String> {
     settle::settle(&mut imported.lines);
     imported.lines.sort_by_key(|line| line.line);
     let tell = |line: &Line| match &line.becomes {
+        Becomes::Rule(rule) if line.stricter.is_some() => format!("{} stricter: {rule}", line.line),
         Becomes::Rule(rule) => format!("{} {rule}", line.line),
         Becomes::LeftOut(why) => format!("{} left out: {why}", line.line),
     };
@@ -17,7 +18,7 @@ fn told(text: &str) -> Vec<String> {
 #[test]
 fn an_acl_file_of_mosquitto_means_the_same_here() {
     let text = "# ours\r\ntopic read news/#\r\n\r\nuser jane doe\r\ntopic rooms/1\r\ntopic deny rooms/1/secret\r\ntopic write %u/x\r\n\
-                pattern readwrite inbox/%u/#\r\npattern deny rooms/+\r\npattern write rooms/#\r\ntopic blue a\r\nnonsense\r\n";
+                pattern readwrite inbox/%u/#\r\npattern deny rooms/+\r\npattern write rooms/#\r\ntopic blue a\r\n";
     let told = told(text);
     let expected = [
         "2 allow subscribe anonymous news/#",
@@ -26,10 +27,9 @@ fn an_acl_file_of_mosquitto_means_the_same_here() {
         "7 left out: %u and %c",
         "8 allow all everybody inbox/%u/#",
         // Jane may still use rooms/1 there: her own lines come first.
-        "9 left out: line 5 allows",
+        "9 stricter: deny all everybody rooms/+",
         "10 allow publish everybody rooms/#",
         "11 left out: \"blue\"",
-        "12 left out: a line begins",
     ];
     assert_eq!(told.len(), expected.len(), "{told:#?}");
     for (told, expected) in told.iter().zip(expected) {
@@ -110,11 +110,40 @@ fn a_deny_that_would_win_too_much_is_told() {
         rule("ann", "a/#", "deny"),
         rule("", "a/2", "allow"),
     ];
-    assert!(told(&table(between))[1].starts_with("3 left out: line 2 allows"));
+    // Without it, Ann could use a/2.
+    assert_eq!(
+        told(&table(between))[1],
+        "3 stricter: deny all user:ann a/#"
+    );
     let first = [
         rule("ann", "a/1", "deny"),
         rule("ann", "a/#", "allow"),
         rule("", "a/2", "allow"),
     ];
     assert_eq!(told(&table(first))[0], "2 deny all user:ann a/1");
+}
+
+#[test]
+fn a_mistyped_user_line_gives_nobody_else_its_rights() {
+    let file = |user: &str| format!("topic read news/#\n{user}\ntopic\treadwrite\t#\n");
+    for user in ["User admin", "usr admin", "user"] {
+        let error = read(&file(user)).err().unwrap().to_string();
+        assert!(error.starts_with("line 2 is none of"), "{error}");
+    }
+    assert_eq!(told(&file("user\tadmin"))[1], "3 allow all user:admin #");
+}
+
+#[test]
+fn a_rule_about_somebody_never_becomes_one_about_everybody() {
+    let table = "type,username,clientid,topic,permission\n\
+                 username,ann,,a,allow\nclientid,,c1,a,allow\nusername,,,a,allow\nclientid,,,a,allow\n";
+    let expected = [
+        "2 allow all user:ann a",
+        "3 allow all client:c1 a",
+        "4 left out: it names no user",
+        "5 left out: it names no client id",
+    ];
+    assert_eq!(told(table), expected);
+    let nested = r#"[{"who": {"username": "ann"}, "topic": "a", "permission": "allow"}]"#;
+    assert_eq!(told(nested), ["1 left out: a rule cannot depend on who"]);
 }
