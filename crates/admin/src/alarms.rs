@@ -170,11 +170,17 @@ fn of_cluster(status: &Status) -> Vec<Alarm> {
         .members
         .iter()
         .filter(|member| member.state == "down");
+    let text = match status.groups.iter().all(|group| group.leader.is_some()) {
+        true => {
+            "is down, and one more may stop the cluster: start it again, or remove it if it will never return"
+        }
+        false => "is down: start it again",
+    };
     let mut alarms: Vec<Alarm> = down
         .map(|member| Alarm {
             severity: Severity::Critical,
             node: Some(member.name.clone()),
-            text: "is down, and one more may stop the cluster: start it again, or remove it if it will never return".into(),
+            text: text.into(),
         })
         .collect();
     let leaderless = status.groups.iter().filter(|group| group.leader.is_none());
