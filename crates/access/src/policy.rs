@@ -92,13 +92,19 @@ impl Policy {
         address: IpAddr,
         now_ms: u64,
     ) -> Option<&Ban> {
+        self.name_ban(client_id, username, now_ms)
+            .or_else(|| self.address_ban(address, now_ms))
+    }
+
+    /// A ban of this client or this user that holds at `now_ms`.
+    #[must_use]
+    pub fn name_ban(&self, client_id: &str, username: Option<&str>, now_ms: u64) -> Option<&Ban> {
         if self.tables.ban_count() == 0 {
             return None;
         }
         let user = username.map(|name| BanTarget::User(name.to_owned()));
         self.ban(&BanTarget::Client(client_id.to_owned()), now_ms)
             .or_else(|| self.ban(&user?, now_ms))
-            .or_else(|| self.address_ban(address, now_ms))
     }
 
     /// A ban of this address or of a network that it is in, that holds at `now_ms`: can be asked before anything was read.

@@ -142,6 +142,9 @@ async fn answer(state: &State, kind: &str, question: &[u8]) -> Result<Vec<u8>, U
         }
         kick::Kick::KIND => answer_one::<kick::Kick>(state, question).await,
         acl::preview::Changes::KIND => answer_one::<acl::preview::Changes>(state, question).await,
+        acl::preview::away::AwayQuestion::KIND => {
+            answer_one::<acl::preview::away::AwayQuestion>(state, question).await
+        }
         alarms::Wrongs::KIND => answer_one::<alarms::Wrongs>(state, question).await,
         history::LastDay::KIND => answer_one::<history::LastDay>(state, question).await,
         devices::LastSeen::KIND => answer_one::<devices::LastSeen>(state, question).await,

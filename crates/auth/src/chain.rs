@@ -1,5 +1,7 @@
 //! The chain: who is asked, in which order, and what follows.
 
+mod admission;
+
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use crate::jwt::Jwt;
 use crate::passwords::Passwords;
 use crate::web::Web;
 use crate::{AuthConfig, CertificateNames, Error, Extras, Kind, NameSource};
+pub use admission::{AnonymousAccess, Login};
 
 /// What a client showed by its CONNECT and before. `Debug` does not show the password.
 #[derive(Clone)]
@@ -134,8 +137,7 @@ impl Authenticator {
     /// The answer, if it follows from the policy alone: nobody has to be asked.
     #[must_use]
     pub fn at_once(&self, policy: &Policy, request: &Request) -> Option<Result<Identity, Refusal>> {
-        let is_set_up = policy.has_users() || self.has_others;
-        (!is_set_up).then(|| self.anonymous(policy, request))
+        (!self.is_set_up(policy)).then(|| self.anonymous(policy, request))
     }
 
     /// Whether the cluster's users are asked at all, by a password or by a method of theirs.
@@ -245,13 +247,10 @@ impl Authenticator {
 
     /// Nobody knows it.
     fn anonymous(&self, policy: &Policy, request: &Request) -> Result<Identity, Refusal> {
-        let is_set_up = policy.has_users() || self.has_others;
         let has_credentials = request.username.is_some() || request.password.is_some();
-        let is_allowed = request
-            .allow_anonymous
-            .unwrap_or_else(|| request.is_loopback && !is_set_up && policy.is_open());
+        let access = self.anonymous_access(policy, request.allow_anonymous, request.is_loopback);
         // Where nobody could check them, credentials are as good as none: clients of other brokers bring some.
-        if !is_allowed || (has_credentials && is_set_up) {
+        if access == AnonymousAccess::Refused || (has_credentials && self.is_set_up(policy)) {
             return Err(match request.username {
                 Some(_) => Refusal::BadCredentials,
                 None => Refusal::NotAuthorized,

@@ -20,7 +20,7 @@ mod turn;
 mod web;
 
 pub use certificate::{CertificateNames, NameSource};
-pub use chain::{Authenticator, By, Identity, Refusal, Request};
+pub use chain::{AnonymousAccess, Authenticator, By, Identity, Login, Refusal, Request};
 pub use config::{AuthConfig, Kind, list};
 pub use extras::{Extras, FirstSubscription};
 pub use jwt::METHOD as JWT_METHOD;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use magpie_access::Policy;
 use magpie_audit::Audit;
-use magpie_auth::Authenticator;
+use magpie_auth::{AnonymousAccess, Authenticator, Login};
 use magpie_cluster::{Cluster, Events, Load, OpaqueArc};
 use magpie_codec::{MessageId, TopicName};
 use magpie_inbox::{QueueLock, Weight};
@@ -337,6 +337,21 @@ impl Node {
     /// What the clients of this node would lose under another policy; of those who would, at most `examples_max` are named.
     pub async fn foresee(&self, policy: &Policy, examples_max: usize) -> Foresight {
         foresight::foresee(&self.context, policy, examples_max).await
+    }
+
+    /// Whether some listener of this node takes clients without credentials under a policy.
+    #[must_use]
+    pub fn anonymous_access(&self, policy: &Policy) -> AnonymousAccess {
+        let allowed = self.context.config.listener.allow_anonymous;
+        let authenticator = &self.context.access.authenticator;
+        authenticator.anonymous_access(policy, allowed, self.listening().has_loopback)
+    }
+
+    /// Whether a client with this user name, or with none, can connect to this node under a policy.
+    #[must_use]
+    pub fn login(&self, policy: &Policy, user: Option<&str>) -> Login {
+        let authenticator = &self.context.access.authenticator;
+        authenticator.login(policy, user, self.anonymous_access(policy))
     }
 
     /// What has happened here of what is wanted, since this trace was asked for last; the first question begins it, and it ends when it is not

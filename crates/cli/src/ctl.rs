@@ -7,6 +7,7 @@ mod drain;
 mod explain;
 mod import;
 mod kick;
+mod lockout;
 mod nodes;
 mod paged;
 mod question;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use magpie_codec::{QoS, TopicName};
-use magpie_state::partition::{PartitionState, SessionSummary};
+use magpie_state::partition::{PartitionState, SessionSummary, StoredSession};
 use magpie_state::{ClientId, NodeId, PartitionId, partition_of};
 
 use crate::Error;
@@ -136,6 +136,31 @@ impl Cluster {
         })
     }
 
+    /// What `look` makes of the sessions in these partitions that are away and that messages can wait for, of at most `limit`. False: there are more.
+    ///
+    /// # Errors
+    /// As [`owned_sessions`](Self::owned_sessions).
+    pub fn map_away_sessions<'a, T: Send + 'static>(
+        &'a self,
+        partitions: &'a [PartitionId],
+        limit: usize,
+        look: impl Fn(ClientId, StoredSession) -> T + Send + 'static,
+    ) -> BoxFuture<'a, Result<(Vec<T>, bool), Error>> {
+        Box::pin(async move {
+            let share = limit / partitions.len().max(1);
+            let found = self.scan(partitions, move |_, group| {
+                let mut sessions = away_sessions(group);
+                let some = sessions.by_ref().take(share);
+                let some: Vec<T> = some.map(|(client, it)| look(client, it)).collect();
+                vec![(some, sessions.next().is_none())]
+            });
+            let (found, _) = found.await?;
+            let is_all = found.iter().all(|(_, is_all)| *is_all);
+            let found = found.into_iter().flat_map(|(some, _)| some);
+            Ok((found.collect(), is_all))
+        })
+    }
+
     /// Looks through partitions, one after the other. False: not all replicas are known to have what was decided before.
     async fn scan<T: Send + 'static>(
         &self,
@@ -226,23 +251,29 @@ fn away(group: &Partition, of_topic: PartitionId, topic: &TopicName, page: &mut 
     if group.with_state(|state| state.needed_above(of_topic, topic).is_none()) {
         return;
     }
+    for (client, session) in away_sessions(group) {
+        let matching = session.subscriptions.into_iter().filter(|it| {
+            let waits = it.options.qos > QoS::AtMostOnce && !it.filter.is_shared();
+            waits && it.filter.matches(topic)
+        });
+        page.add(matching.map(|it| AwayReceiver {
+            client: client.clone(),
+            filter: it.filter.to_string(),
+            qos: it.options.qos,
+        }));
+    }
+}
+
+/// The sessions without a connection that messages can wait for, read a piece at a time.
+fn away_sessions(group: &Partition) -> impl Iterator<Item = (ClientId, StoredSession)> {
     let mut next = Some(0);
-    while let Some(from) = next {
+    let pieces = std::iter::from_fn(move || {
+        let from = next?;
         let (sessions, more) = group.with_state(|state| state.sessions_behind(from, SESSIONS));
         next = more;
-        let sessions = sessions.into_iter();
-        for (client, session) in sessions.filter(|(_, it)| it.attached.is_none()) {
-            let matching = session.subscriptions.into_iter().filter(|it| {
-                let waits = it.options.qos > QoS::AtMostOnce && !it.filter.is_shared();
-                waits && it.filter.matches(topic)
-            });
-            page.add(matching.map(|it| AwayReceiver {
-                client: client.clone(),
-                filter: it.filter.to_string(),
-                qos: it.options.qos,
-            }));
-        }
-    }
+        Some(sessions)
+    });
+    pieces.flatten().filter(|(_, it)| it.attached.is_none())
 }
 
 /// Members of share groups that are away: the group's messages wait, also for them.

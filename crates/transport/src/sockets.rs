@@ -27,6 +27,8 @@ pub struct Listening {
     pub ws: Option<SocketAddr>,
     /// Of `wss_listen`.
     pub wss: Option<SocketAddr>,
+    /// Whether only this machine can reach one of them.
+    pub has_loopback: bool,
 }
 
 /// A bound socket that accepts nobody yet.
@@ -87,6 +89,7 @@ pub fn bind(config: &ListenerConfig) -> Result<(Vec<Listener>, Listening), BindE
         };
         listeners.push(Listener { socket, kind });
     }
+    listening.has_loopback = listeners.iter().any(|it| it.kind.is_loopback);
     Ok((listeners, listening))
 }
 

@@ -90,12 +90,7 @@ async fn add_one(state: &SharedState, rule: Rule) -> Result<Row, ApiError> {
 }
 
 async fn add_all(state: &SharedState, rules: Vec<Value>) -> Result<Vec<Row>, ApiError> {
-    check_count(rules.len())?;
-    let rules = (1..).zip(rules).map(|(number, rule)| {
-        let wrong = |error: ApiError| error.about(&format!("rule {number} of the list"));
-        rule_of(rule).map_err(wrong)
-    });
-    let rules: Vec<Rule> = rules.collect::<Result<_, _>>()?;
+    let rules = rules_of(rules)?;
     match &rules[..] {
         [] => return Ok(Vec::new()),
         [rule] => return Ok(vec![add_one(state, rule.clone()).await?]),
@@ -119,24 +114,30 @@ async fn add_all(state: &SharedState, rules: Vec<Value>) -> Result<Vec<Row>, Api
     }
 }
 
-fn check_count(rules: usize) -> Result<(), ApiError> {
-    match rules <= RULES_MAX {
-        true => Ok(()),
-        false => Err(ApiError::bad(&format!(
-            "{rules} rules are more than a cluster may have: {RULES_MAX}"
-        ))),
-    }
-}
-
 fn without_number() -> ApiError {
     ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "the rule has no number")
 }
 
+fn rules_of(list: Vec<Value>) -> Result<Vec<Rule>, ApiError> {
+    let count = list.len();
+    if count > RULES_MAX {
+        let what = format!("{count} rules are more than a cluster may have: {RULES_MAX}");
+        return Err(ApiError::bad(&what));
+    }
+    let rules = (1..).zip(list).map(|(number, rule)| {
+        rule_of(rule).map_err(|error| error.about(&format!("rule {number} of the list")))
+    });
+    rules.collect()
+}
+
 /// What is wrong with a rule is worth telling, and there is no secret in it.
 fn rule_of(body: Value) -> Result<Rule, ApiError> {
-    serde_json::from_value(body).map_err(|error| {
-        let text = error.to_string();
-        ApiError::bad(&text).about_field(field::named_in(&text))
+    serde_path_to_error::deserialize(body).map_err(|error| {
+        let text = error.inner().to_string();
+        match error.path().iter().next() {
+            Some(name) => ApiError::bad(&text).field(name.to_string()),
+            None => ApiError::bad(&text).about_field(field::named_in(&text)),
+        }
     })
 }
 
@@ -157,4 +158,27 @@ pub(crate) async fn remove(
     changed.ok_or_else(|| ApiError::absent(format!("there is no rule {id}")))?;
     let left = policy(&state)?.tables().rules().len();
     Ok((Extension(Details(json!(rule))), Json(Left { left })))
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn a_wrong_rule_is_told_by_its_number_and_its_field() {
+        let good =
+            json!({ "effect": "allow", "action": "all", "who": "everybody", "pattern": "a" });
+        for field in ["effect", "action", "who", "pattern"] {
+            let (mut mistyped, mut incomplete) = (good.clone(), good.clone());
+            mistyped[field] = json!("#x");
+            incomplete.as_object_mut().unwrap().remove(field);
+            for wrong in [mistyped, incomplete] {
+                let error = rules_of(vec![good.clone(), wrong]).unwrap_err();
+                assert_eq!(error.field.as_deref(), Some(field), "{error:?}");
+                assert!(error.error.starts_with("rule 2 "), "{error:?}");
+            }
+        }
+    }
 }

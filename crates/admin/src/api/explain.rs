@@ -2,12 +2,13 @@
 
 use axum::Json;
 use axum::extract::State;
-use magpie_access::{Action, Effect, Subject, check_name, needs_a_rule};
+use magpie_access::{Action, Effect, Policy, Subject, check_name, needs_a_rule};
+use magpie_broker::Login;
 use magpie_codec::{Text, TopicFilter, TopicName};
 use serde::{Deserialize, Serialize};
 
 use super::query::Asked;
-use super::{ApiError, acl, policy};
+use super::{ApiError, acl, node, now_ms, policy};
 use crate::state::SharedState;
 
 #[derive(Deserialize)]
@@ -33,7 +34,7 @@ enum Asks {
 pub(crate) struct Answer {
     allowed: bool,
     /// The reason for the verdict, for people to read.
-    why: &'static str,
+    why: String,
     /// Rules that settle it.
     rules: Vec<acl::Row>,
 }
@@ -43,76 +44,96 @@ pub(crate) async fn answer(
     Asked(question): Asked<Question>,
 ) -> Result<Json<Answer>, ApiError> {
     let policy = policy(&state)?;
-    let subject = Subject {
-        username: question
-            .user
-            .as_deref()
-            .map(|user| name("user", user))
-            .transpose()?,
-        client_id: question
-            .client
-            .as_deref()
-            .map_or(Ok(Text::default()), |client| name("client", client))?,
-        is_superuser: question
-            .user
-            .as_deref()
-            .and_then(|name| policy.user(name))
-            .is_some_and(|user| user.is_superuser),
-        own_rules: None,
-    };
-    let wrong = |error: &dyn ToString| ApiError::bad(&error.to_string()).field("topic");
-    let topic = Text::try_from(question.topic).map_err(|error| wrong(&error))?;
-    let (action, filter) = match question.action {
-        Asks::Publish => {
-            let topic = TopicName::try_from(topic).map_err(|error| wrong(&error))?;
-            (Action::Publish, topic.as_str().to_owned())
+    let (action, filter) = question.wish()?;
+    let mut subject = question.subject(&policy)?;
+    let login = node(&state)?.login(&policy, question.user.as_deref());
+    if login == Login::Nameless {
+        subject.username = None;
+    }
+    let mut answer = by_rules(&policy, &subject, action, &filter);
+    let ban = policy.name_ban(&subject.client_id, subject.username.as_deref(), now_ms());
+    let obstacle = match login {
+        _ if ban.is_some() => Some("the user or the client id is banned"),
+        Login::UnknownUser => Some("there is no such user"),
+        Login::NeedsCredentials => {
+            Some("a client without credentials cannot connect unless allow_anonymous is set")
         }
-        Asks::Subscribe => {
-            let filter = TopicFilter::try_from(topic).map_err(|error| wrong(&error))?;
-            (Action::Subscribe, filter.filter().to_owned())
-        }
+        Login::Nameless | Login::Possible => None,
     };
-    let settled = |allowed, why| Answer {
+    if let Some(obstacle) = obstacle {
+        answer.allowed = false;
+        answer.why = format!("{obstacle}; apart from that, {}", answer.why);
+    } else if login == Login::Nameless && !policy.is_open() {
+        answer.why +=
+            "; while there are no users, a client counts as anonymous whatever name it gives";
+    }
+    Ok(Json(answer))
+}
+
+impl Question {
+    fn subject(&self, policy: &Policy) -> Result<Subject, ApiError> {
+        let (user, client) = (self.user.as_deref(), self.client.as_deref());
+        let known = user.and_then(|name| policy.user(name));
+        let client_id = client.map(|client| name("client", client)).transpose()?;
+        Ok(Subject {
+            username: user.map(|user| name("user", user)).transpose()?,
+            client_id: client_id.unwrap_or_default(),
+            is_superuser: known.is_some_and(|user| user.is_superuser),
+            own_rules: None,
+        })
+    }
+
+    /// The action, and the topic or filter as rules see it.
+    fn wish(&self) -> Result<(Action, String), ApiError> {
+        let topic = self.topic.as_str();
+        let wish = match self.action {
+            Asks::Publish => {
+                TopicName::try_from(topic).map(|it| (Action::Publish, it.as_str().to_owned()))
+            }
+            Asks::Subscribe => {
+                TopicFilter::try_from(topic).map(|it| (Action::Subscribe, it.filter().to_owned()))
+            }
+        };
+        wish.map_err(|error| ApiError::bad(&error).field("topic"))
+    }
+}
+
+/// What a client may do once it is connected.
+fn by_rules(policy: &Policy, subject: &Subject, action: Action, filter: &str) -> Answer {
+    let settled = |allowed, why: &str| Answer {
         allowed,
-        why,
+        why: why.to_owned(),
         rules: Vec::new(),
     };
     if action == Action::Publish && filter.starts_with("$SYS/") {
-        return Ok(Json(settled(
-            false,
-            "only nodes and bridges publish below $SYS/",
-        )));
+        return settled(false, "only nodes and bridges publish below $SYS/");
     }
     if action == Action::Publish && filter.starts_with("$events/") {
-        return Ok(Json(settled(false, "only nodes publish below $events/")));
+        return settled(false, "only nodes publish below $events/");
     }
     if subject.is_superuser {
-        return Ok(Json(settled(true, "no rule applies to a superuser")));
+        return settled(true, "no rule applies to a superuser");
     }
-    if policy.is_open() && needs_a_rule(&filter) {
-        return Ok(Json(settled(
-            false,
-            "events are for those whom a rule names",
-        )));
+    if policy.is_open() && needs_a_rule(filter) {
+        return settled(false, "events are for those whom a rule names");
     }
     if policy.is_open() {
-        return Ok(Json(settled(true, "there is no rule")));
+        return settled(true, "there is no rule");
     }
-    let rules = policy.settling(&subject, action, &filter);
-    let effect = rules.first().map(|(_, rule)| rule.effect);
+    let rules = policy.settling(subject, action, filter);
+    let verdict = match rules.first().map(|(_, rule)| rule.effect) {
+        Some(Effect::Allow) => settled(true, "a rule allows it"),
+        Some(Effect::Deny) => settled(false, "a rule forbids it"),
+        None => settled(false, "no rule allows it"),
+    };
     let rows = rules.into_iter().map(|(id, rule)| acl::Row {
         id,
         rule: rule.clone(),
     });
-    Ok(Json(Answer {
-        allowed: effect == Some(Effect::Allow),
-        why: match effect {
-            Some(Effect::Allow) => "a rule allows it",
-            Some(Effect::Deny) => "a rule forbids it",
-            None => "no rule allows it",
-        },
+    Answer {
         rules: rows.collect(),
-    }))
+        ..verdict
+    }
 }
 
 fn name(field: &str, name: &str) -> Result<Text, ApiError> {

@@ -7,6 +7,7 @@ use magpie_access::{
     Change, Limits, PASSWORD_BYTES_MAX, PasswordHash, SALT_BYTES, SCRAM_ITERATIONS, ScramVerifier,
     User, UserIs, check_name,
 };
+use magpie_broker::AnonymousAccess;
 use magpie_state::Version;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -30,6 +31,8 @@ pub(crate) struct List {
     total: usize,
     /// What to pass as `after` for the next page.
     next: Option<String>,
+    /// Whether this node takes clients without credentials; not known while it starts.
+    anonymous: Option<AnonymousAccess>,
 }
 
 #[derive(Serialize)]
@@ -86,6 +89,7 @@ pub(crate) async fn list(
         users: rows.map(|(name, user)| Row::of(name, user)).collect(),
         total: tables.user_count(),
         next,
+        anonymous: state.node().map(|node| node.anonymous_access(&policy)),
     }))
 }
 

@@ -4,6 +4,7 @@ import { ask, one, query as path } from './api.js';
 import { dialog, values } from './dialog.js';
 import { button, field, make, wrong } from './dom.js';
 import { list, matching } from './list.js';
+import { LOCKOUT } from './users.js';
 import { count, some } from './words.js';
 
 /** Rules that are read at once when one is searched for. */
@@ -83,7 +84,7 @@ export function show(main, { query, signal }) {
   }
 
   async function confirm(title, yes, preview, submit) {
-    if (await dialog({ title, text: consequences(preview), yes, isDangerous: preview.losing > 0 || preview.closes || preview.opens, submit })) await rules.show();
+    if (await dialog({ title, text: consequences(preview), yes, isDangerous: preview.losing + preview.away.losing > 0 || preview.closes || preview.opens, submit })) await rules.show();
   }
 
   main.append(make('h1', {}, 'Rules'), about, rules.element);
@@ -94,16 +95,24 @@ function foresee(add, removed) {
 }
 
 /** What a change would do, in words. */
-function consequences({ closes, opens, connected, losing, clients, missing }) {
-  const named = clients.slice(0, NAMED);
+function consequences({ closes, opens, locks_out_anonymous: locksOut, connected, losing, clients, away, missing }) {
   return [
     closes ? 'This is the first rule: from now on, what no rule allows is refused.' : null,
+    locksOut ? make('p', { class: 'note warn' }, LOCKOUT) : null,
     opens ? 'This is the last rule: from now on, everybody may do everything.' : null,
     losing ? `${count(losing)} of ${some(connected, 'connected client')} would lose something:` : `Of ${some(connected, 'connected client')}, none would lose anything.`,
-    losing ? make('ul', {}, named.map((client) => make('li', {}, make('strong', {}, client.id), client.user ? ` (${client.user}) ` : ' ', LOSES[client.loses], client.filter ? `: ${client.filter}` : '')),
-      losing > named.length ? make('li', {}, `and ${count(losing - named.length)} more`) : null) : null,
+    losers(clients, losing, ({ loses, filter }) => LOSES[loses] + (filter ? `: ${filter}` : '')),
+    away.losing ? `Of ${some(away.checked, 'client')} without a connection, ${count(away.losing)} would lose a subscription on coming back, and the messages that wait for it:` : null,
+    losers(away.clients, away.losing, ({ filter }) => filter),
+    away.complete ? null : make('p', { class: 'note warn' }, 'Not all clients without a connection were checked.'),
     ...(missing ?? []).map(({ node, error }) => make('p', { class: 'note warn' }, `${node} ${error}: its clients are not counted.`)),
   ];
+}
+
+/** The first of so many clients, each with what it loses. */
+function losers(clients, losing, loss) {
+  const named = clients.slice(0, NAMED).map((client) => make('li', {}, make('strong', {}, client.id), client.user ? ` (${client.user}) ` : ' ', loss(client)));
+  return losing ? make('ul', {}, named, losing > named.length ? make('li', {}, `and ${count(losing - named.length)} more`) : null) : null;
 }
 
 /** Whether somebody may do something, and which rules say so. */

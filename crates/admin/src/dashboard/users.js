@@ -5,6 +5,7 @@ import { dialog } from './dialog.js';
 import { button, field, make, tick } from './dom.js';
 import { beginningWith, list } from './list.js';
 
+export const LOCKOUT = 'After this, clients without credentials cannot connect any more, unless the nodes are started with --allow-anonymous.';
 const SCRAM = 'Also keep keys for SCRAM-SHA-256';
 const SUPERUSER = 'Superuser: rules do not apply';
 const password = () => field('Password', { name: 'password', type: 'password', required: true, maxlength: 1024, autocomplete: 'new-password' });
@@ -15,6 +16,7 @@ export function linkToUser(name) {
 }
 
 export function show(main, { query, signal }) {
+  let anonymous = null;
   const users = list({
     name: 'Users',
     query,
@@ -35,6 +37,7 @@ export function show(main, { query, signal }) {
     load: async ({ prefix }, after, limit, until) => {
       const load = async (from, most) => {
         const page = await ask(path('users', { after: from, limit: most }), { signal: until });
+        anonymous = page.anonymous;
         return { rows: page.users, next: page.next, total: page.total };
       };
       return prefix ? beginningWith(prefix, (user) => user.name, after, limit, load) : load(after, limit);
@@ -48,6 +51,7 @@ export function show(main, { query, signal }) {
   function add() {
     return change({
       title: 'Add a user',
+      text: anonymous === 'until_set_up' ? make('p', { class: 'note warn' }, LOCKOUT) : null,
       fields: [field('Name', { name: 'name', required: true, autofocus: true }), password(), tick(SUPERUSER, { name: 'superuser' }), tick(SCRAM, { name: 'scram' })],
       yes: 'Add',
       submit: ({ name, ...body }) => ask(one('users', name), { method: 'POST', body }),

@@ -29,7 +29,7 @@ enum Command {
     /// Add a rule, or all rules of a file at once
     ///
     /// As soon as there is one rule, what no rule allows is refused. A deny that matches wins over any allow; the order of rules means
-    /// nothing. If connected clients would lose something, this says which, and asks on a terminal.
+    /// nothing. If clients would lose something, this says which, and asks on a terminal.
     Add {
         /// What follows if it matches
         #[arg(required_unless_present = "file")]

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use self::import::ImportArgs;
+use super::lockout;
 use super::paged::Paged;
 use super::table::Table;
 use crate::node_http::{Method, NodeHttp, segment};
@@ -164,6 +165,9 @@ impl UserArgs {
                 scram,
                 password,
             } => {
+                if !json {
+                    lockout::warn_before_adding_users(node);
+                }
                 let password = password::read(password.password_file.as_deref())?;
                 let body = json!({ "password": password, "superuser": superuser, "scram": scram });
                 node.send(Method::Post, &path(name), &body)?;

@@ -13,3 +13,4 @@ mod imports;
 mod ports;
 mod start;
 mod tls;
+mod warnings;

@@ -1,12 +1,15 @@
 //! `/acl/preview`: what a change of the rules would take from the clients of this node, or of all.
 
+pub(crate) mod away;
+
 use std::borrow::Cow;
 
 use axum::Json;
 use axum::extract::State;
-use magpie_access::{Rule, RuleId};
-use magpie_broker::{Loser, Loss};
+use magpie_access::{Policy, Rule, RuleId};
+use magpie_broker::{AnonymousAccess, Loser, Loss};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::api::body::Body;
 use crate::api::query::{Asked, Scope};
@@ -17,8 +20,16 @@ use crate::state::{self, SharedState};
 /// Clients that are named.
 const CLIENTS_MAX: usize = 100;
 
+/// The body of a request; its rules are not read yet.
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Request {
+    add: Vec<Value>,
+    remove: Vec<RuleId>,
+}
+
 /// The change, and what is asked about it.
-#[derive(Serialize, Deserialize, Default)]
+#[derive(Serialize, Deserialize, Default, Clone)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Changes {
     add: Vec<Rule>,
@@ -31,12 +42,18 @@ pub(crate) struct Preview {
     closes: bool,
     /// No rule will be left: from the change on, everything is allowed.
     opens: bool,
+    /// Clients without credentials can connect now, and cannot from the change on.
+    #[serde(default)]
+    locks_out_anonymous: bool,
     /// Clients of the nodes that were asked.
     connected: usize,
     /// How many of them would lose something.
     losing: usize,
     /// Some of those.
     clients: Vec<Client>,
+    /// If all nodes were asked: the sessions without a connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    away: Option<away::Losses>,
     /// If all nodes were asked: those that did not answer.
     #[serde(default, skip_serializing_if = "Option::is_none", skip_deserializing)]
     missing: Option<Vec<Missing>>,
@@ -55,22 +72,32 @@ struct Client {
     filter: Option<String>,
 }
 
+impl Changes {
+    /// The policy that would follow this one.
+    fn applied_to(self, now: &Policy) -> Result<Policy, ApiError> {
+        let then = now.tables().with_rules(self.add, &self.remove);
+        Ok(now.followed_by(then.map_err(|error| ApiError::bad(&error))?))
+    }
+}
+
 impl Question for Changes {
     const KIND: &'static str = "acl.preview";
     type Answer = Preview;
 
     async fn answer(self, state: &state::State) -> Result<Preview, ApiError> {
         let now = policy(state)?;
-        let then = now.tables().with_rules(self.add, &self.remove);
-        let then = then.map_err(|error| ApiError::bad(&error))?;
-        let then = now.followed_by(then);
-        let foresight = node(state)?.foresee(&then, CLIENTS_MAX).await;
+        let then = self.applied_to(&now)?;
+        let node = node(state)?;
+        let foresight = node.foresee(&then, CLIENTS_MAX).await;
+        let refuses = |policy| node.anonymous_access(policy) == AnonymousAccess::Refused;
         Ok(Preview {
             closes: now.is_open() && !then.is_open(),
             opens: !now.is_open() && then.is_open(),
+            locks_out_anonymous: !refuses(&now) && refuses(&then),
             connected: foresight.connected,
             losing: foresight.losing,
             clients: foresight.losers.into_iter().map(Client::from).collect(),
+            away: None,
             missing: None,
         })
     }
@@ -79,14 +106,16 @@ impl Question for Changes {
 pub(crate) async fn show(
     State(state): State<SharedState>,
     Asked(scope): Asked<Scope>,
-    Body(body): Body<serde_json::Value>,
+    Body(Request { add, remove }): Body<Request>,
 ) -> Result<Json<Preview>, ApiError> {
-    let changes: Changes = serde_json::from_value(body).map_err(|error| ApiError::bad(&error))?;
-    super::check_count(changes.add.len())?;
+    let add = super::rules_of(add)?;
+    let changes = Changes { add, remove };
     if !scope.is_all() {
         return changes.answer(&state).await.map(Json);
     }
-    let gathered = ask::all(formed(&state)?, &changes).await;
+    let cluster = formed(&state)?;
+    let (gathered, (away, unseen)) =
+        tokio::join!(ask::all(cluster, &changes), away::ask(cluster, &changes));
     // What is wrong with the change is told as if only this node were asked.
     let mut answers = gathered.answers.into_iter().map(|(node, mut preview)| {
         for client in &mut preview.clients {
@@ -99,12 +128,14 @@ pub(crate) async fn show(
         None => changes.answer(&state).await?,
     };
     for preview in answers {
+        all.locks_out_anonymous |= preview.locks_out_anonymous;
         all.connected += preview.connected;
         all.losing += preview.losing;
         all.clients.extend(preview.clients);
     }
     all.clients.truncate(CLIENTS_MAX);
-    all.missing = Some(gathered.missing);
+    all.away = Some(away);
+    ask::add_missing(all.missing.insert(gathered.missing), unseen);
     Ok(Json(all))
 }
 

@@ -2,9 +2,10 @@
 
 use anyhow::bail;
 use clap::Args;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
+use crate::ctl::lockout;
 use crate::ctl::paged::Missing;
 use crate::ctl::question::{can_be_asked, confirm};
 use crate::ctl::table::Table;
@@ -25,26 +26,34 @@ pub(super) struct Care {
 }
 
 /// What the nodes foresee.
-#[derive(Serialize)]
+#[derive(Deserialize, Serialize)]
 struct Foresight {
     closes: bool,
     opens: bool,
+    locks_out_anonymous: bool,
     connected: usize,
     losing: usize,
     clients: Vec<Client>,
+    away: Away,
     /// Names of nodes that did not tell: their clients are not among these.
+    #[serde(rename(deserialize = "missing"), deserialize_with = "names")]
     silent: Vec<String>,
 }
 
-/// As a node tells it.
-#[derive(Deserialize)]
-struct Preview {
-    closes: bool,
-    opens: bool,
-    connected: usize,
+/// Sessions without a connection.
+#[derive(Deserialize, Serialize)]
+struct Away {
+    checked: usize,
+    complete: bool,
     losing: usize,
-    clients: Vec<Client>,
-    missing: Vec<Missing>,
+    clients: Vec<AwayClient>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct AwayClient {
+    id: String,
+    user: Option<String>,
+    filter: String,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -128,18 +137,23 @@ impl Foresight {
     /// The node asks the others: they may be on machines where only they reach their API.
     fn ask(node: &NodeHttp, change: &Value) -> anyhow::Result<Self> {
         let told = node.send(Method::Post, "/acl/preview?nodes=all", change)?;
-        Ok(Self::from(serde_json::from_value::<Preview>(told)?))
+        Ok(serde_json::from_value(told)?)
     }
 
     /// Whether no client loses anything, as far as there are clients: those of a silent node may.
     const fn is_harmless(&self) -> bool {
-        !self.closes && !self.opens && self.losing == 0 && self.silent.is_empty()
+        let is_known = self.silent.is_empty() && self.away.complete;
+        is_known && !self.closes && !self.opens && self.losing + self.away.losing == 0
     }
 
     fn text(&self) -> String {
         let mut text = String::new();
         if self.closes {
             text += "There is no rule yet: after this, what no rule allows is refused.\n";
+        }
+        if self.locks_out_anonymous {
+            text += lockout::WARNING;
+            text += "\n";
         }
         if self.opens {
             text += "No rule is left after this: every client that may connect can publish and subscribe to everything.\n";
@@ -155,6 +169,7 @@ impl Foresight {
                 self.table()
             ),
         };
+        text += &self.away.text();
         if !self.silent.is_empty() {
             text += &format!("Not known of clients on {}.\n", self.silent.join(", "));
         }
@@ -174,25 +189,46 @@ impl Foresight {
             let user = client.user.as_deref().unwrap_or("-");
             table.row([&client.id, &user, &client.node, &loses]);
         }
-        match self.losing.saturating_sub(SHOWN_MAX) {
-            0 => table.to_string(),
-            more => format!("{table}and {more} more\n"),
-        }
+        with_rest(&table, self.losing)
     }
 }
 
-impl From<Preview> for Foresight {
-    fn from(preview: Preview) -> Self {
-        let missing = preview.missing.into_iter();
-        Self {
-            closes: preview.closes,
-            opens: preview.opens,
-            connected: preview.connected,
-            losing: preview.losing,
-            clients: preview.clients,
-            silent: missing.map(|missing| missing.node).collect(),
+impl Away {
+    fn text(&self) -> String {
+        let Self {
+            checked, losing, ..
+        } = self;
+        let mut table = Table::new(&["CLIENT", "USER", "SUBSCRIPTION"]);
+        for client in self.clients.iter().take(SHOWN_MAX) {
+            let user = client.user.as_deref().unwrap_or("-");
+            table.row([&client.id, &user, &client.filter]);
         }
+        let mut text = match (checked, losing) {
+            (0, _) => String::new(),
+            (_, 0) => format!("None of {checked} clients that are away loses a subscription.\n"),
+            _ => format!(
+                "{losing} of {checked} clients that are away lose a subscription when they come back, and the messages that wait for it:\n{}",
+                with_rest(&table, *losing)
+            ),
+        };
+        if !self.complete {
+            text += "Not all clients that are away were checked.\n";
+        }
+        text
     }
+}
+
+/// A table of the first clients of so many.
+fn with_rest(table: &Table, clients: usize) -> String {
+    match clients.saturating_sub(SHOWN_MAX) {
+        0 => table.to_string(),
+        more => format!("{table}and {more} more\n"),
+    }
+}
+
+fn names<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    let missing = Vec::<Missing>::deserialize(from)?;
+    Ok(missing.into_iter().map(|missing| missing.node).collect())
 }
 
 #[cfg(test)]
@@ -205,16 +241,24 @@ mod tests {
 
     #[test]
     fn a_change_is_harmless_only_if_every_node_says_so() {
-        let foresight = |closes: bool, losing: usize, missing: Value| {
-            let told = json!({ "closes": closes, "opens": false, "connected": 3, "losing": losing, "clients": [], "missing": missing });
-            Foresight::from(serde_json::from_value::<Preview>(told).unwrap())
-        };
+        let harmless = json!({
+            "closes": false, "opens": false, "locks_out_anonymous": false, "connected": 3, "losing": 0, "clients": [], "missing": [],
+            "away": { "checked": 2, "complete": true, "losing": 0, "clients": [] },
+        });
+        assert!(Foresight::deserialize(&harmless).unwrap().is_harmless());
         let silent = json!([{ "node": "node3", "error": "does not answer" }]);
-        assert!(foresight(false, 0, json!([])).is_harmless());
-        assert!(!foresight(true, 0, json!([])).is_harmless());
-        assert!(!foresight(false, 1, json!([])).is_harmless());
-        let unknown = foresight(false, 0, silent);
-        assert!(!unknown.is_harmless());
-        assert!(unknown.text().contains("Not known of clients on node3."));
+        for (field, value, told) in [
+            ("/closes", json!(true), "There is no rule yet"),
+            ("/losing", json!(1), "1 of 3 connected clients"),
+            ("/missing", silent, "Not known of clients on node3."),
+            ("/away/losing", json!(1), "1 of 2 clients that are away"),
+            ("/away/complete", json!(false), "Not all clients"),
+        ] {
+            let mut preview = harmless.clone();
+            *preview.pointer_mut(field).unwrap() = value;
+            let foresight = Foresight::deserialize(&preview).unwrap();
+            assert!(!foresight.is_harmless(), "{field}");
+            assert!(foresight.text().contains(told), "{}", foresight.text());
+        }
     }
 }

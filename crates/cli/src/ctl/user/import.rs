@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::path;
 use crate::ctl::import::read_text;
+use crate::ctl::lockout;
 use crate::ctl::question::{can_be_asked, confirm};
 use crate::node_http::{Method, NodeHttp};
 
@@ -95,6 +96,9 @@ impl ImportArgs {
             (false, true) => print!("{}", text_of(&lines)),
             (false, false) => eprint!("{}", text_of(&lines)),
             (true, false) => {}
+        }
+        if taken > 0 && !json {
+            lockout::warn_before_adding_users(node);
         }
         if self.dry_run {
             return Ok(());

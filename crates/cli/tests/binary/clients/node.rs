@@ -15,10 +15,14 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn start() -> Self {
+        Self::start_with(&["--allow-anonymous"])
+    }
+
+    pub(crate) fn start_with(flags: &[&str]) -> Self {
         let data = tempfile::tempdir().unwrap();
         let port = free_ports(4);
-        let mut command = magpie(&["start", "--allow-anonymous", "--data-dir"]);
-        command.arg(data.path());
+        let mut command = magpie(&["start", "--data-dir"]);
+        command.arg(data.path()).args(flags);
         let listeners = ["--mqtt-listen", "--http-listen", "--cluster-listen"];
         for (listen, port) in listeners.into_iter().chain(["--ws-listen"]).zip(port..) {
             command.arg(listen).arg(format!("127.0.0.1:{port}"));

@@ -1,0 +1,68 @@
+//! Whom the chain lets in, as far as that is known without credentials: for operators who ask before they change something.
+
+use magpie_access::Policy;
+use serde::Serialize;
+
+use super::Authenticator;
+
+/// Whether clients without credentials may connect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AnonymousAccess {
+    /// The operator has allowed it.
+    Allowed,
+    /// On loopback, until there is a first user or a first rule.
+    UntilSetUp,
+    /// They are refused.
+    Refused,
+}
+
+/// What becomes of a client that connects with the right credentials for its user name, or without a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Login {
+    /// It is let in; or a token, a certificate or the web service decides.
+    Possible,
+    /// It is let in without its name, since nobody could check that.
+    Nameless,
+    /// Nobody knows the name.
+    UnknownUser,
+    /// It has no name, and needs one.
+    NeedsCredentials,
+}
+
+impl Authenticator {
+    /// Of a listener. `allow_anonymous` and `is_loopback` are as in a [`Request`](super::Request).
+    #[must_use]
+    pub fn anonymous_access(
+        &self,
+        policy: &Policy,
+        allow_anonymous: Option<bool>,
+        is_loopback: bool,
+    ) -> AnonymousAccess {
+        match allow_anonymous {
+            Some(true) => AnonymousAccess::Allowed,
+            None if is_loopback && !self.is_set_up(policy) && policy.is_open() => {
+                AnonymousAccess::UntilSetUp
+            }
+            _ => AnonymousAccess::Refused,
+        }
+    }
+
+    /// What [`authenticate`](Self::authenticate) would say at best.
+    #[must_use]
+    pub fn login(&self, policy: &Policy, user: Option<&str>, anonymous: AnonymousAccess) -> Login {
+        let takes_anonymous = anonymous != AnonymousAccess::Refused;
+        match user {
+            None if takes_anonymous || self.hook.is_some() => Login::Possible,
+            None => Login::NeedsCredentials,
+            Some(name) if self.has_others || policy.user(name).is_some() => Login::Possible,
+            Some(_) if takes_anonymous && !self.is_set_up(policy) => Login::Nameless,
+            Some(_) => Login::UnknownUser,
+        }
+    }
+
+    /// Whether anybody could check credentials.
+    pub(super) const fn is_set_up(&self, policy: &Policy) -> bool {
+        policy.has_users() || self.has_others
+    }
+}
