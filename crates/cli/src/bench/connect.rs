@@ -80,7 +80,11 @@ impl ConnectBenchArgs {
             // What the server does after the last CONNACK belongs to the connections.
             tokio::time::sleep(SETTLE).await;
         }
-        let after = usage()?;
+        let after = match usage() {
+            // A server that is gone has no usage, and the failed connections tell of it.
+            Err(_) if made.failed > 0 => None,
+            after => after?,
+        };
         let lost = match self.hold {
             Some(time) => hold(std::mem::take(&mut made.held), time, interrupt).await,
             None => 0,

@@ -85,10 +85,10 @@ const DRAIN: Duration = Duration::from_secs(10);
 const ENDING_AT_A_TIME: usize = 100;
 
 impl Load {
-    /// Runs the load, until it is done or interrupted, and ends the sessions that it made.
+    /// Runs the load, until it is done, interrupted or loses a connection, and ends the sessions that it made.
     ///
     /// # Errors
-    /// When a connection cannot be made or is lost, or the servers' processes cannot be read.
+    /// When a connection cannot be made, or the servers' processes cannot be read at the start.
     pub(super) async fn run(
         self,
         target: &Target,
@@ -117,23 +117,26 @@ impl Load {
             () = interrupt.wait() => bail!("interrupted while clients connected: nothing was measured"),
         };
         let started = run.sample(&target_args.pids)?;
-        run.watch(args.warmup, "warming up", interrupt).await?;
+        if let Some(failure) = run.failure.take() {
+            return Err(failure);
+        }
+        run.watch(args.warmup, "warming up", interrupt).await;
         let mut before = run.sample(&target_args.pids)?;
-        if interrupt.is_asked() {
+        if interrupt.is_asked() || run.failure.is_some() {
             // The warm-up is all there is.
             before = started;
         } else {
             run.board.set_measuring(true);
-            run.watch(args.duration, "measuring", interrupt).await?;
+            run.watch(args.duration, "measuring", interrupt).await;
             run.board.set_measuring(false);
         }
         let after = run.sample(&target_args.pids)?;
         let was_interrupted = interrupt.is_asked();
         run.stop();
-        run.drain().await?;
+        run.drain().await;
         let deliveries = run.board.deliveries.all()?;
         let acknowledgements = run.board.acknowledgements.all()?;
-        let counts = run.finish().await?;
+        let counts = run.finish().await;
         let (publishers, subscribers) = (self.publishers.len(), self.subscribers.len());
         let report = LoadReport::new(
             self.scenario,
@@ -146,7 +149,7 @@ impl Load {
             &deliveries,
             &acknowledgements,
         );
-        Ok(report.with_interruption(was_interrupted))
+        Ok(report.with_end(was_interrupted, run.failure))
     }
 
     fn hearers(&self, publisher: usize) -> u64 {
@@ -163,7 +166,7 @@ pub(super) struct Sample {
     pub(super) sent: u64,
     pub(super) delivered: u64,
     pub(super) delivered_bytes: u64,
-    /// Of the servers' processes; `None` when none were named.
+    /// Of the servers' processes; `None` when none were named, or one is gone.
     pub(super) servers: Option<Usage>,
     pub(super) generator_cpu: Duration,
 }
@@ -177,6 +180,8 @@ struct Run {
     publishers: JoinSet<anyhow::Result<Infallible>>,
     subscribers: JoinSet<anyhow::Result<Seen>>,
     done: CancellationToken,
+    /// The first thing that went wrong. It ends the run; what was measured until then still counts.
+    failure: Option<anyhow::Error>,
 }
 
 impl Run {
@@ -262,24 +267,21 @@ impl Run {
             publishers,
             subscribers,
             done,
+            failure: None,
         })
     }
 
-    /// Lets the load run until it is interrupted, and says on a terminal how it goes.
-    async fn watch(
-        &mut self,
-        time: Duration,
-        what: &str,
-        interrupt: &Interrupt,
-    ) -> anyhow::Result<()> {
+    /// Lets the load run until it is interrupted or fails, and says on a terminal how it goes.
+    async fn watch(&mut self, time: Duration, what: &str, interrupt: &Interrupt) {
         let end = Instant::now() + time;
         let mut delivered = self.board.delivered.load(Ordering::Relaxed);
         while let left = end.saturating_duration_since(Instant::now())
             && !left.is_zero()
+            && self.failure.is_none()
         {
             let started = Instant::now();
             tokio::select! {
-                rested = self.rest(left.min(Duration::from_secs(1))) => rested?,
+                rested = self.rest(left.min(Duration::from_secs(1))) => self.failure = rested.err(),
                 () = interrupt.wait() => break,
             }
             let now = self.board.delivered.load(Ordering::Relaxed);
@@ -291,7 +293,6 @@ impl Run {
             ));
         }
         show_progress("");
-        Ok(())
     }
 
     /// Waits; ends early when a task fails.
@@ -308,7 +309,8 @@ impl Run {
         }
     }
 
-    fn sample(&self, pids: &[u32]) -> anyhow::Result<Sample> {
+    fn sample(&mut self, pids: &[u32]) -> anyhow::Result<Sample> {
+        let servers = (!pids.is_empty()).then(|| usage_of_all(pids));
         Ok(Sample {
             at: Instant::now(),
             sent: self
@@ -318,7 +320,7 @@ impl Run {
                 .sum(),
             delivered: self.board.delivered.load(Ordering::Relaxed),
             delivered_bytes: self.board.delivered_bytes.load(Ordering::Relaxed),
-            servers: (!pids.is_empty()).then(|| usage_of_all(pids)).transpose()?,
+            servers: servers.and_then(|usage| or_note(usage, &mut self.failure)),
             generator_cpu: usage(std::process::id())?.cpu,
         })
     }
@@ -331,11 +333,11 @@ impl Run {
     }
 
     /// Waits until everything arrived and is acknowledged, or nothing more comes.
-    async fn drain(&mut self) -> anyhow::Result<()> {
+    async fn drain(&mut self) {
         let end = Instant::now() + DRAIN;
         let mut last = (u64::MAX, Instant::now());
-        while Instant::now() < end && !self.is_drained() {
-            self.rest(Duration::from_millis(50)).await?;
+        while Instant::now() < end && !self.is_drained() && self.failure.is_none() {
+            self.failure = self.rest(Duration::from_millis(50)).await.err();
             let delivered = self.board.delivered.load(Ordering::Relaxed);
             if delivered != last.0 {
                 last = (delivered, Instant::now());
@@ -343,7 +345,6 @@ impl Run {
                 break;
             }
         }
-        Ok(())
     }
 
     fn is_drained(&self) -> bool {
@@ -354,7 +355,7 @@ impl Run {
         })
     }
 
-    async fn finish(mut self) -> anyhow::Result<Counts> {
+    async fn finish(&mut self) -> Counts {
         self.publishers.shutdown().await;
         self.done.cancel();
         let mut counts = Counts::default();
@@ -367,7 +368,10 @@ impl Run {
             }
         }
         while let Some(seen) = self.subscribers.join_next().await {
-            let Seen { hears, sequences } = seen.context("a subscriber broke")??;
+            let seen = seen.context("a subscriber broke").and_then(|seen| seen);
+            let Some(Seen { hears, sequences }) = or_note(seen, &mut self.failure) else {
+                continue;
+            };
             for (publisher, sequence) in hears.zip(sequences) {
                 let flow = &self.flows[publisher];
                 // What was refused is not expected.
@@ -378,7 +382,25 @@ impl Run {
                 counts.out_of_order += sequence.out_of_order;
             }
         }
-        Ok(counts)
+        if self.failure.is_some() {
+            // What has not come may be on its way.
+            counts.missing = 0;
+        }
+        counts
+    }
+}
+
+/// The value, or `None` with the error in `failure`, unless an earlier one is there.
+pub(super) fn or_note<T>(
+    outcome: anyhow::Result<T>,
+    failure: &mut Option<anyhow::Error>,
+) -> Option<T> {
+    match outcome {
+        Ok(value) => Some(value),
+        Err(error) => {
+            failure.get_or_insert(error);
+            None
+        }
     }
 }
 

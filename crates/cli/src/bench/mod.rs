@@ -74,6 +74,7 @@ impl BenchArgs {
                     &report,
                     args.target.json,
                     report.kept_promises(),
+                    report.failure.as_deref(),
                     &interrupt,
                 )
             }
@@ -83,6 +84,7 @@ impl BenchArgs {
                     &report,
                     args.target.json,
                     report.kept_promises(),
+                    None,
                     &interrupt,
                 )
             }
@@ -92,13 +94,20 @@ impl BenchArgs {
 
 fn load(plan: scenario::Plan, interrupt: &Interrupt) -> anyhow::Result<ExitCode> {
     let report = runtime(plan.target.threads)?.block_on(plan.run(interrupt))?;
-    print(&report, plan.target.json, report.kept_promises(), interrupt)
+    print(
+        &report,
+        plan.target.json,
+        report.kept_promises(),
+        report.failure.as_deref(),
+        interrupt,
+    )
 }
 
 fn print(
     report: &(impl Display + Serialize),
     json: bool,
     kept_promises: bool,
+    failure: Option<&str>,
     interrupt: &Interrupt,
 ) -> anyhow::Result<ExitCode> {
     if json {
@@ -106,9 +115,12 @@ fn print(
     } else {
         println!("{report}");
     }
+    if let Some(failure) = failure {
+        eprintln!("magpie bench: {failure}");
+    }
     Ok(if interrupt.is_asked() {
         interrupt.exit_code()
-    } else if kept_promises {
+    } else if kept_promises && failure.is_none() {
         ExitCode::SUCCESS
     } else {
         ExitCode::from(1)

@@ -14,10 +14,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
 use super::frame::{Incoming, PublishFrames, next_frame, put_ack};
-use super::load::show_progress;
+use super::load::{or_note, show_progress};
 use super::parse_duration;
 use super::process::{Usage, usage_of_all};
-use super::report::mib;
+use super::report::{early_end, mib};
 use super::sequence::Sequence;
 use super::stamp::Stamp;
 use super::target::{DISCONNECT, Established, Lifetime, Target, TargetArgs};
@@ -66,6 +66,8 @@ pub(super) struct OfflineReport {
     payload_bytes: u32,
     /// Somebody ended it before its time; the figures are those until then.
     interrupted: bool,
+    /// What went wrong and ended it; the figures are those until then, and nothing counts as missing.
+    pub(super) failure: Option<String>,
     published: u64,
     published_per_s: f64,
     drained: u64,
@@ -99,10 +101,10 @@ struct Back {
 }
 
 impl OfflineArgs {
-    /// Runs the bench, until it is done or interrupted, and ends the sessions that it made.
+    /// Runs the bench, until it is done, interrupted or loses a connection, and ends the sessions that it made.
     ///
     /// # Errors
-    /// When a connection cannot be made or is lost while messages are published.
+    /// When the sessions cannot be made.
     pub(super) async fn bench(&self, interrupt: &Interrupt) -> anyhow::Result<OfflineReport> {
         if self.qos == QoS::AtMostOnce {
             bail!("messages of QoS 0 do not wait for anybody: -q 1 or -q 2");
@@ -130,20 +132,20 @@ impl OfflineArgs {
         let away = self.usage()?;
         let started = Instant::now();
         let published = Arc::new(AtomicU64::new(0));
-        tokio::select! {
-            all = self.publish(target, &published) => all?,
-            () = interrupt.wait() => {}
-        }
+        let mut failure = tokio::select! {
+            all = self.publish(target, &published) => all.err(),
+            () = interrupt.wait() => None,
+        };
         let published_s = started.elapsed().as_secs_f64();
-        let waiting = self.usage()?;
+        let waiting = or_note(self.usage(), &mut failure).flatten();
         let started = Instant::now();
-        let backs = if interrupt.is_asked() {
+        let backs = if interrupt.is_asked() || failure.is_some() {
             Vec::new()
         } else {
-            self.come_back(target, interrupt).await?
+            self.come_back(target, interrupt, &mut failure).await
         };
         let drained_s = started.elapsed().as_secs_f64();
-        let after = self.usage()?;
+        let after = or_note(self.usage(), &mut failure).flatten();
         let interrupted = interrupt.is_asked();
         let expected = u64::from(self.messages) * u64::from(self.sessions);
         let sum = |of: fn(&Sequence) -> u64| backs.iter().map(|back| of(&back.sequence)).sum();
@@ -161,13 +163,14 @@ impl OfflineArgs {
             qos: self.qos.into(),
             payload_bytes: self.size,
             interrupted,
+            failure: failure.as_ref().map(|error| format!("{error:#}")),
             published,
             published_per_s: published as f64 / published_s,
             drained: received,
             drained_s,
             drained_per_s: received as f64 / drained_s,
-            // What had not come when it was interrupted may be on its way.
-            missing: if interrupted {
+            // What had not come at an early end may be on its way.
+            missing: if interrupted || failure.is_some() {
                 0
             } else {
                 expected.saturating_sub(received)
@@ -265,12 +268,13 @@ impl OfflineArgs {
         finish(tasks).await
     }
 
-    /// All sessions come back and read what waited for them.
+    /// All sessions come back and read what waited for them. One that cannot connect is a `failure`, and holds up no other.
     async fn come_back(
         &self,
         target: &Arc<Target>,
         interrupt: &Interrupt,
-    ) -> anyhow::Result<Vec<Back>> {
+        failure: &mut Option<anyhow::Error>,
+    ) -> Vec<Back> {
         let end = tokio::time::Instant::now() + self.patience;
         let messages = u64::from(self.messages);
         let mut tasks = JoinSet::new();
@@ -304,10 +308,11 @@ impl OfflineArgs {
             });
         }
         while let Some(back) = tasks.join_next().await {
-            backs.extend(back.context("a session broke")??);
+            let back = back.context("a session broke").and_then(|back| back);
+            backs.extend(or_note(back, failure).flatten());
         }
         show_progress("");
-        Ok(backs)
+        backs
     }
 
     /// Waits until one more connection may be in the making.
@@ -489,11 +494,7 @@ impl fmt::Display for OfflineReport {
             if self.group { "all of them" } else { "each" },
             self.qos,
             self.payload_bytes,
-            if self.interrupted {
-                ", interrupted"
-            } else {
-                ""
-            }
+            early_end(self.interrupted, self.failure.is_some())
         )?;
         writeln!(
             f,

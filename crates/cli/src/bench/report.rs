@@ -93,6 +93,8 @@ pub(super) struct LoadReport {
     measured_s: f64,
     /// Somebody ended it before its time; the figures are those until then.
     interrupted: bool,
+    /// What went wrong and ended it; the figures are those until then, and nothing counts as missing.
+    pub(super) failure: Option<String>,
     sent_per_s: f64,
     delivered: u64,
     delivered_per_s: f64,
@@ -149,6 +151,7 @@ impl LoadReport {
             rate: args.rate,
             measured_s: measured.as_secs_f64(),
             interrupted: false,
+            failure: None,
             sent_per_s: per_s(before.sent, after.sent),
             delivered,
             delivered_per_s: per_s(before.delivered, after.delivered),
@@ -173,9 +176,10 @@ impl LoadReport {
         }
     }
 
-    /// The same, with whether it was ended before its time.
-    pub(super) const fn with_interruption(mut self, interrupted: bool) -> Self {
+    /// The same, with what ended it before its time.
+    pub(super) fn with_end(mut self, interrupted: bool, failure: Option<anyhow::Error>) -> Self {
         self.interrupted = interrupted;
+        self.failure = failure.map(|error| format!("{error:#}"));
         self
     }
 
@@ -223,12 +227,8 @@ impl fmt::Display for LoadReport {
         if let Some(rate) = self.rate {
             write!(f, ", {rate} messages/s wanted")?;
         }
-        let interrupted = if self.interrupted {
-            ", interrupted"
-        } else {
-            ""
-        };
-        writeln!(f, ", {:.1} s{interrupted}", self.measured_s)?;
+        let end = early_end(self.interrupted, self.failure.is_some());
+        writeln!(f, ", {:.1} s{end}", self.measured_s)?;
         writeln!(f, "  sent       {:>12.0} /s", self.sent_per_s)?;
         writeln!(
             f,
@@ -281,6 +281,15 @@ impl fmt::Display for LoadReport {
             "  in all     {sent} sent, {refused} refused, {unacknowledged} not acknowledged, {missing} missing, \
              {duplicates} duplicates, {out_of_order} out of order"
         )
+    }
+}
+
+/// What the first line of a report says of a run that ended before its time.
+pub(super) const fn early_end(interrupted: bool, failed: bool) -> &'static str {
+    match (interrupted, failed) {
+        (_, true) => ", failed (missing messages are not counted)",
+        (true, false) => ", interrupted",
+        (false, false) => "",
     }
 }
 

@@ -1,7 +1,7 @@
 //! The servers under load, and how a bench's connections get there.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -269,7 +269,29 @@ impl Target {
         Ok(())
     }
 
-    /// Ends the sessions under these names, each with a server to ask, so many at a time. One that cannot be ended holds up no other; what is left
+    /// Ends it through the first server that can, from `first` on. Those that failed before come last: a silent one takes long to fail.
+    async fn forget_anywhere(
+        &self,
+        first: usize,
+        name: &str,
+        has_failed: &[AtomicBool],
+    ) -> anyhow::Result<()> {
+        let (mut hosts, doubtful): (Vec<_>, Vec<_>) = (first..first + self.addresses.len())
+            .map(|host| self.any_host(host))
+            .partition(|host| !has_failed[*host].load(Ordering::Relaxed));
+        hosts.extend(doubtful);
+        let mut outcome = Ok(());
+        for host in hosts {
+            outcome = self.forget(host, name).await;
+            has_failed[host].store(outcome.is_err(), Ordering::Relaxed);
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        outcome
+    }
+
+    /// Ends the sessions under these names, each with a server to ask first, so many at a time. One that cannot be ended holds up no other; what is left
     /// is told on standard error, since it is not what was measured.
     pub(super) async fn forget_all(
         &self,
@@ -278,8 +300,13 @@ impl Target {
     ) {
         let (mut ended, mut left) = (0, 0);
         let mut first_failure = None;
+        let has_failed: Vec<_> = self
+            .addresses
+            .iter()
+            .map(|_| AtomicBool::new(false))
+            .collect();
         let mut outcomes = futures::stream::iter(sessions)
-            .map(async |(host, name)| self.forget(host, &name).await)
+            .map(async |(host, name)| self.forget_anywhere(host, &name, &has_failed).await)
             .buffer_unordered(at_a_time);
         while let Some(outcome) = outcomes.next().await {
             if (ended + left) % 256 == 0 {
