@@ -63,8 +63,8 @@ pub(crate) struct ConnectArgs {
         allow_hyphen_values = true
     )]
     pub(crate) password: Option<String>,
-    /// Protocol version: mqttv5 or 5, mqttv311 or 311, mqttv31 or 31; always 5 with -D. When left out: with -x 5; else pub and rr begin with 5, sub
-    /// is 3.1.1
+    /// Protocol version: mqttv5 or 5, mqttv311 or 311, mqttv31 or 31; always 5 with -D. When left out: with -x 5; else pub, rr and sub
+    /// --remove-retained begin with 5, sub is 3.1.1
     #[arg(short = 'V', long, value_name = "VERSION", value_parser = parse_version)]
     protocol_version: Option<ProtocolVersion>,
     /// Keep the session after the connection ended (needs -i)
@@ -121,8 +121,8 @@ pub(crate) struct Session {
     pub(crate) options: Options,
     /// Another version may be tried if the server does not know this one.
     may_be_older: bool,
-    /// The version whose numbers are the exit codes for a refused connection.
-    codes_of: ProtocolVersion,
+    /// The version that the user counts on: it decides the exit code of a refused connection, and what becomes of the will.
+    behaves_as: ProtocolVersion,
 }
 
 impl ConnectArgs {
@@ -190,7 +190,7 @@ impl ConnectArgs {
         Ok(Session {
             options,
             may_be_older,
-            codes_of: if may_be_older {
+            behaves_as: if may_be_older {
                 ProtocolVersion::V3_1_1
             } else {
                 version
@@ -275,7 +275,7 @@ impl ConnectArgs {
     /// Tells an error, and gives the exit code for it.
     pub(crate) fn fail(&self, command: &str, error: &Error, session: &Session) -> ExitCode {
         self.tell(command, error);
-        ExitCode::from(exit_code(error, session.codes_of))
+        ExitCode::from(exit_code(error, session.behaves_as))
     }
 }
 
@@ -291,13 +291,17 @@ impl Session {
                 self.options.version = ProtocolVersion::V3_1_1;
                 Client::connect(self.options.clone()).await
             }
-            outcome => outcome,
+            outcome => {
+                // A server that took this version and closes later is restarting, not old.
+                self.may_be_older &= outcome.is_err();
+                outcome
+            }
         }
     }
 
-    /// The end that a signal or a time limit brings. As with `mosquitto_sub`, the will is published then, if the version can say so.
+    /// The end that a signal or a time limit brings. As with `mosquitto_sub`, the will is published then, if the user asked for version 5.
     pub(crate) fn cut_short(&self, mut disconnect: Disconnect) -> Disconnect {
-        if self.options.will.is_some() && self.options.version == ProtocolVersion::V5 {
+        if self.options.will.is_some() && self.behaves_as == ProtocolVersion::V5 {
             disconnect.reason = ReasonCode::DisconnectWithWill;
         }
         disconnect

@@ -52,7 +52,7 @@ pub(crate) struct SubArgs {
     /// Leave RETAIN as the publisher set it (version 5)
     #[arg(long)]
     retain_as_published: bool,
-    /// Clear the retained messages that arrive; -T excepts some
+    /// Clear the retained messages that arrive; -T excepts some. Exit code 1 if the server refuses
     #[arg(long)]
     remove_retained: bool,
     #[command(flatten)]
@@ -81,9 +81,15 @@ impl SubArgs {
         };
         let properties = Properties::parse(&self.connect.properties)?;
         let has_topics = !(self.filters.is_empty() && self.unsubscribe.is_empty());
+        // Only version 5 tells that a message may not be cleared.
+        let usual = if self.remove_retained {
+            Usual::NewestFirst
+        } else {
+            Usual::V3_1_1
+        };
         let session = self
             .connect
-            .session("magpie-sub", &properties, Usual::V3_1_1, has_topics)?;
+            .session("magpie-sub", &properties, usual, has_topics)?;
         let of_url = self.connect.topic_of_url(has_topics);
         let filters = self.filters.iter().map(String::as_str).chain(of_url);
         let mut subscriber = Subscriber {
@@ -94,13 +100,14 @@ impl SubArgs {
             choice: Choice::new(&self.choice)?,
             output: Output::new(&self.output),
             session,
+            was_refused: false,
         };
         if subscriber.filters.is_empty() && subscriber.unsubscribe.is_empty() {
             anyhow::bail!("no topic: add one with -t, or behind the server in the URL");
         }
         subscriber.session.options.acknowledge = Acknowledge::ByHand;
         let mut was_connected = false;
-        loop {
+        let exit_code = loop {
             let ended = tokio::select! {
                 client = subscriber.session.connect() => match client {
                     Ok(client) => {
@@ -112,8 +119,8 @@ impl SubArgs {
                 stopped = stop.wait() => Ok(Some(stopped)),
             };
             let error = match ended {
-                Ok(None) => return Ok(ExitCode::SUCCESS),
-                Ok(Some(stopped)) => return Ok(self.stopped(stopped, was_connected, &stop)),
+                Ok(None) => break ExitCode::SUCCESS,
+                Ok(Some(stopped)) => break self.stopped(stopped, was_connected, &stop),
                 Err(Failure::Output(error)) => {
                     return Err(error).context("cannot write to standard output");
                 }
@@ -126,9 +133,14 @@ impl SubArgs {
                 .tell("sub", &format_args!("{error}; connecting again"));
             tokio::select! {
                 () = tokio::time::sleep(RECONNECT_WAIT) => {}
-                stopped = stop.wait() => return Ok(self.stopped(stopped, true, &stop)),
+                stopped = stop.wait() => break self.stopped(stopped, true, &stop),
             }
-        }
+        };
+        Ok(if subscriber.was_refused {
+            ExitCode::FAILURE
+        } else {
+            exit_code
+        })
     }
 
     fn stopped(&self, stopped: Stopped, was_connected: bool, stop: &Stop) -> ExitCode {
@@ -184,6 +196,8 @@ struct Subscriber<'a> {
     unsubscribe: Vec<TopicFilter>,
     choice: Choice,
     output: Output<'a>,
+    /// The server refused to clear a retained message.
+    was_refused: bool,
 }
 
 /// What ends a connection's use early.
@@ -282,6 +296,7 @@ impl Subscriber<'_> {
                 incoming = client.next() => incoming?,
                 refused = clearing.next_refused() => {
                     if let Some((topic, error)) = refused {
+                        self.was_refused |= matches!(error, Error::Rejected { .. });
                         let what = format_args!("cannot clear {topic}: {error}");
                         self.args.connect.tell("sub", &what);
                     }
@@ -295,7 +310,8 @@ impl Subscriber<'_> {
                 continue;
             }
             if is_wanted {
-                if self.args.remove_retained && incoming.retain {
+                // With --retain-as-published, the empty message that clears comes back with RETAIN.
+                if self.args.remove_retained && incoming.retain && !incoming.payload.is_empty() {
                     clearing.add(incoming.topic.clone());
                 }
                 if self.choice.is_lucky()

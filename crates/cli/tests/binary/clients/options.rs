@@ -1,5 +1,7 @@
 //! Options that say where, what and how.
 
+use rustix::process::Signal;
+
 use super::node::Node;
 use crate::common::run;
 
@@ -50,6 +52,22 @@ fn retained_messages_are_chosen_and_cleared() {
     node.prints("pub -q 1 -t state/kept -m live");
     assert_eq!(subscriber.end(), Some(0));
     assert_eq!(subscriber.seen, "state/kept kept\n");
+}
+
+#[test]
+fn a_retained_message_that_may_not_be_cleared_is_an_error() {
+    let node = Node::start();
+    node.prints("pub -q 1 -r -t state -m kept");
+    node.prints("ctl acl add allow subscribe state --yes");
+    for version in ["", " -V 5"] {
+        let (code, _, error) = node.run(&format!("sub -t state --remove-retained -C 1{version}"));
+        assert_eq!(code, 1, "{error}");
+        assert!(error.contains("cannot clear state"), "{error}");
+    }
+    let mut subscriber = node.client("sub -t state --remove-retained");
+    subscriber.wait_for("cannot clear state");
+    subscriber.signal(Signal::INT);
+    assert_eq!(subscriber.end(), Some(1), "{}", subscriber.seen);
 }
 
 #[test]
