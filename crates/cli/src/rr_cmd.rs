@@ -45,6 +45,9 @@ pub(crate) struct RrArgs {
     /// Take no message with RETAIN set for the response
     #[arg(short = 'R', long)]
     no_retain: bool,
+    /// The most messages on their way at a time; there is only one
+    #[arg(short = 'M', long, value_name = "COUNT")]
+    max_inflight: Option<u16>,
     #[command(flatten)]
     output: OutputArgs,
     /// Print this help

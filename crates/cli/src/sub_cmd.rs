@@ -55,6 +55,9 @@ pub(crate) struct SubArgs {
     /// Clear the retained messages that arrive; -T excepts some. Exit code 1 if the server refuses
     #[arg(long)]
     remove_retained: bool,
+    /// The most messages of --remove-retained on their way at a time
+    #[arg(short = 'M', long, default_value_t = 100, value_name = "COUNT")]
+    max_inflight: u16,
     #[command(flatten)]
     choice: ChoiceArgs,
     #[command(flatten)]
@@ -290,7 +293,7 @@ impl Subscriber<'_> {
         client: &mut Client,
         stop: &Stop,
     ) -> Result<Option<Stopped>, Failure> {
-        let mut clearing = Clearing::new(client.handle().clone());
+        let mut clearing = Clearing::new(client.handle().clone(), self.args.max_inflight);
         while !self.choice.has_enough() || !clearing.is_done() {
             let incoming = tokio::select! {
                 incoming = client.next() => incoming?,

@@ -11,17 +11,17 @@ pub(super) struct Clearing {
     client: Handle,
     waiting: VecDeque<TopicName>,
     running: JoinSet<(TopicName, Result<(), Error>)>,
+    /// Messages on their way at a time.
+    running_max: usize,
 }
 
-/// Messages on their way at a time.
-const RUNNING_MAX: usize = 100;
-
 impl Clearing {
-    pub(super) fn new(client: Handle) -> Self {
+    pub(super) fn new(client: Handle, running_max: u16) -> Self {
         Self {
             client,
             waiting: VecDeque::new(),
             running: JoinSet::new(),
+            running_max: running_max.max(1).into(),
         }
     }
 
@@ -47,7 +47,7 @@ impl Clearing {
     }
 
     fn start(&mut self) {
-        while self.running.len() < RUNNING_MAX
+        while self.running.len() < self.running_max
             && let Some(topic) = self.waiting.pop_front()
         {
             let client = self.client.clone();

@@ -71,6 +71,14 @@ fn a_retained_message_that_may_not_be_cleared_is_an_error() {
 }
 
 #[test]
+fn all_clients_take_a_limit_of_messages_on_their_way() {
+    let node = Node::start();
+    node.prints("pub -M 5 -q 1 -r -t a -m x");
+    assert_eq!(node.prints("sub -M 5 -t a -C 1 --remove-retained"), "x\n");
+    assert_eq!(node.prints("rr -M 5 -t b -e b -m y"), "y\n");
+}
+
+#[test]
 fn a_request_gets_the_response_that_belongs_to_it() {
     let node = Node::start();
     let mut service = node.client("sub -d -V 5 -q 1 -t ask -C 1 -F %R,%D,%p");
