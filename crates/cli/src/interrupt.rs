@@ -68,6 +68,12 @@ impl Interrupt {
         }
     }
 
+    /// Waits until somebody asks, and then for `time`.
+    pub(crate) async fn wait_and(&self, time: Duration) {
+        self.wait().await;
+        tokio::time::sleep(time).await;
+    }
+
     /// Whether somebody has asked.
     pub(crate) fn is_asked(&self) -> bool {
         self.asked.borrow().is_some()

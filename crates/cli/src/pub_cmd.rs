@@ -1,6 +1,7 @@
 //! `magpie pub`: publish messages from the command line, a file or standard input.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -102,16 +103,26 @@ impl PubArgs {
             let version = session.options.version;
             format!("connected with {version:?}, session present: {session_present}")
         });
-        let mut disconnect = properties.disconnect.clone();
-        let published = tokio::select! {
-            published = self.publish(&client, &topic, payload, &properties) => published.map(Some),
-            () = interrupt.wait() => {
-                disconnect = session.cut_short(disconnect);
-                Ok(None)
-            }
+        // A signal is a usual end of -l, and no failure if all lines are through.
+        let last_wait = if self.stdin_line {
+            LAST_ACKS_WAIT
+        } else {
+            Duration::ZERO
         };
+        let published = tokio::select! {
+            published = self.publish(&client, &topic, payload, &properties, &interrupt) => published,
+            () = interrupt.wait_and(last_wait) => Err(Failure::Interrupted),
+        };
+        let mut disconnect = properties.disconnect.clone();
+        if interrupt.is_asked() {
+            disconnect = session.cut_short(disconnect);
+        }
         let published = match published {
-            Ok(published) => client.disconnect_with(disconnect).await.map(|()| published),
+            Ok(refused) => client
+                .disconnect_with(disconnect)
+                .await
+                .map(|()| Some(refused)),
+            Err(Failure::Interrupted) => client.disconnect_with(disconnect).await.map(|()| None),
             Err(Failure::Client(error)) => Err(error),
             Err(Failure::Input(error)) => return Err(error).context("cannot read standard input"),
         };
@@ -130,6 +141,7 @@ impl PubArgs {
         topic: &TopicName,
         payload: Bytes,
         properties: &Properties,
+        interrupt: &Interrupt,
     ) -> Result<u64, Failure> {
         let mut queue = Queue {
             inflight_max: self.max_inflight.into(),
@@ -141,7 +153,7 @@ impl PubArgs {
         let mut lines = BufReader::new(stdin());
         loop {
             let payload = if self.stdin_line {
-                match next_line(&mut lines).await? {
+                match queue.during(next_line(&mut lines, interrupt)).await?? {
                     Some(line) => line,
                     None => break,
                 }
@@ -163,12 +175,17 @@ impl PubArgs {
             );
             queue.push(queued.await?).await?;
             if !self.repeat_delay.is_zero() && !repeats.is_empty() {
-                tokio::time::sleep(self.repeat_delay).await;
+                queue.during(tokio::time::sleep(self.repeat_delay)).await?;
             }
         }
         Ok(queue.finish().await?)
     }
 }
+
+/// How long -l waits after a signal for the acknowledgements of what it has sent.
+const LAST_ACKS_WAIT: Duration = Duration::from_secs(3);
+/// How long it waits then to see whether input is left: a read that has not ended may be one of a file.
+const LAST_READ_WAIT: Duration = Duration::from_millis(200);
 
 /// Messages that are not acknowledged yet, so that many can be on their way.
 struct Queue<'a> {
@@ -187,6 +204,18 @@ impl Queue<'_> {
         Ok(())
     }
 
+    /// Takes the server's answers as they come, until `other` is done.
+    async fn during<T>(&mut self, other: impl Future<Output = T>) -> Result<T, Error> {
+        let mut other = pin!(other);
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut other => return Ok(done),
+                taken = self.take_first(), if !self.pending.is_empty() => taken?,
+            }
+        }
+    }
+
     async fn finish(mut self) -> Result<u64, Error> {
         while !self.pending.is_empty() {
             self.take_first().await?;
@@ -194,11 +223,14 @@ impl Queue<'_> {
         Ok(self.refused)
     }
 
+    /// Loses nothing when cancelled.
     async fn take_first(&mut self) -> Result<(), Error> {
-        let Some(first) = self.pending.pop_front() else {
+        let Some(first) = self.pending.front_mut() else {
             return Ok(());
         };
-        match first.outcome().await {
+        let outcome = first.await;
+        self.pending.pop_front();
+        match outcome {
             // The others may be welcome.
             Err(error @ (Error::Rejected { .. } | Error::Encode(_))) => {
                 self.connect.tell("pub", &error);
@@ -215,6 +247,8 @@ impl Queue<'_> {
 enum Failure {
     Client(Error),
     Input(std::io::Error),
+    /// A signal came, and messages are not sent or not acknowledged.
+    Interrupted,
 }
 
 impl From<Error> for Failure {
@@ -229,11 +263,24 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// A line without its line feed; `None` at the end.
-async fn next_line(lines: &mut (impl AsyncBufRead + Unpin)) -> std::io::Result<Option<Bytes>> {
+/// A line without its line feed; `None` at the end, and after a signal if no input is left.
+async fn next_line(
+    lines: &mut (impl AsyncBufRead + Unpin),
+    interrupt: &Interrupt,
+) -> Result<Option<Bytes>, Failure> {
     let mut line = Vec::new();
-    if lines.read_until(b'\n', &mut line).await? == 0 {
+    tokio::select! {
+        biased;
+        read = lines.read_until(b'\n', &mut line) => {
+            read?;
+        }
+        () = interrupt.wait_and(LAST_READ_WAIT) => {}
+    }
+    if line.is_empty() {
         return Ok(None);
+    }
+    if interrupt.is_asked() {
+        return Err(Failure::Interrupted);
     }
     if line.ends_with(b"\n") {
         line.pop();

@@ -96,6 +96,7 @@ impl RrArgs {
                 let client = client.insert(session.connect().await?);
                 self.respond(client, Request { payload, ..request }).await
             } => outcome,
+            // Not 0: a script would take the empty output for the response.
             () = interrupt.wait() => Ok(interrupt.exit_code()),
             () = timeout => {
                 self.connect.tell("rr", &"timed out");

@@ -1,6 +1,8 @@
 //! The client as its user sees it: a handle to the task that owns the connection.
 
+use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use magpie_codec::{
@@ -398,9 +400,17 @@ impl Pending {
     /// # Errors
     /// As [`Handle::publish`].
     pub async fn outcome(self) -> Result<ReasonCode, Error> {
-        self.outcome
-            .await
-            .unwrap_or_else(|_| Err(end_reason(&self.ended)))
+        self.await
+    }
+}
+
+/// Its [outcome](Pending::outcome). A wait for `&mut Pending` loses nothing when cancelled.
+impl Future for Pending {
+    type Output = Result<ReasonCode, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let outcome = Pin::new(&mut self.outcome).poll(context);
+        outcome.map(|outcome| outcome.unwrap_or_else(|_| Err(end_reason(&self.ended))))
     }
 }
 

@@ -1,6 +1,7 @@
 //! `pub`, `sub`, `rr` and `bench` as people type them who know `mosquitto_pub`, `mosquitto_sub` and `mosquitto_rr`.
 
 mod ends;
+mod lines;
 mod lost_server;
 pub(crate) mod node;
 mod older_server;
