@@ -84,7 +84,8 @@ enum Command {
 
 /// Every `run` answers the exit code of a command that did its work; an error is one sentence and exit code 1.
 fn main() -> ExitCode {
-    let result = match Cli::parse().command {
+    let words = property::mark_values(std::env::args_os());
+    let result = match Cli::parse_from(words).command {
         Command::Pub(args) => args.run(),
         Command::Sub(args) => args.run(),
         Command::Rr(args) => args.run(),

@@ -1,5 +1,6 @@
 //! Version 5 properties on the command line: `-D COMMAND PROPERTY VALUE`, named as in `mosquitto_pub`.
 
+use std::ffi::OsString;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::str::FromStr;
 
@@ -34,7 +35,7 @@ impl Properties {
             any: !words.is_empty(),
             ..Self::default()
         };
-        let mut words = words.iter().map(String::as_str);
+        let mut words = words.iter().map(|word| word.trim_start_matches(MARK));
         while let Some(command) = words.next() {
             let command = &command.to_lowercase();
             let property = words
@@ -96,11 +97,43 @@ impl Properties {
             ),
             "subscribe" | "unsubscribe" => bail!("the property is not known for this command"),
             _ => {
-                bail!("the commands are connect, publish, will, subscribe, unsubscribe, disconnect")
+                bail!("the commands are {}", COMMANDS.join(", "))
             }
         }
     }
 }
+
+/// Puts a mark before the values of each `-D` in a command line, so that none is taken for an option. clap cannot tell by itself: whether a
+/// fourth word belongs to `-D` depends on the second.
+pub(crate) fn mark_values(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let mut words: Vec<_> = words.into_iter().collect();
+    for at in 0..words.len() {
+        let [option, command, property, rest @ ..] = &mut words[at..] else {
+            break;
+        };
+        // Without a command behind it, it may be the value of another option: `-m -D`.
+        let is_command = COMMANDS.iter().any(|it| command.eq_ignore_ascii_case(it));
+        if !is_command || (option != "-D" && option != "--property") {
+            continue;
+        }
+        let is_pair = property.eq_ignore_ascii_case("user-property");
+        for value in rest.iter_mut().take(if is_pair { 2 } else { 1 }) {
+            *value = OsString::from_iter([MARK.as_ref(), value.as_os_str()]);
+        }
+    }
+    words
+}
+
+/// No word of a command line can hold it.
+const MARK: &str = "\0";
+const COMMANDS: [&str; 6] = [
+    "connect",
+    "publish",
+    "will",
+    "subscribe",
+    "unsubscribe",
+    "disconnect",
+];
 
 fn set_connect(
     connect: &mut ConnectProperties,
@@ -194,6 +227,8 @@ fn add_user(user: &mut UserProperties, name: &str, value: Option<&str>) -> anyho
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
+    use clap::CommandFactory as _;
+
     use super::*;
 
     fn parse(line: &str) -> anyhow::Result<Properties> {
@@ -212,6 +247,19 @@ mod tests {
         assert_eq!(publish.content_type.unwrap(), "text/plain");
         assert_eq!(properties.will_delay_interval_s, 3);
         assert_eq!(properties.subscription_id, Some(9));
+    }
+
+    #[test]
+    fn values_may_begin_with_a_dash() {
+        let line = "magpie pub -m -D -D publish user-property -a -b --property publish content-type --c -t a";
+        let words = mark_values(line.split(' ').map(OsString::from));
+        let matches = crate::Cli::command().try_get_matches_from(words).unwrap();
+        let matches = matches.subcommand_matches("pub").unwrap();
+        let words: Vec<String> = matches.get_many("properties").unwrap().cloned().collect();
+        let publish = Properties::parse(&words).unwrap().publish.unwrap();
+        assert_eq!(publish.user_properties[0].0, "-a");
+        assert_eq!(publish.user_properties[0].1, "-b");
+        assert_eq!(publish.content_type.unwrap(), "--c");
     }
 
     #[test]
