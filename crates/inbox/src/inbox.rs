@@ -108,13 +108,14 @@ impl Inbox {
         if let Some(copies) = self.copies.as_mut().filter(|it| it.come_first()) {
             return copies.next_if(accepts);
         }
-        let delivery = self.batch.pop_front_if(|next| accepts(next.qos))?;
-        self.freed += Weight::of(&delivery);
-        if let Origin::Dealt(deal) = delivery.token.into() {
+        // Looked at in place: moved out first, it is taken apart and put together again, which stalls the processor.
+        let next = self.batch.front().filter(|next| accepts(next.qos))?;
+        self.freed += Weight::of(next);
+        if let Origin::Dealt(deal) = next.token.into() {
             // At once: other tasks ask the queue which deals the client may have.
             queue.with_queue(|queue| queue.deals.as_mut().map(|deals| deals.note_sent(deal)));
         }
-        Some(delivery)
+        self.batch.pop_front()
     }
 
     /// A delivery of QoS 1 or 2 is acknowledged or discarded [MQTT-4.8.2-6], or a deal of QoS 0 is sent.
