@@ -34,14 +34,22 @@ def build():
                           f"git fetch --depth 1 origin {COMMIT}\n{packed.stderr.decode()}")
         subprocess.run(["tar", "-x", "-C", str(sources)], input=packed.stdout, check=True)
         copy_libraries(Path(home, "target", "debug"))
-        # With today's profile, or the libraries would be built again.
-        environment = {"CARGO_PROFILE_DEV_DEBUG": "false", **os.environ, "CARGO_TARGET_DIR": f"{home}/target"}
+        copy_profiles(sources / "Cargo.toml")
+        environment = {**os.environ, "CARGO_TARGET_DIR": f"{home}/target"}
         # With the same features as today's tests. One that runs the binary has it built.
         command = [os.environ.get("CARGO", "cargo"), "test", "--locked", "--workspace", "--no-run", "--test", "start"]
         subprocess.run(command, cwd=sources, env=environment, check=True)
         # Whoever ends this process earlier leaves no half of a binary.
         Path(home, "target", "debug", "magpie").rename(BINARY)
     say(f"built {NAME} in {time.monotonic() - began:.0f} s")
+
+
+def copy_profiles(to: Path) -> None:
+    """Replaces the profiles at the end of a manifest with today's, or the libraries would be built again."""
+    start = "\n[profile."
+    head = to.read_text().partition(start)[0]
+    profiles = (ROOT / "Cargo.toml").read_text().partition(start)[2]
+    to.write_text(head + start + profiles)
 
 
 def copy_libraries(to):
