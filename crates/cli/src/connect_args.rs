@@ -121,8 +121,8 @@ pub(crate) struct Session {
     pub(crate) options: Options,
     /// Another version may be tried if the server does not know this one.
     may_be_older: bool,
-    /// The version that the user counts on: it decides the exit code of a refused connection, and what becomes of the will.
-    behaves_as: ProtocolVersion,
+    /// The version whose numbers are the exit codes for a refused connection.
+    codes_of: ProtocolVersion,
 }
 
 impl ConnectArgs {
@@ -190,7 +190,7 @@ impl ConnectArgs {
         Ok(Session {
             options,
             may_be_older,
-            behaves_as: if may_be_older {
+            codes_of: if may_be_older {
                 ProtocolVersion::V3_1_1
             } else {
                 version
@@ -275,7 +275,7 @@ impl ConnectArgs {
     /// Tells an error, and gives the exit code for it.
     pub(crate) fn fail(&self, command: &str, error: &Error, session: &Session) -> ExitCode {
         self.tell(command, error);
-        ExitCode::from(exit_code(error, session.behaves_as))
+        ExitCode::from(exit_code(error, session.codes_of))
     }
 }
 
@@ -299,9 +299,9 @@ impl Session {
         }
     }
 
-    /// The end that a signal or a time limit brings. As with `mosquitto_sub`, the will is published then, if the user asked for version 5.
+    /// The end that a signal or a time limit brings. As with `mosquitto_sub`, the will is published then, if the version can say so.
     pub(crate) fn cut_short(&self, mut disconnect: Disconnect) -> Disconnect {
-        if self.options.will.is_some() && self.behaves_as == ProtocolVersion::V5 {
+        if self.options.will.is_some() && self.options.version == ProtocolVersion::V5 {
             disconnect.reason = ReasonCode::DisconnectWithWill;
         }
         disconnect

@@ -79,6 +79,12 @@ impl Interrupt {
         self.asked.borrow().is_some()
     }
 
+    /// Whether it was SIGTERM, which a program sends, and not Ctrl-C.
+    pub(crate) fn is_termination(&self) -> bool {
+        let signal = self.asked.borrow().map(i32::from);
+        signal == Some(SignalKind::terminate().as_raw_value())
+    }
+
     /// The exit code of a command whose work was cut short.
     pub(crate) fn exit_code(&self) -> ExitCode {
         let signal = self.asked.borrow().unwrap_or_default();

@@ -103,7 +103,7 @@ impl PubArgs {
             let version = session.options.version;
             format!("connected with {version:?}, session present: {session_present}")
         });
-        // A signal is a usual end of -l, and no failure if all lines are through.
+        // Ctrl-C is a usual end of -l, and no failure if all lines are through.
         let last_wait = if self.stdin_line {
             LAST_ACKS_WAIT
         } else {
@@ -128,6 +128,8 @@ impl PubArgs {
         };
         Ok(match published {
             Ok(None) => interrupt.exit_code(),
+            // A script must not take this for the end of the input.
+            Ok(Some(0)) if interrupt.is_termination() => interrupt.exit_code(),
             Ok(Some(0)) => ExitCode::SUCCESS,
             Ok(Some(_)) => ExitCode::FAILURE,
             Err(error) => self.connect.fail("pub", &error, &session),

@@ -32,13 +32,19 @@ fn a_signal_ends_sub_in_order() {
     assert!(!watcher.seen.contains("gone/311 will"), "{}", watcher.seen);
 }
 
+/// Its will is published, as when the signal kills a client.
 #[test]
 fn a_signal_ends_pub_between_two_messages() {
     let node = Node::start();
-    let mut publisher = node.client("pub -d -q 1 -t a -m x --repeat 1000 --repeat-delay 100");
+    let mut watcher = node.client("sub -d -q 1 -t gone -v");
+    watcher.wait_for("subscribed to gone");
+    let mut publisher = node.client(
+        "pub -d -q 1 -t a -m x --repeat 1000 --repeat-delay 100 --will-topic gone --will-payload will",
+    );
     publisher.wait_for("publishing 1 bytes");
     publisher.signal(Signal::INT);
     assert_eq!(publisher.end(), Some(130), "{}", publisher.seen);
+    watcher.wait_for("gone will");
 }
 
 /// What it measured by then is printed, and no session is left.

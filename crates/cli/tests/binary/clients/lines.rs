@@ -19,14 +19,18 @@ fn a_refusal_is_told_when_it_comes() {
 }
 
 #[test]
-fn a_signal_is_a_failure_only_if_input_is_left() {
+fn only_ctrl_c_with_no_input_left_is_a_good_end() {
     let node = Node::start();
     let mut watcher = node.client("sub -d -q 1 -t a");
     watcher.wait_for("subscribed to a");
-    for (text, expected) in [("one\n", 0), ("one\nhalf a li", 130)] {
+    for (text, signal, expected) in [
+        ("first line\n", Signal::INT, 0),
+        ("first line\nhalf a li", Signal::INT, 130),
+        ("first line\n", Signal::TERM, 143),
+    ] {
         let (mut publisher, _input) = publisher_with(&node, "a", text);
-        watcher.wait_for("one");
-        publisher.signal(Signal::INT);
+        watcher.wait_for("first line");
+        publisher.signal(signal);
         assert_eq!(publisher.end(), Some(expected), "{}", publisher.seen);
     }
 }
