@@ -268,7 +268,7 @@ impl OfflineArgs {
         finish(tasks).await
     }
 
-    /// All sessions come back and read what waited for them. One that cannot connect is a `failure`, and holds up no other.
+    /// All sessions come back and read what waited for them. One that cannot connect, or loses its connection, is a `failure`, and holds up no other.
     async fn come_back(
         &self,
         target: &Arc<Target>,
@@ -296,20 +296,24 @@ impl OfflineArgs {
                 let mut sequence = Sequence::default();
                 let session_present = established.session_present;
                 let reading = read_all(&target, established, messages, &mut sequence);
-                // What is missing then is counted.
-                tokio::select! {
-                    _ = tokio::time::timeout_at(end, reading) => {}
-                    () = interrupt.wait() => {}
-                }
-                anyhow::Ok(Some(Back {
+                let read = tokio::select! {
+                    // What has not come at the end is counted as missing.
+                    read = tokio::time::timeout_at(end, reading) => read.unwrap_or(Ok(())),
+                    () = interrupt.wait() => Ok(()),
+                };
+                let back = Back {
                     session_present,
                     sequence,
-                }))
+                };
+                anyhow::Ok(Some((back, read)))
             });
         }
         while let Some(back) = tasks.join_next().await {
             let back = back.context("a session broke").and_then(|back| back);
-            backs.extend(or_note(back, failure).flatten());
+            if let Some((back, read)) = or_note(back, failure).flatten() {
+                backs.push(back);
+                or_note(read, failure);
+            }
         }
         show_progress("");
         backs
