@@ -28,11 +28,17 @@ impl Row {
         self.fields.first().map(|(name, _)| name.as_str())
     }
 
-    /// An object of JSON; fields of `base` are under its own.
+    /// An object of JSON; fields of `base` are under its own. A field with an object in it gets a name that nobody takes: it is neither
+    /// mistaken for text nor overlooked.
     pub(in crate::ctl) fn of_object(number: usize, object: &Value, base: &Self) -> Self {
         let mut fields = base.fields.clone();
         for (name, value) in object.as_object().into_iter().flatten() {
-            fields.extend(plain(value).map(|value| (head(name), value)));
+            let mut parts = value.as_array().into_iter().flatten();
+            let name = match value.is_object() || parts.any(Value::is_object) {
+                true => format!("nested {}", head(name)),
+                false => head(name),
+            };
+            fields.extend(plain(value).map(|value| (name, value)));
         }
         Self { number, fields }
     }

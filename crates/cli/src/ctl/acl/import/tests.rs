@@ -144,6 +144,11 @@ fn a_rule_about_somebody_never_becomes_one_about_everybody() {
         "5 left out: it names no client id",
     ];
     assert_eq!(told(table), expected);
-    let nested = r#"[{"who": {"username": "ann"}, "topic": "a", "permission": "allow"}]"#;
-    assert_eq!(told(nested), ["1 left out: a rule cannot depend on who"]);
+    let nested = r#"[{"username": {"re": "^a"}, "topic": "a", "permission": "allow"},
+        {"topic": {"eq": "a"}, "permission": "deny"}]"#;
+    let expected = [
+        "1 left out: a rule cannot depend on nested username",
+        "2 left out: it has no topic",
+    ];
+    assert_eq!(told(nested), expected);
 }
