@@ -136,7 +136,8 @@ impl Cluster {
         })
     }
 
-    /// What `look` makes of the sessions in these partitions that are away and that messages can wait for, of at most `limit`. False: there are more.
+    /// What `look` makes of the sessions in these partitions that are away and that messages can wait for, of at most `limit`. False: there
+    /// may be more.
     ///
     /// # Errors
     /// As [`owned_sessions`](Self::owned_sessions).
@@ -154,8 +155,8 @@ impl Cluster {
                 let some: Vec<T> = some.map(|(client, it)| look(client, it)).collect();
                 vec![(some, sessions.next().is_none())]
             });
-            let (found, _) = found.await?;
-            let is_all = found.iter().all(|(_, is_all)| *is_all);
+            let (found, is_fresh) = found.await?;
+            let is_all = is_fresh && found.iter().all(|(_, is_all)| *is_all);
             let found = found.into_iter().flat_map(|(some, _)| some);
             Ok((found.collect(), is_all))
         })

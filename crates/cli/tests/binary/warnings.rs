@@ -75,4 +75,6 @@ fn clients_that_are_away_are_named_with_the_subscription_they_lose() {
     assert!(told.contains("1 of 2 clients that are away"), "{told}");
     let row = told.lines().last().unwrap().split_whitespace();
     assert!(row.eq(["owl", "-", "night/#"]), "{told}");
+    let told = node.prints("ctl acl add allow all $events/# --dry-run");
+    assert!(!told.contains("away"), "{told}");
 }

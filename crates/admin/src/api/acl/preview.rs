@@ -113,9 +113,11 @@ pub(crate) async fn show(
     if !scope.is_all() {
         return changes.answer(&state).await.map(Json);
     }
-    let cluster = formed(&state)?;
-    let (gathered, (away, unseen)) =
-        tokio::join!(ask::all(cluster, &changes), away::ask(cluster, &changes));
+    let (cluster, now) = (formed(&state)?, policy(&state)?);
+    let (gathered, away) = tokio::join!(
+        ask::all(cluster, &changes),
+        away::ask(cluster, &now, &changes)
+    );
     // What is wrong with the change is told as if only this node were asked.
     let mut answers = gathered.answers.into_iter().map(|(node, mut preview)| {
         for client in &mut preview.clients {
@@ -135,7 +137,7 @@ pub(crate) async fn show(
     }
     all.clients.truncate(CLIENTS_MAX);
     all.away = Some(away);
-    ask::add_missing(all.missing.insert(gathered.missing), unseen);
+    all.missing = Some(gathered.missing);
     Ok(Json(all))
 }
 

@@ -1,7 +1,7 @@
 //! What a change of the rules would take from sessions without a connection. A client that comes back without the right to a subscription
 //! loses the messages that waited for it.
 
-use magpie_access::{Policy, Subject};
+use magpie_access::{Effect, Policy, Subject};
 use magpie_cluster::Cluster;
 use magpie_state::partition::StoredSession;
 use magpie_state::{ClientId, PartitionId};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CLIENTS_MAX, Changes};
 use crate::api::{ApiError, formed, policy};
-use crate::ask::{self, Missing, Question};
+use crate::ask::{self, Question};
 use crate::state;
 
 /// Sessions that one node looks at: the answer is due within seconds.
@@ -27,7 +27,7 @@ pub(crate) struct AwayQuestion {
 pub(crate) struct Losses {
     /// Sessions without a connection that were looked at.
     checked: usize,
-    /// False: there are more.
+    /// False: there may be more.
     complete: bool,
     /// How many of them would have no right to a subscription.
     losing: usize,
@@ -43,19 +43,25 @@ struct Loser {
     filter: String,
 }
 
-/// Of the whole cluster, with the nodes that did not answer.
-pub(super) async fn ask(cluster: &Cluster, changes: &Changes) -> (Losses, Vec<Missing>) {
+/// Of the whole cluster.
+pub(super) async fn ask(cluster: &Cluster, now: &Policy, changes: &Changes) -> Losses {
+    let mut all = Losses {
+        checked: 0,
+        complete: true,
+        losing: 0,
+        clients: Vec::new(),
+    };
+    let only_allows = changes.add.iter().all(|rule| rule.effect == Effect::Allow);
+    if only_allows && changes.remove.is_empty() && !now.is_open() {
+        // The usual change, and it takes nothing from anybody.
+        return all;
+    }
     let question = |partitions| AwayQuestion {
         changes: changes.clone(),
         partitions,
     };
     let gathered = ask::of_sessions(cluster, question).await;
-    let mut all = Losses {
-        checked: 0,
-        complete: gathered.missing.is_empty(),
-        losing: 0,
-        clients: Vec::new(),
-    };
+    all.complete = gathered.missing.is_empty();
     for (_, some) in gathered.answers {
         all.checked += some.checked;
         all.complete &= some.complete;
@@ -63,7 +69,7 @@ pub(super) async fn ask(cluster: &Cluster, changes: &Changes) -> (Losses, Vec<Mi
         all.clients.extend(some.clients);
     }
     all.clients.truncate(CLIENTS_MAX);
-    (all, gathered.missing)
+    all
 }
 
 impl Question for AwayQuestion {
@@ -93,7 +99,7 @@ fn loser(now: &Policy, then: &Policy, client: ClientId, session: StoredSession) 
         username: session.owner,
         ..Subject::anonymous(client.0)
     };
-    // The rules of a token are not known before the client is back. The second condition is a deny, which wins over them.
+    // The rules of a token are not known before the client is back. The second condition finds a new deny, which wins over them.
     let is_lost = |filter| {
         let forbids = |policy: &Policy| policy.never_lets_subscribe(&subject, filter);
         (now.may_subscribe(&subject, filter) && !then.may_subscribe(&subject, filter))
