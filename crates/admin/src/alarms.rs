@@ -279,12 +279,14 @@ mod tests {
     fn what_is_down_leaderless_full_or_behind_is_told() {
         let mut status = status();
         status.members[1].state = "down".into();
+        let at_risk = [(Severity::Critical, "node2", "one more may stop")];
+        check(&status, &Watched::default(), "", &at_risk);
         status.groups[1].leader = None;
         status.groups[0].applied = 0;
         status.groups[0].committed = 20_000;
         status.log.space = "soft".into();
         let expected = [
-            (Severity::Critical, "node2", "is down"),
+            (Severity::Critical, "node2", "is down: start it again"),
             (Severity::Critical, "", "Partition 3 has no leader"),
             (Severity::Critical, "node1", "disk"),
             (Severity::Warning, "node1", "20000 log entries behind"),
