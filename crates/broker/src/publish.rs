@@ -350,10 +350,10 @@ impl Publisher {
         let submissions: Vec<_> = groups
             .map(|group| group.into_submission(&self.client, &self.mailbox))
             .collect();
-        // Before anybody else hears of them.
+        // Retained ones are on their way to the partition and to other nodes before anybody here hears of them: a SUBSCRIBE waits for both.
         let room = self.hand_over_retained(cluster, submissions.is_empty());
-        self.deliverer.flush();
         self.forward(cluster);
+        self.deliverer.flush();
         if submissions.is_empty() {
             return room;
         }

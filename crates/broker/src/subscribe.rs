@@ -199,6 +199,7 @@ impl Subscribing {
                         Arc::clone(context.shares),
                         Arc::clone(handle),
                         subscriptions.iter().map(wanted).collect(),
+                        subscriptions.iter().any(context::wants_retained),
                         number,
                     ));
                 }

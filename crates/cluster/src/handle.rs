@@ -18,6 +18,7 @@ use crate::answerer::Questions;
 use crate::fatal::FatalSwitch;
 use crate::groups::{CONTROL, Groups};
 use crate::leaders::Leaders;
+use crate::link::arrival::Arrivals;
 use crate::link::{Links, Targets};
 use crate::membership::Membership;
 use crate::newest::Newest;
@@ -49,6 +50,7 @@ pub(crate) struct Subsystems {
     pub(crate) tls: Option<Arc<NodeTls>>,
     pub(crate) routes: Routes,
     pub(crate) links: Links,
+    pub(crate) arrivals: Arrivals,
     pub(crate) identity: Arc<Identity>,
     pub(crate) interest: Interest,
     /// What exists once the number of partitions is known.

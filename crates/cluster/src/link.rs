@@ -4,6 +4,7 @@
 //! What is not acknowledged is sent again when a broken link returns, so that at QoS 1 and 2 nothing is lost or doubled while both nodes
 //! live. [`sender`] is one end, `link_service.rs` the other.
 
+pub(crate) mod arrival;
 pub(crate) mod frame;
 mod sender;
 
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use magpie_codec::QoS;
 use magpie_state::NodeId;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 use tokio_util::sync::CancellationToken;
 
@@ -41,6 +42,8 @@ struct LinkPool {
     queue_bytes: usize,
     deadline: Duration,
     links: Mutex<HashMap<NodeId, LinkQueue>>,
+    /// Read while retained messages are put on the links. A flush waits for that: one node may deliver them before the next one's link has them.
+    queuing_retained: RwLock<()>,
     stop: CancellationToken,
 }
 
@@ -67,6 +70,7 @@ impl Links {
                 queue_bytes,
                 deadline,
                 links: Mutex::default(),
+                queuing_retained: RwLock::default(),
                 stop,
             }),
         }
@@ -84,6 +88,8 @@ impl Links {
                 done: Mutex::new(Some(done)),
             })
         });
+        let has_retained = messages.iter().any(|(message, _)| message.retain);
+        let queuing = has_retained.then(|| self.inner.queuing_retained.read());
         for (node, burst) in encode_by_node(&messages) {
             for qos in self.queue(node).push(burst, pending.as_ref()) {
                 count_dropped(if qos == QoS::AtMostOnce { "0" } else { "1" }, 1);
@@ -92,8 +98,18 @@ impl Links {
                 }
             }
         }
+        drop(queuing);
         if let Some(pending) = &pending {
             pending.settle(DirectOutcome::Received);
+        }
+    }
+
+    /// Resolves when a node has taken the retained messages that were sent to it before the call, or its link has ended.
+    pub(crate) async fn flush_retained(&self, node: NodeId) {
+        drop(self.inner.queuing_retained.write());
+        let link = self.inner.links.lock().get(&node).cloned();
+        if let Some(link) = link {
+            link.flush_retained().await;
         }
     }
 
@@ -150,7 +166,9 @@ fn encode_by_node(messages: &[(Direct, Targets)]) -> BTreeMap<NodeId, Burst> {
             } else {
                 encode()
             };
-            bursts.entry(node).or_default().push((message.qos, bytes));
+            let burst = bursts.entry(node).or_default();
+            burst.messages.push((message.qos, bytes));
+            burst.has_retained |= message.retain;
         }
     }
     bursts

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::handle::Cluster;
+use crate::link::arrival::ARRIVED_WITHIN;
 use crate::link::frame;
 use crate::membership::Membership;
 use crate::rpc::Peer;
@@ -160,5 +161,19 @@ impl proto::links_server::Links for LinkService {
     ) -> Result<Response<proto::SettleRetainedReply>, Status> {
         let settled = self.cluster.serve_settle(request.into_inner()).await?;
         Ok(Response::new(settled))
+    }
+
+    async fn flush_retained(
+        &self,
+        request: Request<proto::FlushRetainedRequest>,
+    ) -> Result<Response<proto::FlushRetainedReply>, Status> {
+        let peer = Peer::of(&request)?;
+        let flushing = self.cluster.inner.links.flush_retained(peer.node);
+        match tokio::time::timeout(ARRIVED_WITHIN, flushing).await {
+            Ok(()) => Ok(Response::new(proto::FlushRetainedReply {})),
+            Err(_) => Err(Status::deadline_exceeded(
+                "retained messages are still on the link to the caller",
+            )),
+        }
     }
 }

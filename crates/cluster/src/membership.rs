@@ -267,6 +267,19 @@ impl Membership {
         life == self.life() || self.inner.peers.is_reachable(life, age)
     }
 
+    /// The other members that answered lately.
+    pub(crate) fn reachable_others(&self) -> Vec<NodeId> {
+        let this_node = self.life().node;
+        self.state(|state| {
+            let lives = state.members().values().map(|member| NodeLife {
+                node: member.id,
+                incarnation: member.incarnation,
+            });
+            let others = lives.filter(|life| life.node != this_node && self.is_reachable(*life));
+            others.map(|life| life.node).collect()
+        })
+    }
+
     /// Whether a node may lead a partition: by the placement it has a replica or, while replicas move, it says that it still has one.
     pub(crate) fn may_lead(&self, partition: PartitionId, node: NodeId) -> bool {
         let is_placed = self.state(|state| {

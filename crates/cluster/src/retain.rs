@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::future::join_all;
 use magpie_codec::{TopicFilter, TopicName};
-use magpie_state::{NodeId, NodeLife, PartitionId};
+use magpie_state::{NodeId, PartitionId};
 use tonic::{Request, Status};
 
 use crate::handle::Cluster;
@@ -70,6 +70,12 @@ impl Cluster {
         })
     }
 
+    /// Waits until this node has delivered the retained messages of the direct class that other nodes sent before this call. A subscription that
+    /// begins afterwards gets them as retained ones only.
+    pub fn retained_arrived(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.inner.arrivals.wait())
+    }
+
     /// Waits until the messages are kept that match, that nobody waits for, and that any node took before this call. Gives for the partitions
     /// concerned an index that is not below them. A node that cannot be reached is left out: what it has may be lost.
     pub fn settle_retained<'a>(
@@ -83,19 +89,7 @@ impl Cluster {
                 .collect();
             partitions.sort_unstable();
             partitions.dedup();
-            let others: Vec<NodeId> = self.inner.membership.state(|state| {
-                let members = state.members().values().filter(|member| {
-                    let incarnation = member.incarnation;
-                    let node = member.id;
-                    self.inner
-                        .membership
-                        .is_reachable(NodeLife { node, incarnation })
-                });
-                let others = members.map(|member| member.id);
-                others
-                    .filter(|node| *node != self.inner.life.node)
-                    .collect()
-            });
+            let others = self.inner.membership.reachable_others();
             let here = self.settle_here(&partitions, filters);
             let elsewhere = others
                 .into_iter()

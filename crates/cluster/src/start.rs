@@ -24,6 +24,7 @@ use crate::identity_file::IdentityFile;
 use crate::inspect;
 use crate::leaders::Leaders;
 use crate::link::Links;
+use crate::link::arrival::Arrivals;
 use crate::link_service::LinkService;
 use crate::membership::{Membership, MembershipParts};
 use crate::newest::Newest;
@@ -173,6 +174,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         inner: OpaqueArc::new(Subsystems {
             life,
             tls,
+            arrivals: Arrivals::start(membership.clone(), channels.clone(), stop.clone()),
             routes: Routes::start(
                 life,
                 membership.clone(),

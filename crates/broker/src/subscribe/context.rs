@@ -189,7 +189,7 @@ fn ends_of(indexes: &[(PartitionId, u64)]) -> Vec<(PartitionId, Position)> {
 }
 
 /// [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11], [MQTT-3.3.1-6 v3.1.1]; a shared subscription gets none [section 4.8.2].
-fn wants_retained(subscription: &Subscription) -> bool {
+pub(super) fn wants_retained(subscription: &Subscription) -> bool {
     !subscription.filter.is_shared()
         && match subscription.options.retain_handling {
             RetainHandling::Send => true,

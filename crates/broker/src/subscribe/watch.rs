@@ -29,14 +29,21 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// A filter to be watched, and the options of its subscription.
 pub(crate) type FilterToWatch = (TopicFilter, SubscriptionOptions);
 
+/// For the SUBSCRIBE with this number. If it `wants_retained` messages, those that are on their way to this node must not reach it as live ones.
 pub(super) async fn watch_all(
     cluster: Cluster,
     shares: Arc<Shares>,
     handle: Arc<Handle>,
     filters: Vec<FilterToWatch>,
+    wants_retained: bool,
     number: u32,
 ) {
-    let watched = watch_some(&cluster, &shares, &handle, &filters).await;
+    let arrived = async {
+        if wants_retained {
+            cluster.retained_arrived().await;
+        }
+    };
+    let (watched, ()) = tokio::join!(watch_some(&cluster, &shares, &handle, &filters), arrived);
     if let Err(Post::Watched { watched, .. }) =
         handle.mailbox.post(Post::Watched { number, watched })
     {

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use magpie_codec::QoS;
 use magpie_state::NodeId;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -34,7 +34,11 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 const DEADLINES_EVERY: Duration = Duration::from_millis(200);
 
 /// Encoded messages that are queued together, in order.
-pub(super) type Burst = Vec<(QoS, Bytes)>;
+#[derive(Default)]
+pub(super) struct Burst {
+    pub(super) messages: Vec<(QoS, Bytes)>,
+    pub(super) has_retained: bool,
+}
 
 /// Messages for one node. Cheap to clone.
 #[derive(Clone)]
@@ -49,6 +53,8 @@ struct PeerLink {
     deadline: Duration,
     queue: Mutex<Queue>,
     more: Notify,
+    /// [`Queue::taken`], for those who wait for it.
+    taken: watch::Sender<u64>,
     stop: CancellationToken,
 }
 
@@ -59,6 +65,10 @@ struct Queue {
     first: u64,
     /// The other side has said where it is.
     is_agreed: bool,
+    /// How many were acknowledged. Unlike `first`, it never jumps.
+    taken: u64,
+    /// When so many are acknowledged, no retained message is left.
+    retained_until: u64,
     bytes: usize,
     closed: bool,
 }
@@ -88,6 +98,7 @@ impl LinkQueue {
             deadline,
             queue,
             more: Notify::new(),
+            taken: watch::Sender::new(0),
             stop,
         };
         let link = Self {
@@ -102,7 +113,7 @@ impl LinkQueue {
         let mut dropped = Vec::new();
         let mut queue = self.inner.queue.lock();
         let at = Instant::now();
-        for (qos, bytes) in burst {
+        for (qos, bytes) in burst.messages {
             let weight = weight(&bytes);
             if queue.closed || queue.bytes + weight > self.inner.bytes_max {
                 dropped.push(qos);
@@ -112,9 +123,20 @@ impl LinkQueue {
             let pending = pending.cloned();
             queue.messages.push_back(Queued { bytes, at, pending });
         }
+        if burst.has_retained {
+            queue.retained_until = queue.taken + queue.messages.len() as u64;
+        }
         drop(queue);
         self.inner.more.notify_one();
         dropped
+    }
+
+    /// Resolves when the retained messages are acknowledged that are queued now, or the link has ended.
+    pub(super) async fn flush_retained(&self) {
+        let until = self.inner.queue.lock().retained_until;
+        let mut taken = self.inner.taken.subscribe();
+        let flushed = taken.wait_for(|taken| *taken >= until);
+        self.inner.stop.run_until_cancelled(flushed).await;
     }
 
     pub(super) fn depth(&self) -> usize {
@@ -215,8 +237,10 @@ impl LinkQueue {
             };
             queue.bytes -= weight(&queued.bytes);
             queue.first += 1;
+            queue.taken += 1;
             settled.extend(queued.pending);
         }
+        self.inner.taken.send_replace(queue.taken);
         drop(queue);
         settled
             .into_iter()
@@ -283,6 +307,9 @@ fn weight(bytes: &Bytes) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
+    use futures::FutureExt;
     use magpie_state::PartitionId;
 
     use super::*;
@@ -294,13 +321,17 @@ mod tests {
         let (room, stop) = (2 * FRAME_BYTES, CancellationToken::new());
         let link = LinkQueue::start(NodeId(2), peer.channels, room, Duration::MAX, stop);
         let large = Bytes::from(vec![b'x'; FRAME_BYTES + 1]);
-        let burst = vec![
+        let messages = vec![
             (QoS::AtLeastOnce, "a".into()),
             (QoS::AtLeastOnce, "b".into()),
             (QoS::AtLeastOnce, large.clone()),
             (QoS::ExactlyOnce, large.clone()),
             (QoS::AtLeastOnce, "c".into()),
         ];
+        let burst = Burst {
+            messages,
+            has_retained: false,
+        };
         assert_eq!(link.push(burst, None), [QoS::ExactlyOnce]);
         let frame = |next| {
             let frame = link.inner.queue.lock().frame(next);
@@ -311,6 +342,40 @@ mod tests {
         assert_eq!(frame(4), (4, 1, "c".into()));
         link.acknowledge(1);
         assert_eq!(frame(0), (2, 1, "b".into()), "after the link broke");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flush_waits_for_the_retained_messages_before_it_and_for_no_others() {
+        let peer = SilentLeader::of(PartitionId(0));
+        let stop = CancellationToken::new();
+        let link = LinkQueue::start(NodeId(2), peer.channels, usize::MAX, Duration::MAX, stop);
+        let push = |has_retained| {
+            let messages = vec![(QoS::AtMostOnce, "a".into())];
+            let burst = Burst {
+                messages,
+                has_retained,
+            };
+            link.push(burst, None);
+        };
+        push(false);
+        assert!(link.flush_retained().now_or_never().is_some());
+
+        push(true);
+        push(false);
+        let mut flushing = pin!(link.flush_retained());
+        assert!(flushing.as_mut().now_or_never().is_none());
+        push(true);
+        // The numbers go on from those of an earlier link.
+        link.inner.queue.lock().agree(100);
+        link.acknowledge(101);
+        assert!(flushing.as_mut().now_or_never().is_none());
+        link.acknowledge(102);
+        assert!(flushing.now_or_never().is_some());
+
+        let mut flushing = pin!(link.flush_retained());
+        assert!(flushing.as_mut().now_or_never().is_none());
+        link.close(DirectOutcome::Received);
+        assert!(flushing.now_or_never().is_some());
     }
 
     /// Else the other side would take all that comes for repeats: as when a node restarts, is told the numbers by the link to its former life, and

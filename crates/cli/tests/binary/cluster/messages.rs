@@ -218,42 +218,61 @@ async fn nothing_is_missed_that_is_published_right_after_the_suback() {
     }
 }
 
-/// A message of QoS 0 is delivered before any disk has it. Whoever heard of a retained one finds it all the same, on every node; and no older
-/// one comes back.
+/// A message of QoS 0 is delivered before any disk has it, and before every node has it. Whoever heard of a retained one finds it all the same, on
+/// every node: once, with RETAIN, and without an older one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retained_message_that_somebody_heard_of_is_there_on_every_node() {
     let cluster = Cluster::shared().await;
-    let mut clients = Vec::new();
-    for node in &cluster.nodes {
-        clients.push(node.client(ProtocolVersion::V5).await);
+    let (mut writers, mut listeners, mut sinks) = (Vec::new(), Vec::new(), Vec::new());
+    for (number, node) in cluster.nodes.iter().enumerate() {
+        writers.push(node.client(ProtocolVersion::V5).await);
+        let listener = node.client(ProtocolVersion::V5).await;
+        let subscribed = listener.subscribe("state/#", QoS::AtMostOnce).await;
+        subscribed.unwrap();
+        listeners.push(listener);
+        let sink = node.client(ProtocolVersion::V5).await;
+        let subscribed = sink.subscribe(format!("ballast/{number}"), QoS::AtMostOnce);
+        subscribed.await.unwrap();
+        sinks.push(sink);
     }
-    for round in 0..42 {
+    reached(&cluster.nodes, &["state/probe"], &mut listeners).await;
+    for round in 0..36 {
         let topic = format!("state/{}", round % 7);
-        let [writer, live, late] = [0, 1, 2].map(|at| (round + at) % 3);
-        let mut live = cluster.nodes[live].client(ProtocolVersion::V5).await;
-        live.subscribe(topic.as_str(), QoS::AtMostOnce)
-            .await
-            .unwrap();
+        let [writer, listener, late] = [0, 1, 2].map(|at| (round + at) % 3);
+        let writer = &writers[writer];
+        let mut subscriber = cluster.nodes[late].client(ProtocolVersion::V5).await;
+        if round % 4 < 2 {
+            // The link to the subscriber's node is busy, so the listener's node is ahead of it.
+            for _ in 0..8 {
+                let (topic, ballast) = (format!("ballast/{late}"), vec![0; 250_000]);
+                let sent = writer.publish(topic, ballast, QoS::AtMostOnce, false, None);
+                sent.await.unwrap();
+            }
+        }
+        let [older, newer] = ["older", "newer"].map(|age| format!("{round} {age}"));
+        for payload in [&older, &newer] {
+            let sent = writer.publish(topic.as_str(), payload.clone(), QoS::AtMostOnce, true, None);
+            sent.await.unwrap();
+        }
+        while text(&take(&mut listeners[listener], 1).await[0]) != newer {}
+
         let filter = [topic.as_str(), "state/#"][round % 2];
-        for payload in ["older", "newer"] {
-            let payload = format!("{round} {payload}");
-            clients[writer]
-                .publish(topic.as_str(), payload.clone(), QoS::AtMostOnce, true, None)
-                .await
-                .unwrap();
-            while text(&take(&mut live, 1).await[0]) != payload {}
+        let subscribed = subscriber.subscribe(filter, QoS::AtLeastOnce).await;
+        subscribed.unwrap();
+        // It takes the same link: nothing of this round comes after it.
+        let sent = writer.publish(topic.as_str(), "end", QoS::AtMostOnce, false, None);
+        sent.await.unwrap();
+        let mut got = Vec::new();
+        loop {
+            let message = take(&mut subscriber, 1).await.remove(0);
+            match text(&message) {
+                _ if message.topic.as_str() != topic => {}
+                end if end == "end" => break,
+                payload => got.push((payload, message.retain)),
+            }
         }
-        let late = &mut clients[late];
-        late.subscribe(filter, QoS::AtLeastOnce).await.unwrap();
-        let mut found = take(late, 1).await.remove(0);
-        // One that was just on its way to this node may come before.
-        while found.topic.as_str() != topic || !found.retain {
-            found = take(late, 1).await.remove(0);
-        }
-        assert_eq!(text(&found), format!("{round} newer"));
-        let filter = filter.try_into().unwrap();
-        late.unsubscribe(vec![filter]).await.unwrap();
-        while late.try_next().is_some() {}
+        assert_eq!(got, [(newer, true)], "round {round}");
+        while sinks[late].try_next().is_some() {}
     }
 }
 
