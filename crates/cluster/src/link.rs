@@ -42,7 +42,7 @@ struct LinkPool {
     queue_bytes: usize,
     deadline: Duration,
     links: Mutex<HashMap<NodeId, LinkQueue>>,
-    /// Read while retained messages are put on the links. A flush waits for that: one node may deliver them before the next one's link has them.
+    /// Read-locked while retained messages are put on the links. A flush waits for that: one node may deliver them before the next one's link has them.
     queuing_retained: RwLock<()>,
     stop: CancellationToken,
 }
@@ -88,9 +88,10 @@ impl Links {
                 done: Mutex::new(Some(done)),
             })
         });
-        let has_retained = messages.iter().any(|(message, _)| message.retain);
+        let bursts = encode_by_node(&messages);
+        let has_retained = bursts.values().any(|burst| burst.has_retained);
         let queuing = has_retained.then(|| self.inner.queuing_retained.read());
-        for (node, burst) in encode_by_node(&messages) {
+        for (node, burst) in bursts {
             for qos in self.queue(node).push(burst, pending.as_ref()) {
                 count_dropped(if qos == QoS::AtMostOnce { "0" } else { "1" }, 1);
                 if let Some(pending) = &pending {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use magpie_state::{NodeId, NodeLife, PartitionId};
+use magpie_state::{NodeId, PartitionId};
 use tonic::{Request, Status};
 
 use crate::handle::Cluster;
@@ -15,20 +15,8 @@ const PASSED_WITHIN: Duration = Duration::from_millis(200);
 impl Cluster {
     /// Returns when what `partition` committed up to `index` is in the mailboxes of all nodes that answer, at the latest after 200 ms.
     pub(crate) async fn passed_everywhere(&self, partition: PartitionId, index: u64) {
-        let membership = &self.inner.membership;
-        let members: Vec<NodeLife> = membership.state(|state| {
-            let members = state.members().values();
-            let lives = members.map(|member| NodeLife {
-                node: member.id,
-                incarnation: member.incarnation,
-            });
-            lives.collect()
-        });
-        let ours = self.node_id();
-        let others = members
-            .into_iter()
-            .filter(|it| it.node != ours && membership.is_reachable(*it));
-        let others = others.map(|it| self.passed_there(it.node, partition, index));
+        let others = self.inner.membership.reachable_others().into_iter();
+        let others = others.map(|node| self.passed_there(node, partition, index));
         let passed = futures::future::join(
             self.passed_here(partition, index),
             futures::future::join_all(others),

@@ -52,8 +52,8 @@ impl Cluster {
         self.parts().newest[usize::from(partition.0)].precede(topic);
     }
 
-    /// Notes a retained message of the direct class that its client waits for. To be kept until its submission is answered: a SUBSCRIBE on any
-    /// node waits for that, if the topic matches.
+    /// Notes a retained message that is delivered the direct way. To be kept until its submission is answered, or until it is given to
+    /// [`retain`](Self::retain): a SUBSCRIBE on any node waits for that, if the topic matches.
     #[must_use]
     pub fn retaining(&self, partition: PartitionId, topic: &TopicName) -> Retaining {
         self.parts().newest[usize::from(partition.0)].note(topic)
@@ -73,7 +73,10 @@ impl Cluster {
     /// Waits until this node has delivered the retained messages of the direct class that other nodes sent before this call. A subscription that
     /// begins afterwards gets them as retained ones only.
     pub fn retained_arrived(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.inner.arrivals.wait())
+        Box::pin(async move {
+            let others = self.inner.membership.reachable_others();
+            self.inner.arrivals.wait(&others).await;
+        })
     }
 
     /// Waits until the messages are kept that match, that nobody waits for, and that any node took before this call. Gives for the partitions

@@ -174,7 +174,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         inner: OpaqueArc::new(Subsystems {
             life,
             tls,
-            arrivals: Arrivals::start(membership.clone(), channels.clone(), stop.clone()),
+            arrivals: Arrivals::new(channels.clone(), stop.clone()),
             routes: Routes::start(
                 life,
                 membership.clone(),

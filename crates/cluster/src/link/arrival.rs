@@ -2,75 +2,86 @@
 //!
 //! Other nodes may have delivered such a message already. A subscription that began before it arrives would get it as a live one: without RETAIN,
 //! and perhaps with older ones of its topic behind the retained copy. So a SUBSCRIBE lets them arrive first. All SUBSCRIBEs that wait at the
-//! same time share one call to each node.
+//! same time share one call to each node; that is why the call names no filters.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use futures::future::join_all;
 use magpie_state::NodeId;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::membership::Membership;
 use crate::proto;
 use crate::rpc::Channels;
 
 /// What has not arrived by then is waited for no longer.
 pub(crate) const ARRIVED_WITHIN: Duration = Duration::from_secs(2);
-/// Those that wait for the next round of calls; more wait to be queued.
+/// Those that wait for the next call to a node; more wait to be queued.
 const WAITING_MAX: usize = 4096;
+
+/// Those that wait for the next call to one node.
+type Waiting = mpsc::Sender<oneshot::Sender<()>>;
 
 /// Has the other nodes flush their links to this one.
 pub(crate) struct Arrivals {
-    waiting: mpsc::Sender<oneshot::Sender<()>>,
+    channels: Channels,
+    /// Each node is called by a task of its own, so that a silent one holds up no call to another.
+    waiting: Mutex<HashMap<NodeId, Waiting>>,
+    stop: CancellationToken,
 }
 
 impl Arrivals {
-    pub(crate) fn start(
-        membership: Membership,
-        channels: Channels,
-        stop: CancellationToken,
-    ) -> Self {
-        let (waiting, come) = mpsc::channel(WAITING_MAX);
-        crate::task::spawn(async move {
-            stop.run_until_cancelled(run(membership, channels, come))
-                .await;
-        });
-        Self { waiting }
-    }
-
-    /// Resolves when the retained messages are in the mailboxes that were on a link to this node before the call.
-    pub(crate) async fn wait(&self) {
-        let arriving = async {
-            let (arrived, arrival) = oneshot::channel();
-            self.waiting.send(arrived).await.ok()?;
-            arrival.await.ok()
-        };
-        // They come all the same, later.
-        let _ = timeout(ARRIVED_WITHIN, arriving).await;
-    }
-}
-
-async fn run(
-    membership: Membership,
-    channels: Channels,
-    mut come: mpsc::Receiver<oneshot::Sender<()>>,
-) {
-    let mut round = Vec::new();
-    while come.recv_many(&mut round, WAITING_MAX).await > 0 {
-        let others = membership.reachable_others().into_iter();
-        join_all(others.map(|node| flush_at(&channels, node))).await;
-        for arrived in round.drain(..) {
-            // Whoever waited may have given up.
-            let _ = arrived.send(());
+    pub(crate) fn new(channels: Channels, stop: CancellationToken) -> Self {
+        Self {
+            channels,
+            waiting: Mutex::default(),
+            stop,
         }
     }
+
+    /// Resolves when the retained messages that these nodes sent before the call are in the mailboxes, or after [`ARRIVED_WITHIN`].
+    pub(crate) async fn wait(&self, nodes: &[NodeId]) {
+        let flushes = self.waiting_for(nodes).into_iter().map(async |waiting| {
+            let (tell, flushed) = oneshot::channel();
+            waiting.send(tell).await.ok()?;
+            flushed.await.ok()
+        });
+        // They come all the same, later.
+        let _ = timeout(ARRIVED_WITHIN, join_all(flushes)).await;
+    }
+
+    /// Starts the tasks of new nodes, and ends those of nodes that are not among these.
+    fn waiting_for(&self, nodes: &[NodeId]) -> Vec<Waiting> {
+        let mut waiting = self.waiting.lock();
+        waiting.retain(|node, _| nodes.contains(node));
+        let of = |&node| {
+            let entry = waiting.entry(node);
+            entry.or_insert_with(|| self.start(node)).clone()
+        };
+        nodes.iter().map(of).collect()
+    }
+
+    fn start(&self, node: NodeId) -> Waiting {
+        let (waiting, come) = mpsc::channel(WAITING_MAX);
+        let calling = call(node, self.channels.clone(), come);
+        crate::task::spawn(self.stop.clone().run_until_cancelled_owned(calling));
+        waiting
+    }
 }
 
-/// A node that fails, is silent, or does not know the call is not waited for.
-async fn flush_at(channels: &Channels, node: NodeId) {
-    let mut client = proto::links_client::LinksClient::new(channels.forwarding(node));
-    let flushing = client.flush_retained(proto::FlushRetainedRequest {});
-    let _ = timeout(ARRIVED_WITHIN, flushing).await;
+async fn call(node: NodeId, channels: Channels, mut come: mpsc::Receiver<oneshot::Sender<()>>) {
+    let mut round = Vec::new();
+    while come.recv_many(&mut round, WAITING_MAX).await > 0 {
+        let mut client = proto::links_client::LinksClient::new(channels.forwarding(node));
+        let flushing = client.flush_retained(proto::FlushRetainedRequest {});
+        // A node that fails, or does not know the call, is not asked again for these.
+        let _ = timeout(ARRIVED_WITHIN, flushing).await;
+        for tell in round.drain(..) {
+            // Whoever waited may have given up.
+            let _ = tell.send(());
+        }
+    }
 }

@@ -131,7 +131,7 @@ impl LinkQueue {
         dropped
     }
 
-    /// Resolves when the retained messages are acknowledged that are queued now, or the link has ended.
+    /// Resolves when the retained messages queued now are acknowledged, or the link has ended.
     pub(super) async fn flush_retained(&self) {
         let until = self.inner.queue.lock().retained_until;
         let mut taken = self.inner.taken.subscribe();
