@@ -43,7 +43,7 @@ pub(crate) struct Scan {
     /// The last topic that was read in the present partition.
     after: Option<TopicName>,
     /// In a restored session: what an earlier connection has sent.
-    sent: Option<Arc<HashSet<Origin>>>,
+    sent: Arc<HashSet<Origin>>,
     /// See [`RetainedRead::require`].
     required: Arc<[(PartitionId, u64)]>,
 }
@@ -126,9 +126,11 @@ impl RetainedRead {
             let origin = Origin::Retained(partition, item.position);
             let is_newer = item.position > upto;
             let comes_by_lane = is_newer && !is_direct;
-            // Nobody has noted whether one of QoS 0 was sent, and it comes at most once.
-            let was_sent = (scan.sent.as_ref())
-                .is_some_and(|sent| item.qos == QoS::AtMostOnce || sent.contains(&origin));
+            // Nobody notes whether one of QoS 0 was sent. It is taken to be, if any copy was.
+            let was_sent = match item.qos {
+                QoS::AtMostOnce => !scan.sent.is_empty(),
+                _ => scan.sent.contains(&origin),
+            };
             // [MQTT-3.8.3-3]
             let is_own = scan.state.options.no_local && item.publisher == *client;
             if comes_by_lane || was_sent || is_own {
@@ -214,7 +216,7 @@ impl Scan {
             state: state_of(subscription),
             upto: subscription.since.clone(),
             after: None,
-            sent: None,
+            sent: Arc::default(),
             required: Arc::default(),
         }
     }
@@ -226,7 +228,7 @@ impl Scan {
         sent: &Arc<HashSet<Origin>>,
     ) -> Self {
         let mut scan = Self::new(subscription);
-        scan.sent = Some(Arc::clone(sent));
+        scan.sent = Arc::clone(sent);
         // `since` is that of the first SUBSCRIBE. A later one also asks for what was retained in between, and the lane does not bring that again.
         for (partition, upto) in &mut scan.upto {
             let cursor = cursors.iter().find(|it| it.partition == *partition);

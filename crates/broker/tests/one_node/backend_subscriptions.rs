@@ -10,6 +10,7 @@ use crate::access::user;
 use crate::authentication::{now_s, token, with_tokens};
 use crate::client::{Greeting, TestClient, message, text};
 use crate::node::TestNode;
+use crate::retained::kept;
 
 const QOS1: QoS = QoS::AtLeastOnce;
 
@@ -140,6 +141,27 @@ async fn messages_wait_for_a_session_that_is_subscribed_while_it_is_away() {
     phone.hears_nothing().await;
     assert_eq!(away(&node, "bob", &to_group).await, Away::Gone, "not hers");
     assert_eq!(away(&node, "nobody", &to_group).await, Away::Gone);
+}
+
+#[tokio::test]
+async fn a_session_that_is_subscribed_while_it_is_away_gets_what_is_retained_at_qos_0() {
+    let node = with_ann().await;
+    let (phone, _) = TestClient::greet(node.address, "phone", durable("ann")).await;
+    phone.disconnect(ReasonCode::Success, None).await;
+    let (mut bob, _) = TestClient::greet(node.address, "bob", durable("bob")).await;
+    bob.put(magpie_codec::Publish {
+        retain: true,
+        ..message("group/title", QoS::AtMostOnce, "title")
+    })
+    .await;
+    kept(&node, "group/title", Some("title")).await;
+    let subscribed = away(&node, "phone", &to_have("group/+")).await;
+    assert_eq!(subscribed, Away::Settled(Ok(true)));
+    bob.publish("group/1", QOS1, "after").await;
+    let (mut phone, _) = TestClient::greet(node.address, "phone", durable("ann")).await;
+    let first = phone.next().await;
+    assert_eq!((text(&first).as_str(), first.retain), ("title", true));
+    assert_eq!(phone.next_payloads(1).await, ["after"]);
 }
 
 #[tokio::test]
