@@ -350,17 +350,14 @@ impl Publisher {
         let submissions: Vec<_> = groups
             .map(|group| group.into_submission(&self.client, &self.mailbox))
             .collect();
-        // Retained ones are on their way to the partition and to other nodes before anybody here hears of them: a SUBSCRIBE waits for both.
+        // A SUBSCRIBE finds retained messages from here on, and on the links: so both come before the receivers are woken.
         let room = self.hand_over_retained(cluster, submissions.is_empty());
+        let behind = (!submissions.is_empty())
+            .then(|| Behind::new(cluster, std::mem::take(&mut self.retained)));
         self.forward(cluster);
         self.deliverer.flush();
-        if submissions.is_empty() {
+        let Some(behind) = behind else {
             return room;
-        }
-        // Behind what the client published before them.
-        let behind = Behind {
-            cluster: cluster.clone(),
-            messages: std::mem::take(&mut self.retained),
         };
         let cluster = cluster.clone();
         Some(Box::pin(async move {
@@ -414,6 +411,19 @@ impl Publisher {
 struct Behind {
     cluster: Cluster,
     messages: Vec<Unawaited>,
+    /// They are delivered already, so a SUBSCRIBE waits for them.
+    _places: Vec<Retaining>,
+}
+
+impl Behind {
+    fn new(cluster: &Cluster, messages: Vec<Unawaited>) -> Self {
+        let place = |it: &Unawaited| cluster.retaining(it.partition, &it.topic);
+        Self {
+            cluster: cluster.clone(),
+            _places: messages.iter().map(place).collect(),
+            messages,
+        }
+    }
 }
 
 impl Drop for Behind {

@@ -5,7 +5,7 @@
 //! record per commit, not a thousand.
 //!
 //! Whoever subscribes next has to find them all the same, on whichever node. So a SUBSCRIBE asks every node to [settle](Newest::settle) what it has
-//! of its filters, and reads the retained messages as of the index that it is told. That costs a publisher nothing, and a SUBSCRIBE one call
+//! of its filters, and reads the retained messages as of the index that it is told. That costs a publisher nothing, and a SUBSCRIBE a call
 //! to each node; it waits for a commit only if some message that it may want is on its way.
 
 use std::collections::{HashMap, HashSet};
@@ -59,7 +59,7 @@ pub struct Unawaited {
 /// Resolves when there is room for more.
 pub type Room = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Holds a place for a retained message of the direct class whose client waits for it, until its submission is answered.
+/// Holds a place for a retained message that its client's connection has delivered the direct way, until it is stored or taken here.
 pub struct Retaining {
     newest: Newest,
     number: u64,
@@ -102,7 +102,7 @@ struct Table {
     answered: CancellationToken,
     /// What was taken from here and is in the stream, by number.
     under_way: HashMap<u64, UnderWay, RandomState>,
-    /// What clients submit themselves, by number. SUBSCRIBE waits for it; what waits here does not.
+    /// What clients submit themselves, or hold back, by number. SUBSCRIBE waits for it; what waits here does not.
     noted: HashMap<u64, UnderWay, RandomState>,
     last: u64,
     /// The stream has no room for those that were taken last: until it has, the others stay here.
@@ -206,7 +206,7 @@ impl Newest {
         }
     }
 
-    /// A message of this topic is delivered the direct way, and submitted by its client's connection.
+    /// A message of this topic is delivered the direct way. Its client's connection submits it, or brings it here later.
     pub(crate) fn note(&self, topic: &TopicName) -> Retaining {
         Retaining {
             newest: self.clone(),
@@ -242,6 +242,11 @@ impl Newest {
 
     /// Waits until the messages that match and were put before the call are kept, or lost. Gives an index of the log that is not below them.
     pub(crate) async fn settle(&self, filters: &[TopicFilter]) -> Option<u64> {
+        // One that was held back is taken here before its place is given up: so it is among those that are waited for next.
+        let noted = self.shared.table.lock().noted(Some(filters));
+        for given_up in noted {
+            given_up.cancelled().await;
+        }
         self.answers(Some(filters)).await;
         let answers = {
             let table = self.shared.table.lock();
@@ -285,21 +290,16 @@ impl Table {
     }
 
     fn unsettled(&self, filters: Option<&[TopicFilter]>) -> Vec<CancellationToken> {
-        let is_one = |topics: &dyn Topics| {
-            filters.is_none_or(|filters| {
-                let mut few = filters.iter();
-                filters.len() > FILTERS_SCANNED_MAX || few.any(|it| topics.any_matches(it))
-            })
-        };
-        let under_way = self.under_way.values().chain(self.noted.values());
-        let mut unsettled: Vec<_> = under_way
-            .filter(|it| is_one(&it.topics))
-            .map(|it| it.answered.clone())
-            .collect();
-        if !self.waiting.is_empty() && is_one(&self.waiting) {
+        let mut unsettled = self.noted(filters);
+        unsettled.extend(matching(&self.under_way, filters));
+        if !self.waiting.is_empty() && any_matches(&self.waiting, filters) {
             unsettled.push(self.answered.clone());
         }
         unsettled
+    }
+
+    fn noted(&self, filters: Option<&[TopicFilter]>) -> Vec<CancellationToken> {
+        matching(&self.noted, filters).collect()
     }
 
     fn forget(&mut self, topic: &TopicName) -> bool {
@@ -373,6 +373,22 @@ impl Table {
 
 fn weight(record: &BytesMut) -> usize {
     record.len() + RECORD_BYTES_MIN
+}
+
+/// What ends when those of these submissions are answered that match.
+fn matching(
+    submissions: &HashMap<u64, UnderWay, RandomState>,
+    filters: Option<&[TopicFilter]>,
+) -> impl Iterator<Item = CancellationToken> {
+    let matching = (submissions.values()).filter(move |it| any_matches(&it.topics, filters));
+    matching.map(|it| it.answered.clone())
+}
+
+/// Without filters, everything matches.
+fn any_matches(topics: &impl Topics, filters: Option<&[TopicFilter]>) -> bool {
+    filters.is_none_or(|filters| {
+        filters.len() > FILTERS_SCANNED_MAX || filters.iter().any(|it| topics.any_matches(it))
+    })
 }
 
 /// Topics that are looked up by exact filters, and scanned by others.

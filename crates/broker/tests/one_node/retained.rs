@@ -3,9 +3,10 @@
 use std::num::NonZeroU16;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use magpie_codec::{
-    Ack, MessageProperties, Packet, Publish, QoS, ReasonCode, RetainHandling, SubscriptionOptions,
-    TopicFilter,
+    Ack, MessageProperties, Packet, PacketId, ProtocolVersion, Publish, QoS, ReasonCode,
+    RetainHandling, SubscriptionOptions, TopicFilter,
 };
 use tokio::time::sleep;
 
@@ -350,6 +351,24 @@ async fn they_come_again_if_the_session_did_not_acknowledge_them() {
     }
 }
 
+#[tokio::test]
+async fn one_of_qos_0_does_not_come_again_with_those_that_were_not_acknowledged() {
+    let node = TestNode::start().await;
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    writer.put(retained("a/0", QOS0, "0")).await;
+    writer.put(retained("a/1", QOS1, "1")).await;
+    let mut phone = TestClient::begin(node.address, "phone").await;
+    phone.subscribe("a/#", QOS1).await;
+    for _ in 0..2 {
+        phone.next_unacknowledged().await;
+    }
+    drop(phone);
+    node.gone("phone").await;
+    let mut phone = TestClient::resume(node.address, "phone").await;
+    assert_eq!(phone.next_payloads(1).await, ["1"]);
+    phone.hears_nothing().await;
+}
+
 /// An application that starts again subscribes again: it wants to know how things are, also where it has heard of each change before.
 #[tokio::test]
 async fn those_of_a_repeated_subscribe_come_whenever_the_connection_breaks() {
@@ -447,6 +466,49 @@ async fn one_that_nobody_waits_for_is_there_for_who_subscribes_next() {
         let publish = late.next().await;
         assert_eq!((text(&publish).as_str(), publish.retain), ("marker", false));
         late.unsubscribe("a/b").await;
+    }
+}
+
+/// It is delivered at once, but goes to its partition only behind what its client published before it.
+#[tokio::test]
+async fn one_behind_a_message_that_waits_for_room_is_there_for_who_subscribes_next() {
+    // One submission at a time.
+    let node = TestNode::start_limited(|cluster| cluster.queue_bytes = 1, |_| {}).await;
+    let mut live = subscribed(&node, "a", QOS0).await;
+    let mut late = TestClient::connect(node.address, "late").await;
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    let mut others = Vec::new();
+    for number in 0..16 {
+        others.push(TestClient::connect(node.address, &format!("other-{number}")).await);
+    }
+    for round in 0..5 {
+        for other in &mut others {
+            other.send_publish("a", QOS1, "fills the queue").await;
+        }
+        let waits = Publish {
+            packet_id: PacketId::new(1),
+            ..message("a", QOS1, "waits")
+        };
+        let mut burst = BytesMut::new();
+        for publish in [waits, retained("a", QOS0, &round.to_string())] {
+            let packet = Packet::Publish(publish);
+            magpie_codec::encode(ProtocolVersion::V5, &packet, None, &mut burst).unwrap();
+        }
+        writer.send_bytes(&burst).await;
+        while text(&live.next().await) != round.to_string() {}
+        late.subscribe("a", QOS0).await;
+        late.put(message("a", QOS0, "end")).await;
+        let mut copies = Vec::new();
+        loop {
+            match late.next().await {
+                copy if copy.retain => copies.push(text(&copy)),
+                end if text(&end) == "end" => break,
+                _ => {}
+            }
+        }
+        assert_eq!(copies, [round.to_string()]);
+        late.unsubscribe("a").await;
+        assert!(matches!(writer.receive().await, Packet::PubAck(_)));
     }
 }
 
