@@ -10,6 +10,7 @@ mod messages;
 mod nodes;
 mod operators;
 mod people;
+mod probes;
 mod rights;
 mod sessions;
 mod sys_topics;

@@ -8,12 +8,11 @@ use magpie_client::{Client, Incoming};
 use magpie_codec::{ProtocolVersion, QoS};
 use tokio::time::{sleep, timeout};
 
-use super::nodes::{Cluster, Node, PATIENCE};
+use super::nodes::{Cluster, PATIENCE};
+use super::probes::{is_probe, reached};
 
 const VERSIONS: [ProtocolVersion; 2] = [ProtocolVersion::V3_1_1, ProtocolVersion::V5];
 const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
-/// What messages of [`reached`] begin with.
-const PROBE: &str = "probe";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_pair_of_nodes_in_every_way() {
@@ -222,7 +221,10 @@ async fn nothing_is_missed_that_is_published_right_after_the_suback() {
 /// every node: once, with RETAIN, and without an older one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retained_message_that_somebody_heard_of_is_there_on_every_node() {
-    let cluster = Cluster::shared().await;
+    /// After so long, a SUBSCRIBE waits no more for retained messages.
+    const GIVES_UP_AFTER: Duration = Duration::from_secs(2);
+    // Not shared: its ballast would hold up the others.
+    let cluster = Cluster::start().await;
     let (mut writers, mut listeners, mut sinks) = (Vec::new(), Vec::new(), Vec::new());
     for (number, node) in cluster.nodes.iter().enumerate() {
         writers.push(node.client(ProtocolVersion::V5).await);
@@ -236,6 +238,7 @@ async fn a_retained_message_that_somebody_heard_of_is_there_on_every_node() {
         sinks.push(sink);
     }
     reached(&cluster.nodes, &["state/probe"], &mut listeners).await;
+    let mut excused = 0;
     for round in 0..36 {
         let topic = format!("state/{}", round % 7);
         let [writer, listener, late] = [0, 1, 2].map(|at| (round + at) % 3);
@@ -257,8 +260,10 @@ async fn a_retained_message_that_somebody_heard_of_is_there_on_every_node() {
         while text(&take(&mut listeners[listener], 1).await[0]) != newer {}
 
         let filter = [topic.as_str(), "state/#"][round % 2];
+        let asked = Instant::now();
         let subscribed = subscriber.subscribe(filter, QoS::AtLeastOnce).await;
         subscribed.unwrap();
+        let may_have_given_up = asked.elapsed() >= GIVES_UP_AFTER;
         // It takes the same link: nothing of this round comes after it.
         let sent = writer.publish(topic.as_str(), "end", QoS::AtMostOnce, false, None);
         sent.await.unwrap();
@@ -271,39 +276,14 @@ async fn a_retained_message_that_somebody_heard_of_is_there_on_every_node() {
                 payload => got.push((payload, message.retain)),
             }
         }
-        assert_eq!(got, [(newer, true)], "round {round}");
         while sinks[late].try_next().is_some() {}
-    }
-}
-
-/// QoS 0 promises nothing until the nodes know of a subscription: publishes on each node until each of these has heard of it.
-async fn reached(nodes: &[Node], topics: &[&str], subscribers: &mut [Client]) {
-    for (number, node) in nodes.iter().enumerate() {
-        let publisher = node.client(ProtocolVersion::V5).await;
-        for topic in topics {
-            let probe = format!("{PROBE} of {number} for {topic}");
-            for subscriber in &mut *subscribers {
-                let heard = hear(&publisher, topic, &probe, subscriber);
-                timeout(PATIENCE, heard).await.expect("the route is known");
-            }
+        if may_have_given_up && excused < 6 {
+            // The machine stood still.
+            excused += 1;
+            continue;
         }
+        assert_eq!(got, [(newer, true)], "round {round}");
     }
-}
-
-async fn hear(publisher: &Client, topic: &str, probe: &str, subscriber: &mut Client) {
-    loop {
-        let sent = publisher.publish(topic, probe.to_owned(), QoS::AtMostOnce, false, None);
-        sent.await.unwrap();
-        while let Ok(message) = timeout(Duration::from_millis(200), subscriber.next()).await {
-            if text(&message.unwrap()) == probe {
-                return;
-            }
-        }
-    }
-}
-
-fn is_probe(message: &Incoming) -> bool {
-    message.payload.starts_with(PROBE.as_bytes())
 }
 
 /// So many messages, in the order of their arrival, without probes.

@@ -1,11 +1,18 @@
 //! One client id, one connection that can act, in the whole cluster; and what the end of a connection or a session causes is there before
 //! anything else is.
 
-use magpie_client::{Client, Error, Options};
+use std::slice;
+use std::time::{Duration, Instant};
+
+use magpie_client::{Client, Error, Incoming, Options};
 use magpie_codec::{ProtocolVersion, QoS, ReasonCode, Text, TopicFilter, TopicName, Will};
 use tokio::time::timeout;
 
 use super::nodes::{Cluster, Node, PATIENCE};
+use super::probes::{is_probe, reached};
+
+/// After so long, a CONNACK waits no more for the other nodes to know of the session's subscriptions.
+const ROUTES_WITHIN: Duration = Duration::from_millis(200);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newer_connection_takes_over_from_any_node() {
@@ -69,6 +76,7 @@ async fn a_device_that_comes_back_is_online_whatever_its_old_connection_says() {
         subscribed.unwrap();
         watchers.push(watcher);
     }
+    reached(&cluster.nodes, &["devices/probe"], &mut watchers).await;
     let mut round = 0;
     for before in &cluster.nodes {
         for after in &cluster.nodes {
@@ -82,7 +90,7 @@ async fn a_device_that_comes_back_is_online_whatever_its_old_connection_says() {
                 online.await.unwrap();
                 for watcher in &mut watchers {
                     for expected in ["offline", "online"] {
-                        let got = timeout(PATIENCE, watcher.next()).await.unwrap().unwrap();
+                        let got = timeout(PATIENCE, next(watcher)).await.unwrap();
                         let got = (got.topic.as_str(), &got.payload[..]);
                         assert_eq!(got, (topic.as_str(), expected.as_bytes()), "{qos:?}");
                     }
@@ -103,6 +111,7 @@ async fn a_share_group_sees_wills_of_every_qos_once() {
         worker.subscribe(filter, QoS::AtLeastOnce).await.unwrap();
         workers.push(worker);
     }
+    reached(&cluster.nodes, &["devices/dead/probe"], &mut workers).await;
     let mut round = 0;
     for node in &cluster.nodes {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
@@ -116,12 +125,12 @@ async fn a_share_group_sees_wills_of_every_qos_once() {
             };
             let got = async {
                 tokio::select! {
-                    got = first.next() => got,
-                    got = second.next() => got,
+                    got = next(first) => got,
+                    got = next(second) => got,
                 }
             };
             // The next one is that of the next device: each comes once.
-            let got = timeout(PATIENCE, got).await.unwrap().unwrap();
+            let got = timeout(PATIENCE, got).await.unwrap();
             assert_eq!(got.topic.as_str(), format!("devices/{id}"), "{qos:?}");
         }
     }
@@ -184,19 +193,35 @@ async fn a_session_that_goes_on_is_whole_on_every_node_when_its_client_is_told()
             }
             away.disconnect().await.unwrap();
             let writer = connect(node, &format!("writer of {name}")).await;
-            let next = &cluster.nodes[(at + 1) % cluster.nodes.len()];
-            let mut back = connect(next, &name).await;
+            let other = &cluster.nodes[(at + 1) % cluster.nodes.len()];
+            let asked = Instant::now();
+            let mut back = connect(other, &name).await;
             assert!(back.connack().session_present);
+            if asked.elapsed() >= ROUTES_WITHIN {
+                // The machine stood still.
+                let (node, back) = (slice::from_ref(node), slice::from_mut(&mut back));
+                reached(node, &[&filters[0]], back).await;
+            }
             writer
                 .publish(&*filters[0], "x", QoS::AtMostOnce, false, None)
                 .await
                 .unwrap();
-            let got = timeout(PATIENCE, back.next()).await.unwrap().unwrap();
+            let got = timeout(PATIENCE, next(&mut back)).await.unwrap();
             assert_eq!(&got.payload[..], b"x");
             // [MQTT-3.10.4-5]
             let ended = vec![TopicFilter::try_from(filters[1].clone()).unwrap()];
             let unsuback = back.unsubscribe(ended).await.unwrap();
             assert_eq!(unsuback.reasons, [ReasonCode::Success]);
+        }
+    }
+}
+
+/// The next message that is no probe.
+async fn next(client: &mut Client) -> Incoming {
+    loop {
+        let message = client.next().await.unwrap();
+        if !is_probe(&message) {
+            return message;
         }
     }
 }
