@@ -162,7 +162,7 @@ fn wanted(
     options.retain_handling = match present {
         // As a SUBSCRIBE with Retain Handling 1: whether some are still to come stays as it is.
         Some(present) => present.options.retain_handling,
-        None => RetainHandling::Send,
+        None => RetainHandling::SendIfNew,
     };
     if options.qos == QoS::AtMostOnce {
         // Anything else would say that it rests. So what is retained does not come.

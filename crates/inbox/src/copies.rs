@@ -2,7 +2,8 @@
 //!
 //! A stored subscription uses its Retain Handling to say whether copies are *owed*: [`RetainHandling::Send`] from the SUBSCRIBE until all are
 //! acknowledged, [`RetainHandling::DoNotSend`] from then on. If the connection breaks in between, the next one reads them again, and leaves out
-//! those that the session has stored as sent or done.
+//! those that the session has stored as sent or done. [`RetainHandling::SendIfNew`] stands for `Send` in a subscription that began without a
+//! connection: the backend has made it, or it has woken. That one is owed the copies of QoS 0, too.
 
 use std::collections::{HashSet, VecDeque};
 use std::mem;
@@ -155,6 +156,7 @@ impl Copies {
 /// The subscriptions of a stored session that are owed copies.
 pub(crate) fn owed_in(stored: &StoredSession) -> impl Iterator<Item = &StoredSubscription> {
     stored.subscriptions.iter().filter(|it| {
-        has_lanes(&it.filter, it.options.qos) && it.options.retain_handling == RetainHandling::Send
+        has_lanes(&it.filter, it.options.qos)
+            && it.options.retain_handling != RetainHandling::DoNotSend
     })
 }

@@ -44,6 +44,8 @@ pub(crate) struct Scan {
     after: Option<TopicName>,
     /// In a restored session: what an earlier connection has sent.
     sent: Arc<HashSet<Origin>>,
+    /// An earlier connection has made the subscription. Nobody has noted which copies of QoS 0 it sent, and they come at most once.
+    skips_qos_0: bool,
     /// See [`RetainedRead::require`].
     required: Arc<[(PartitionId, u64)]>,
 }
@@ -126,9 +128,8 @@ impl RetainedRead {
             let origin = Origin::Retained(partition, item.position);
             let is_newer = item.position > upto;
             let comes_by_lane = is_newer && !is_direct;
-            // Nobody notes whether one of QoS 0 was sent. It is taken to be, if any copy was.
             let was_sent = match item.qos {
-                QoS::AtMostOnce => !scan.sent.is_empty(),
+                QoS::AtMostOnce => scan.skips_qos_0,
                 _ => scan.sent.contains(&origin),
             };
             // [MQTT-3.8.3-3]
@@ -217,11 +218,12 @@ impl Scan {
             upto: subscription.since.clone(),
             after: None,
             sent: Arc::default(),
+            skips_qos_0: false,
             required: Arc::default(),
         }
     }
 
-    /// For a subscription that an earlier connection has left with copies owed.
+    /// For a stored subscription that is owed copies.
     pub(crate) fn again(
         subscription: &StoredSubscription,
         cursors: &[Cursor],
@@ -229,6 +231,7 @@ impl Scan {
     ) -> Self {
         let mut scan = Self::new(subscription);
         scan.sent = Arc::clone(sent);
+        scan.skips_qos_0 = subscription.options.retain_handling == RetainHandling::Send;
         // `since` is that of the first SUBSCRIBE. A later one also asks for what was retained in between, and the lane does not bring that again.
         for (partition, upto) in &mut scan.upto {
             let cursor = cursors.iter().find(|it| it.partition == *partition);

@@ -59,6 +59,18 @@ async fn away(node: &TestNode, client: &str, change: &SubscriptionChange) -> Awa
     }
 }
 
+/// Bob does, at QoS 0.
+async fn retain_title(node: &TestNode, topic: &str) -> TestClient {
+    let (mut bob, _) = TestClient::greet(node.address, "bob", durable("bob")).await;
+    bob.put(magpie_codec::Publish {
+        retain: true,
+        ..message(topic, QoS::AtMostOnce, "title")
+    })
+    .await;
+    kept(node, topic, Some("title")).await;
+    bob
+}
+
 #[tokio::test]
 async fn connected_clients_of_a_user_are_subscribed_and_nobody_else() {
     let node = with_ann().await;
@@ -148,13 +160,7 @@ async fn a_session_that_is_subscribed_while_it_is_away_gets_what_is_retained_at_
     let node = with_ann().await;
     let (phone, _) = TestClient::greet(node.address, "phone", durable("ann")).await;
     phone.disconnect(ReasonCode::Success, None).await;
-    let (mut bob, _) = TestClient::greet(node.address, "bob", durable("bob")).await;
-    bob.put(magpie_codec::Publish {
-        retain: true,
-        ..message("group/title", QoS::AtMostOnce, "title")
-    })
-    .await;
-    kept(&node, "group/title", Some("title")).await;
+    let mut bob = retain_title(&node, "group/title").await;
     let subscribed = away(&node, "phone", &to_have("group/+")).await;
     assert_eq!(subscribed, Away::Settled(Ok(true)));
     bob.publish("group/1", QOS1, "after").await;
@@ -193,10 +199,12 @@ async fn one_that_rests_wakes_as_it_was() {
     assert_eq!(phone.closed_with().await, ReasonCode::NotAuthorized);
     node.gone("phone").await;
     node.allow("group/#").await;
+    retain_title(&node, "group/1").await;
     let group = to_have("group/1");
     assert_eq!(away(&node, "phone", &group).await, Away::Settled(Ok(true)));
     assert_eq!(away(&node, "phone", &group).await, Away::Settled(Ok(false)));
-    let (_phone, _) = TestClient::greet(node.address, "phone", durable("ann")).await;
+    let (mut phone, _) = TestClient::greet(node.address, "phone", durable("ann")).await;
+    assert_eq!(phone.next_payloads(1).await, ["title"]);
     let stored = node.node.subscriptions(&id("phone")).unwrap();
     let stored: Vec<_> = stored.iter().map(|it| it.options.qos).collect();
     assert_eq!(stored, [QoS::ExactlyOnce]);

@@ -50,7 +50,7 @@ impl StoredSubscription {
             self.options.qos = qos;
             self.options.retain_handling = match self.filter.is_shared() {
                 true => RetainHandling::DoNotSend,
-                false => RetainHandling::Send,
+                false => RetainHandling::SendIfNew,
             };
             self.since = since;
         }
