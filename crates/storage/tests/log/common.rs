@@ -49,7 +49,8 @@ pub(crate) fn wait(
     operation(Box::new(move |result| {
         let _ = sender.send(result);
     }))?;
-    receiver.recv().unwrap()
+    let answer = receiver.recv_timeout(std::time::Duration::from_secs(60));
+    answer.expect("an answer within a minute")
 }
 
 pub(crate) fn append(log: &Log, group: u32, range: std::ops::Range<u64>) {

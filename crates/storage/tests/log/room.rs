@@ -188,15 +188,21 @@ fn a_log_on_a_full_disk_can_be_closed() {
     assert!(answers[0] && !answers[399] && answers.is_sorted_by(|a, b| a >= b));
 }
 
+/// Until it has its room: its file is there before that.
+fn wait_for_reserve(disk: &SimulatedDisk, log: &Log) {
+    eventually("the reserve", || {
+        let reserve = disk.open(Path::new("/log/reserve.new"));
+        let bytes = reserve.and_then(|file| file.bytes()).ok();
+        bytes == Some(u64::from(small().segment_bytes)) && log.metrics().spare_segments == 2
+    });
+}
+
 /// There prepared segments are no room, and a reserve is given away for what must go on.
 #[test]
 fn a_full_disk_that_copies_on_write_does_not_stop_the_log() {
     let disk = SimulatedDisk::copying_on_write(10 * (64 << 10));
     let (log, _) = Log::open("/log", small(), disk.clone()).unwrap();
-    eventually("the reserve", || {
-        let files = disk.list(Path::new("/log")).unwrap();
-        files.contains(&"reserve.new".to_owned()) && log.metrics().spare_segments == 2
-    });
+    wait_for_reserve(&disk, &log);
     append(&log, 1, 1..10);
     let used = 10 * (64 << 10) - disk.free_bytes(Path::new("/log")).unwrap();
     disk.set_capacity(used);
@@ -228,10 +234,7 @@ fn a_disk_that_fills_up_during_a_purge_does_not_stop_the_log() {
     let (log, _) = Log::open("/log", small(), disk.clone()).unwrap();
     let mut last = 0;
     for _ in 0..20 {
-        eventually("the reserve", || {
-            let files = disk.list(Path::new("/log")).unwrap();
-            files.contains(&"reserve.new".to_owned()) && log.metrics().spare_segments == 2
-        });
+        wait_for_reserve(&disk, &log);
         append(&log, 1, last + 1..last + 401);
         last += 400;
         log.purge(GroupId(1), purged(last), |_| {}).unwrap();
