@@ -43,7 +43,7 @@ pub(crate) struct Scan {
     /// The last topic that was read in the present partition.
     after: Option<TopicName>,
     /// In a restored session: what an earlier connection has sent.
-    sent: Arc<HashSet<Origin>>,
+    sent: Option<Arc<HashSet<Origin>>>,
     /// An earlier connection has made the subscription. Nobody has noted which copies of QoS 0 it sent, and they come at most once.
     skips_qos_0: bool,
     /// See [`RetainedRead::require`].
@@ -130,7 +130,7 @@ impl RetainedRead {
             let comes_by_lane = is_newer && !is_direct;
             let was_sent = match item.qos {
                 QoS::AtMostOnce => scan.skips_qos_0,
-                _ => scan.sent.contains(&origin),
+                _ => scan.sent.as_ref().is_some_and(|it| it.contains(&origin)),
             };
             // [MQTT-3.8.3-3]
             let is_own = scan.state.options.no_local && item.publisher == *client;
@@ -217,7 +217,7 @@ impl Scan {
             state: state_of(subscription),
             upto: subscription.since.clone(),
             after: None,
-            sent: Arc::default(),
+            sent: None,
             skips_qos_0: false,
             required: Arc::default(),
         }
@@ -230,7 +230,7 @@ impl Scan {
         sent: &Arc<HashSet<Origin>>,
     ) -> Self {
         let mut scan = Self::new(subscription);
-        scan.sent = Arc::clone(sent);
+        scan.sent = Some(Arc::clone(sent));
         scan.skips_qos_0 = subscription.options.retain_handling == RetainHandling::Send;
         // `since` is that of the first SUBSCRIBE. A later one also asks for what was retained in between, and the lane does not bring that again.
         for (partition, upto) in &mut scan.upto {

@@ -53,7 +53,7 @@ struct PeerLink {
     deadline: Duration,
     queue: Mutex<Queue>,
     more: Notify,
-    /// [`Queue::taken`], for those who wait for it.
+    /// How many messages were acknowledged; changed under the queue's lock. Unlike [`Queue::first`], it never jumps.
     taken: watch::Sender<u64>,
     stop: CancellationToken,
 }
@@ -65,8 +65,6 @@ struct Queue {
     first: u64,
     /// The other side has said where it is.
     is_agreed: bool,
-    /// How many were acknowledged. Unlike `first`, it never jumps.
-    taken: u64,
     /// When so many are acknowledged, no retained message is left.
     retained_until: u64,
     bytes: usize,
@@ -124,7 +122,7 @@ impl LinkQueue {
             queue.messages.push_back(Queued { bytes, at, pending });
         }
         if burst.has_retained {
-            queue.retained_until = queue.taken + queue.messages.len() as u64;
+            queue.retained_until = *self.inner.taken.borrow() + queue.messages.len() as u64;
         }
         drop(queue);
         self.inner.more.notify_one();
@@ -231,16 +229,16 @@ impl LinkQueue {
     fn acknowledge(&self, upto: u64) {
         let mut settled = Vec::new();
         let mut queue = self.inner.queue.lock();
+        let first = queue.first;
         while queue.first <= upto {
             let Some(queued) = queue.messages.pop_front() else {
                 break;
             };
             queue.bytes -= weight(&queued.bytes);
             queue.first += 1;
-            queue.taken += 1;
             settled.extend(queued.pending);
         }
-        self.inner.taken.send_replace(queue.taken);
+        (self.inner.taken).send_modify(|taken| *taken += queue.first - first);
         drop(queue);
         settled
             .into_iter()
