@@ -59,7 +59,7 @@ async fn away(node: &TestNode, client: &str, change: &SubscriptionChange) -> Awa
     }
 }
 
-/// Bob does, at QoS 0.
+/// Bob retains "title" at QoS 0; gives his connection.
 async fn retain_title(node: &TestNode, topic: &str) -> TestClient {
     let (mut bob, _) = TestClient::greet(node.address, "bob", durable("bob")).await;
     bob.put(magpie_codec::Publish {

@@ -15,6 +15,7 @@ mod qos2;
 mod renewal;
 mod resume;
 mod retained;
+mod retained_unawaited;
 mod session_end;
 mod shares;
 mod slow;

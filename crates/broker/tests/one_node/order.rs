@@ -15,7 +15,7 @@ use crate::node::TestNode;
 
 /// Packets that leave in one write.
 #[derive(Default)]
-struct Segment {
+pub(crate) struct Segment {
     bytes: BytesMut,
 }
 
@@ -27,7 +27,7 @@ impl Segment {
         encode(ProtocolVersion::V5, packet, None, &mut self.bytes).unwrap();
     }
 
-    fn subscribe(mut self, filter: &str, qos: QoS) -> Self {
+    pub(crate) fn subscribe(mut self, filter: &str, qos: QoS) -> Self {
         let options = SubscriptionOptions {
             qos,
             ..SubscriptionOptions::default()
@@ -42,7 +42,7 @@ impl Segment {
         self
     }
 
-    fn unsubscribe(mut self, filter: &str) -> Self {
+    pub(crate) fn unsubscribe(mut self, filter: &str) -> Self {
         let unsubscribe = Unsubscribe {
             packet_id: packet_id(),
             user_properties: Vec::new(),
@@ -52,11 +52,11 @@ impl Segment {
         self
     }
 
-    fn publish(self, topic: &str, qos: QoS, payload: &str) -> Self {
+    pub(crate) fn publish(self, topic: &str, qos: QoS, payload: &str) -> Self {
         self.put(message(topic, qos, payload.to_owned()))
     }
 
-    fn put(mut self, publish: Publish) -> Self {
+    pub(crate) fn put(mut self, publish: Publish) -> Self {
         let packet_id = (publish.qos != QoS::AtMostOnce).then(packet_id);
         self.push(&Packet::Publish(Publish {
             packet_id,
@@ -65,12 +65,12 @@ impl Segment {
         self
     }
 
-    fn packet(mut self, packet: &Packet) -> Self {
+    pub(crate) fn packet(mut self, packet: &Packet) -> Self {
         self.push(packet);
         self
     }
 
-    async fn send(self, client: &mut TestClient) {
+    pub(crate) async fn send(self, client: &mut TestClient) {
         client.send_bytes(&self.bytes).await;
     }
 }

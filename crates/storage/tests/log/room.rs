@@ -188,7 +188,7 @@ fn a_log_on_a_full_disk_can_be_closed() {
     assert!(answers[0] && !answers[399] && answers.is_sorted_by(|a, b| a >= b));
 }
 
-/// Until it has its room: its file is there before that.
+/// Waits for the reserve's bytes, not for its name: the file is empty at first.
 fn wait_for_reserve(disk: &SimulatedDisk, log: &Log) {
     eventually("the reserve", || {
         let reserve = disk.open(Path::new("/log/reserve.new"));

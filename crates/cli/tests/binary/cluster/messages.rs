@@ -9,7 +9,7 @@ use magpie_codec::{ProtocolVersion, QoS};
 use tokio::time::{sleep, timeout};
 
 use super::nodes::{Cluster, PATIENCE};
-use super::probes::{is_probe, reached};
+use super::probes::{is_probe, next, reached};
 
 const VERSIONS: [ProtocolVersion; 2] = [ProtocolVersion::V3_1_1, ProtocolVersion::V5];
 const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
@@ -290,9 +290,8 @@ async fn a_retained_message_that_somebody_heard_of_is_there_on_every_node() {
 async fn take(client: &mut Client, count: usize) -> Vec<Incoming> {
     let mut taken = Vec::new();
     while taken.len() < count {
-        let next = timeout(PATIENCE, client.next()).await;
-        let message = next.unwrap_or_else(|_| panic!("{} of {count} messages", taken.len()));
-        taken.extend(Some(message.unwrap()).filter(|message| !is_probe(message)));
+        let message = timeout(PATIENCE, next(client)).await;
+        taken.push(message.unwrap_or_else(|_| panic!("{} of {count} messages", taken.len())));
     }
     taken
 }

@@ -40,3 +40,13 @@ async fn hear(publisher: &Client, topic: &str, probe: &str, subscriber: &mut Cli
 pub(super) fn is_probe(message: &Incoming) -> bool {
     message.payload.starts_with(PROBE.as_bytes())
 }
+
+/// The next message that is no probe.
+pub(super) async fn next(client: &mut Client) -> Incoming {
+    loop {
+        let message = client.next().await.unwrap();
+        if !is_probe(&message) {
+            return message;
+        }
+    }
+}

@@ -4,12 +4,12 @@
 use std::slice;
 use std::time::{Duration, Instant};
 
-use magpie_client::{Client, Error, Incoming, Options};
+use magpie_client::{Client, Error, Options};
 use magpie_codec::{ProtocolVersion, QoS, ReasonCode, Text, TopicFilter, TopicName, Will};
 use tokio::time::timeout;
 
 use super::nodes::{Cluster, Node, PATIENCE};
-use super::probes::{is_probe, reached};
+use super::probes::{next, reached};
 
 /// After so long, a CONNACK waits no more for the other nodes to know of the session's subscriptions.
 const ROUTES_WITHIN: Duration = Duration::from_millis(200);
@@ -212,16 +212,6 @@ async fn a_session_that_goes_on_is_whole_on_every_node_when_its_client_is_told()
             let ended = vec![TopicFilter::try_from(filters[1].clone()).unwrap()];
             let unsuback = back.unsubscribe(ended).await.unwrap();
             assert_eq!(unsuback.reasons, [ReasonCode::Success]);
-        }
-    }
-}
-
-/// The next message that is no probe.
-async fn next(client: &mut Client) -> Incoming {
-    loop {
-        let message = client.next().await.unwrap();
-        if !is_probe(&message) {
-            return message;
         }
     }
 }
