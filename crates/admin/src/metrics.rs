@@ -140,6 +140,10 @@ fn describe() {
         "Clients that got on before the will of their earlier connection was in the partition of its topic, which took nothing",
     );
     count(
+        "magpie_retained_waits_failed_total",
+        "Waits for retained messages that were given up, since a node, link or partition was slow or failed",
+    );
+    count(
         "magpie_routes_refused_total",
         "Filters of this node that the cluster's table of routes has no room for",
     );

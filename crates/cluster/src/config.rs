@@ -169,6 +169,11 @@ impl Default for Config {
 }
 
 impl Config {
+    /// How long a SUBSCRIBE waits for retained messages to arrive, and again for them to be stored. It grows with the patience for slow nodes.
+    pub(crate) fn retained_wait(&self) -> Duration {
+        self.quorum_lost_after.max(Duration::from_secs(2))
+    }
+
     /// What one of so many partitions takes at most.
     pub(crate) fn limits(&self, partitions: u16) -> PartitionLimits {
         let share = |limit: u64| limit.div_ceil(u64::from(partitions.max(1)));

@@ -69,6 +69,8 @@ pub(crate) struct Subsystems {
     pub(crate) publish_deadline: Duration,
     /// Without a confirmed control leader for so long, the table of routes may be out of date.
     pub(crate) quorum_lost_after: Duration,
+    /// Bound on each wait of a SUBSCRIBE for retained messages of the direct class.
+    pub(crate) retained_wait: Duration,
     pub(crate) stop: CancellationToken,
     pub(crate) stopped: CancellationToken,
 }

@@ -12,7 +12,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::handle::Cluster;
-use crate::link::arrival::ARRIVED_WITHIN;
 use crate::link::frame;
 use crate::membership::Membership;
 use crate::rpc::Peer;
@@ -168,12 +167,8 @@ impl proto::links_server::Links for LinkService {
         request: Request<proto::FlushRetainedRequest>,
     ) -> Result<Response<proto::FlushRetainedReply>, Status> {
         let peer = Peer::of(&request)?;
-        let flushing = self.cluster.inner.links.flush_retained(peer.node);
-        match tokio::time::timeout(ARRIVED_WITHIN, flushing).await {
-            Ok(()) => Ok(Response::new(proto::FlushRetainedReply {})),
-            Err(_) => Err(Status::deadline_exceeded(
-                "retained messages are still on the link to the caller",
-            )),
-        }
+        // A node has one such call at a time, and cancels it when its time is up.
+        self.cluster.inner.links.flush_retained(peer.node).await;
+        Ok(Response::new(proto::FlushRetainedReply {}))
     }
 }

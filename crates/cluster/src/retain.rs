@@ -1,19 +1,15 @@
 //! Keeping retained messages that nobody waits for, and finding them all the same: see [`newest`](crate::newest).
 
-use std::time::Duration;
-
 use futures::future::BoxFuture;
 use futures::future::join_all;
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::{NodeId, PartitionId};
-use tonic::{Request, Status};
+use tokio::time::timeout;
+use tonic::{Code, Request, Status};
 
 use crate::handle::Cluster;
 use crate::newest::{Retaining, Room, Unawaited};
 use crate::proto;
-
-/// A node that has not settled its messages by then is waited for no longer.
-const SETTLED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Has retained messages kept that nobody waits for, soon, and of each topic only the newest: any SUBSCRIBE that comes after this call, on
@@ -75,7 +71,9 @@ impl Cluster {
     pub fn retained_arrived(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let others = self.inner.membership.reachable_others();
-            self.inner.arrivals.wait(&others).await;
+            if !self.inner.arrivals.wait(&others).await {
+                count_given_up();
+            }
         })
     }
 
@@ -110,12 +108,16 @@ impl Cluster {
     async fn settle_here(&self, partitions: &[PartitionId], filters: &[TopicFilter]) -> Vec<u64> {
         let settling = partitions.iter().map(|partition| {
             let newest = &self.parts().newest[usize::from(partition.0)];
-            tokio::time::timeout(SETTLED_WITHIN, newest.settle(filters))
+            timeout(self.inner.retained_wait, newest.settle(filters))
         });
+        let index_or_zero = |index: Result<Option<u64>, _>| {
+            index.ok().flatten().unwrap_or_else(|| {
+                count_given_up();
+                0
+            })
+        };
         let settled = join_all(settling).await.into_iter();
-        settled
-            .map(|index| index.ok().flatten().unwrap_or(0))
-            .collect()
+        settled.map(index_or_zero).collect()
     }
 
     /// A node of a version that does not know the question answers with an error: nothing of it is waited for.
@@ -131,11 +133,15 @@ impl Cluster {
             partitions: partitions.iter().map(|it| u32::from(it.0)).collect(),
             filters: filters.iter().map(|it| it.as_str().to_owned()).collect(),
         });
-        request.set_timeout(SETTLED_WITHIN);
-        let settled = tokio::time::timeout(SETTLED_WITHIN, client.settle_retained(request)).await;
+        request.set_timeout(self.inner.retained_wait);
+        let settled = timeout(self.inner.retained_wait, client.settle_retained(request)).await;
         match settled {
             Ok(Ok(reply)) => reply.into_inner().indexes,
-            Ok(Err(_)) | Err(_) => Vec::new(),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => Vec::new(),
+            Ok(Err(_)) | Err(_) => {
+                count_given_up();
+                Vec::new()
+            }
         }
     }
 
@@ -164,4 +170,8 @@ impl Cluster {
             indexes: self.settle_here(&partitions, &filters).await,
         })
     }
+}
+
+fn count_given_up() {
+    metrics::counter!("magpie_retained_waits_failed_total").increment(1);
 }

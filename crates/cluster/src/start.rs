@@ -174,7 +174,8 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         inner: OpaqueArc::new(Subsystems {
             life,
             tls,
-            arrivals: Arrivals::new(channels.clone(), stop.clone()),
+            arrivals: Arrivals::new(channels.clone(), config.retained_wait(), stop.clone()),
+            retained_wait: config.retained_wait(),
             routes: Routes::start(
                 life,
                 membership.clone(),

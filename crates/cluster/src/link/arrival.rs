@@ -13,12 +13,11 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tonic::Code;
 
 use crate::proto;
 use crate::rpc::Channels;
 
-/// What has not arrived by then is waited for no longer.
-pub(crate) const ARRIVED_WITHIN: Duration = Duration::from_secs(2);
 /// Those that wait for the next call to a node; more wait to be queued.
 const WAITING_MAX: usize = 4096;
 
@@ -28,29 +27,32 @@ type Waiting = mpsc::Sender<oneshot::Sender<()>>;
 /// Has the other nodes flush their links to this one.
 pub(crate) struct Arrivals {
     channels: Channels,
+    /// What has not arrived by then is waited for no longer.
+    within: Duration,
     /// Each node is called by a task of its own, so that a silent one holds up no call to another.
     waiting: Mutex<HashMap<NodeId, Waiting>>,
     stop: CancellationToken,
 }
 
 impl Arrivals {
-    pub(crate) fn new(channels: Channels, stop: CancellationToken) -> Self {
+    pub(crate) fn new(channels: Channels, within: Duration, stop: CancellationToken) -> Self {
         Self {
             channels,
+            within,
             waiting: Mutex::default(),
             stop,
         }
     }
 
-    /// Resolves when the retained messages that these nodes sent before the call are in the mailboxes, or after [`ARRIVED_WITHIN`].
-    pub(crate) async fn wait(&self, nodes: &[NodeId]) {
+    /// Resolves when the retained messages that these nodes sent before the call are in the mailboxes. False if a node fails, or the time is up.
+    pub(crate) async fn wait(&self, nodes: &[NodeId]) -> bool {
         let flushes = self.waiting_for(nodes).into_iter().map(async |waiting| {
             let (tell, flushed) = oneshot::channel();
             waiting.send(tell).await.ok()?;
             flushed.await.ok()
         });
-        // They come all the same, later.
-        let _ = timeout(ARRIVED_WITHIN, join_all(flushes)).await;
+        let flushed = timeout(self.within, join_all(flushes)).await;
+        flushed.is_ok_and(|all| all.iter().all(Option::is_some))
     }
 
     /// Starts the tasks of new nodes, and ends those of nodes that are not among these.
@@ -66,20 +68,30 @@ impl Arrivals {
 
     fn start(&self, node: NodeId) -> Waiting {
         let (waiting, come) = mpsc::channel(WAITING_MAX);
-        let calling = call(node, self.channels.clone(), come);
+        let calling = call(node, self.channels.clone(), self.within, come);
         crate::task::spawn(self.stop.clone().run_until_cancelled_owned(calling));
         waiting
     }
 }
 
-async fn call(node: NodeId, channels: Channels, mut come: mpsc::Receiver<oneshot::Sender<()>>) {
+async fn call(
+    node: NodeId,
+    channels: Channels,
+    within: Duration,
+    mut come: mpsc::Receiver<oneshot::Sender<()>>,
+) {
     let mut round = Vec::new();
     while come.recv_many(&mut round, WAITING_MAX).await > 0 {
         let mut client = proto::links_client::LinksClient::new(channels.forwarding(node));
         let flushing = client.flush_retained(proto::FlushRetainedRequest {});
-        // A node that fails, or does not know the call, is not asked again for these.
-        let _ = timeout(ARRIVED_WITHIN, flushing).await;
-        for tell in round.drain(..) {
+        let is_flushed = match timeout(within, flushing).await {
+            Ok(Ok(_)) => true,
+            // Release 0.1.0: there is nothing to wait for.
+            Ok(Err(status)) => status.code() == Code::Unimplemented,
+            Err(_) => false,
+        };
+        // To drop one tells of the failure.
+        for tell in round.drain(..).filter(|_| is_flushed) {
             // Whoever waited may have given up.
             let _ = tell.send(());
         }

@@ -138,3 +138,26 @@ async fn a_minority_acknowledges_nothing_and_heals() {
         .await
         .unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_subscribe_gives_up_on_a_frozen_node_and_that_is_counted() {
+    let cluster = Cluster::start_with(PATIENT).await;
+    let node = &cluster.nodes[0];
+    let has_none_failed = async || {
+        let metrics = node.http("GET /metrics", "").await;
+        let mut lines = metrics.lines();
+        let count = lines.find_map(|it| it.strip_prefix("magpie_retained_waits_failed_total "));
+        count.unwrap() == "0"
+    };
+    let mut client = node.client(ProtocolVersion::V5).await;
+    let retained = client.publish("state", "on", QoS::AtLeastOnce, true, None);
+    retained.await.unwrap();
+    client.subscribe("other", QoS::AtMostOnce).await.unwrap();
+    assert!(has_none_failed().await);
+
+    cluster.nodes[2].freeze();
+    client.subscribe("state", QoS::AtMostOnce).await.unwrap();
+    let got = timeout(PATIENCE, client.next()).await.unwrap().unwrap();
+    assert_eq!((&got.payload[..], got.retain), (&b"on"[..], true));
+    assert!(!has_none_failed().await);
+}

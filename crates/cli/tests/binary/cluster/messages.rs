@@ -221,10 +221,15 @@ async fn nothing_is_missed_that_is_published_right_after_the_suback() {
 /// every node: once, with RETAIN, and without an older one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retained_message_that_somebody_heard_of_is_there_on_every_node() {
-    /// After so long, a SUBSCRIBE waits no more for retained messages.
-    const GIVES_UP_AFTER: Duration = Duration::from_secs(2);
+    /// No SUBSCRIBE is to give up waiting on a slow machine.
+    const PATIENT: &[(&str, &str)] = &[
+        ("MAGPIE_CLUSTER__HEARTBEAT", "1s"),
+        ("MAGPIE_CLUSTER__QUORUM_LOST_AFTER", "20s"),
+        ("MAGPIE_CLUSTER__DOWN_AFTER", "60s"),
+        ("MAGPIE_PARTITIONS", "4"),
+    ];
     // Not shared: its ballast would hold up the others.
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_with(PATIENT).await;
     let (mut writers, mut listeners, mut sinks) = (Vec::new(), Vec::new(), Vec::new());
     for (number, node) in cluster.nodes.iter().enumerate() {
         writers.push(node.client(ProtocolVersion::V5).await);
@@ -238,7 +243,6 @@ async fn a_retained_message_that_somebody_heard_of_is_there_on_every_node() {
         sinks.push(sink);
     }
     reached(&cluster.nodes, &["state/probe"], &mut listeners).await;
-    let mut excused = 0;
     for round in 0..36 {
         let topic = format!("state/{}", round % 7);
         let [writer, listener, late] = [0, 1, 2].map(|at| (round + at) % 3);
@@ -260,10 +264,8 @@ async fn a_retained_message_that_somebody_heard_of_is_there_on_every_node() {
         while text(&take(&mut listeners[listener], 1).await[0]) != newer {}
 
         let filter = [topic.as_str(), "state/#"][round % 2];
-        let asked = Instant::now();
         let subscribed = subscriber.subscribe(filter, QoS::AtLeastOnce).await;
         subscribed.unwrap();
-        let may_have_given_up = asked.elapsed() >= GIVES_UP_AFTER;
         // It takes the same link: nothing of this round comes after it.
         let sent = writer.publish(topic.as_str(), "end", QoS::AtMostOnce, false, None);
         sent.await.unwrap();
@@ -277,11 +279,6 @@ async fn a_retained_message_that_somebody_heard_of_is_there_on_every_node() {
             }
         }
         while sinks[late].try_next().is_some() {}
-        if may_have_given_up && excused < 6 {
-            // The machine stood still.
-            excused += 1;
-            continue;
-        }
         assert_eq!(got, [(newer, true)], "round {round}");
     }
 }

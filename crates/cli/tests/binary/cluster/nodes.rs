@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use magpie_client::{Client, Options};
 use magpie_codec::ProtocolVersion;
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -248,6 +249,12 @@ impl Node {
             process.kill().unwrap();
             process.wait().unwrap();
         }
+    }
+
+    /// `kill -STOP`: its connections stay, and answer nothing.
+    pub(super) fn freeze(&self) {
+        let process = self.process.as_ref().unwrap();
+        kill_process(Pid::from_child(process), Signal::STOP).unwrap();
     }
 
     /// Whether `/readyz` answers 200.
