@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use magpie_state::Position;
 
-/// Times closer together than this are one.
+/// Of times that are closer together than this, the first and the last are remembered.
 const STEP_MS: u64 = 100;
 /// More are thinned out.
 const SAMPLES_MAX: usize = 65_536;
@@ -17,10 +17,15 @@ pub(super) struct Times {
 
 impl Times {
     pub(super) fn note(&mut self, position: Position, published_ms: u64) {
-        let last = self.samples.back().copied();
-        let (after, before_ms) = last.unwrap_or_default();
-        if position <= after || (last.is_some() && published_ms < before_ms + STEP_MS) {
+        let (after, newest_ms) = self.samples.back().copied().unwrap_or_default();
+        if position <= after {
             return;
+        }
+        let published_ms = published_ms.max(newest_ms);
+        // The newest is always a sample: the next message may be days away.
+        let before_last = self.samples.iter().nth_back(1);
+        if before_last.is_some_and(|(_, before_ms)| published_ms - before_ms < STEP_MS) {
+            self.samples.pop_back();
         }
         self.samples.push_back((position, published_ms));
         if self.samples.len() > SAMPLES_MAX {
@@ -66,5 +71,28 @@ mod tests {
             assert!(upto <= by && upto + 1000 >= by, "{upto} {by}");
         }
         assert!(times.newest_ms() > 9_999_000);
+    }
+
+    #[test]
+    fn the_end_of_a_burst_grows_old_without_waiting_for_the_next() {
+        let (mut times, hour) = (Times::default(), 3_600_000);
+        for (first, began) in [(1, hour), (101, 2 * hour)] {
+            for number in 0..20 {
+                times.note(Position::at(first + number, 0), began + number);
+            }
+            assert_eq!(times.published_by(began + 19).index(), first + 19);
+        }
+        assert_eq!(times.published_by(2 * hour - 1).index(), 20);
+        assert_eq!(times.samples.len(), 4);
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_makes_no_earlier_message_old() {
+        let mut times = Times::default();
+        for (index, published_ms) in [(1, 1000), (2, 5000), (3, 1010)] {
+            times.note(Position::at(index, 0), published_ms);
+        }
+        assert_eq!(times.published_by(4999).index(), 1);
+        assert_eq!(times.published_by(5000).index(), 3);
     }
 }
