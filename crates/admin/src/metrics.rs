@@ -119,6 +119,10 @@ fn describe() {
         "magpie_messages_lost_total",
         "Messages that a partition which this node leads kept for sessions, and that a limit removed: room (message_hold_bytes), age or bytes"
     );
+    describe_counter!(
+        "magpie_messages_lost_untold_total",
+        "Of those, messages that were not counted for the sessions which waited for them"
+    );
     count(
         "magpie_sessions_cut_total",
         "Times that more waited for a session than session_bytes_max, and its oldest messages were lost to it",

@@ -13,6 +13,7 @@ mod follow;
 mod formation;
 mod forward;
 mod load;
+mod losses;
 mod paced;
 mod partition_clock;
 mod partition_duties;

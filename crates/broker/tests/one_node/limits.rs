@@ -348,6 +348,47 @@ async fn what_is_too_old_for_the_cluster_goes() {
     assert_eq!(node.lost("phone").await, 50);
 }
 
+/// Each of 400 inboxes gets a message, all at once, and one session waits for them: far more topics than one command tells of.
+async fn inboxes_are_filled(limit: impl FnOnce(&mut magpie_cluster::Config)) -> TestNode {
+    let limits = |cluster: &mut magpie_cluster::Config| {
+        hasty(cluster);
+        limit(cluster);
+    };
+    let node = TestNode::start_limited(limits, |_| {}).await;
+    let mut archive = TestClient::begin(node.address, "archive").await;
+    archive.subscribe("inbox/#", QOS1).await;
+    drop(archive);
+    node.gone("archive").await;
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    for first in (0..400).step_by(50) {
+        for number in first..first + 50 {
+            let inbox = format!("inbox/{number}");
+            writer.send_publish(&inbox, QOS1, of_1_kib(number)).await;
+        }
+        for _ in 0..50 {
+            assert!(matches!(writer.receive_answer().await, Packet::PubAck(_)));
+        }
+    }
+    node
+}
+
+#[tokio::test]
+async fn what_is_too_old_is_counted_however_many_topics_it_has() {
+    let node =
+        inboxes_are_filled(|cluster| cluster.message_hold_age = Duration::from_secs(2)).await;
+    assert_eq!(node.lost_at_least("archive", 400).await, 400);
+    let mut archive = TestClient::resume(node.address, "archive").await;
+    archive.hears_nothing().await;
+}
+
+#[tokio::test]
+async fn what_has_no_room_is_counted_however_many_topics_it_has() {
+    let node = inboxes_are_filled(|cluster| cluster.message_hold_bytes = 64 << 10).await;
+    // Each of the two partitions has room for 62 at most.
+    let lost = node.lost_at_least("archive", 400 - 2 * 62).await;
+    assert!(lost < 400, "the newest stay");
+}
+
 #[tokio::test]
 async fn one_retained_topic_more_than_there_may_be_is_refused() {
     let node = TestNode::start_limited(

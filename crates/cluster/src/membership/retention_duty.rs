@@ -18,6 +18,7 @@ use magpie_state::{PartitionId, Position};
 use tokio::time::Instant;
 
 use super::Membership;
+use super::losses::{self, Limit, Losses, by_topic};
 use super::retention_rules::{self, Ages};
 use crate::duty::{Partition, propose};
 use crate::index::{PartitionIndex, Waiting};
@@ -63,7 +64,7 @@ struct Round {
 
 impl Round {
     fn new(partition: PartitionId) -> Self {
-        retention_rules::begin_to_count(partition);
+        losses::begin_to_count(partition);
         Self {
             swept: Position::START,
             trims: VecDeque::new(),
@@ -111,15 +112,17 @@ impl Membership {
         };
         let trimmed = self.trim(partition, group, &index, &needs, round).await;
         let swept = sweep(partition, group, &index, &needs, round).await;
-        self.hold_limit(partition, group, &index).await;
-        let config = &self.inner.config;
-        let ages = &mut round.ages;
-        let enforced =
-            retention_rules::enforce(partition, partitions, group, &index, config, ages).await;
+        let losses = Losses {
+            partition,
+            group,
+            config: &self.inner.config,
+        };
+        let held = hold_limit(&losses, &index).await;
+        let enforced = retention_rules::enforce(&losses, partitions, &index, &mut round.ages).await;
         let size = index.size();
         let sizes = [size.young, size.kept, size.kept_bytes, size.memory];
         round.sizes.set(sizes);
-        trimmed.and(swept).and(enforced)
+        trimmed.and(swept).and(held).and(enforced)
     }
 
     /// Trims what the log need not hold any longer.
@@ -154,45 +157,33 @@ impl Membership {
         }
         forget_skipped(group, round).await
     }
+}
 
-    /// Beyond the limit, the oldest messages go.
-    async fn hold_limit(
-        &self,
-        partition: PartitionId,
-        group: &Partition,
-        index: &PartitionIndex,
-    ) -> Option<()> {
-        let limit = self.inner.config.message_hold_bytes;
-        let size = index.size();
-        let (mut upto, mut lost, mut told) = (None, 0, Vec::new());
-        if size.kept_bytes > limit {
-            let excess = size.kept_bytes - limit + limit / LOSE_PART;
-            let oldest = index.kept_after(Position::START, usize::MAX, usize::MAX, excess);
-            let oldest = oldest.await.ok()?;
-            upto = oldest.messages.last().map(|last| last.position);
-            lost = oldest.messages.len();
-            told = retention_rules::told(&oldest);
-        }
-        let held = group.settled(limit, Duration::MAX).unwrap_or(0);
-        if held > group.with_state(PartitionState::trimmed) {
-            // Nobody could be asked for too long.
-            let young = index
-                .oldest_young(held, usize::MAX, usize::MAX)
-                .await
-                .ok()?;
-            upto = Some(Position::end_of(held));
-            let kept = index.kept_after(Position::START, usize::MAX, usize::MAX, u64::MAX);
-            let kept = kept.await.ok()?;
-            lost = young.messages.len() + kept.messages.len();
-            told = retention_rules::told(&kept);
-            told.extend(retention_rules::told(&young));
-        }
-        let upto = upto?;
-        propose(group, &PartitionCommand::Lose { upto, told }).await?;
-        retention_rules::count(partition, "room", lost);
-        tracing::warn!(%partition, %upto, lost, limit, "messages that wait take more room than they may; the oldest are lost");
-        Some(())
-    }
+/// Beyond the limit, the oldest messages go.
+async fn hold_limit(losses: &Losses<'_>, index: &PartitionIndex) -> Option<()> {
+    let limit = losses.config.message_hold_bytes;
+    let kept_bytes = index.size().kept_bytes;
+    let held = losses.group.settled(limit, Duration::MAX).unwrap_or(0);
+    let (upto, topics) = if held > losses.group.with_state(PartitionState::trimmed) {
+        // Nobody could be asked for too long.
+        let young = index.oldest_young(held, usize::MAX, usize::MAX);
+        let young = young.await.ok()?;
+        let kept = index.kept_after(Position::START, usize::MAX, usize::MAX, u64::MAX);
+        let mut topics = by_topic(&kept.await.ok()?);
+        topics.extend(by_topic(&young));
+        (Position::end_of(held), topics)
+    } else if kept_bytes > limit {
+        let excess = kept_bytes - limit + limit / LOSE_PART;
+        let oldest = index.kept_after(Position::START, usize::MAX, usize::MAX, excess);
+        let oldest = oldest.await.ok()?;
+        (oldest.messages.last()?.position, by_topic(&oldest))
+    } else {
+        return Some(());
+    };
+    let removal = |told| PartitionCommand::Lose { upto, told };
+    let lost = losses.remove(Limit::Room, topics, removal).await?;
+    tracing::warn!(partition = %losses.partition, %upto, lost, limit, "messages that wait take more room than they may; the oldest are lost");
+    Some(())
 }
 
 /// Cuts a range into trims that keep a bounded number of bytes each, between entries.

@@ -76,7 +76,7 @@ pub enum PartitionCommand {
     },
     /// A limit: these kept messages go, needed or not.
     LoseAt {
-        /// Positions of the messages.
+        /// Positions of the messages; none, if it only tells of what an earlier command removed.
         positions: Vec<Position>,
         /// What of that is told to the Sessions.
         told: Vec<LostTopic>,
