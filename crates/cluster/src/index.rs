@@ -223,8 +223,9 @@ impl PartitionIndex {
     }
 
     /// Bytes of the kept messages that a filter matches; without one, of all.
-    pub(crate) fn kept_bytes_of(&self, filter: Option<&TopicFilter>) -> u64 {
-        self.followed.lock().index.kept_bytes_of(filter)
+    pub(crate) async fn kept_bytes_of(&self, filter: Option<&TopicFilter>) -> io::Result<u64> {
+        self.follow(self.group.applied()).await?;
+        Ok(self.followed.lock().index.kept_bytes_of(filter))
     }
 
     /// The oldest kept messages that a filter matches, of those up to a place: about `bytes` bytes, at most as many as said.

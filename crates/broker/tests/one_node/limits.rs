@@ -242,7 +242,8 @@ async fn beyond_the_room_of_a_partition_the_oldest_go_and_their_sessions_are_tol
     let node = TestNode::start_limited(
         |cluster| {
             hasty(cluster);
-            cluster.message_hold_bytes = 64 << 10;
+            // 62 of them, and not 63.
+            cluster.message_hold_bytes = 65_000;
         },
         |_| {},
     )
@@ -320,6 +321,40 @@ async fn limits_of_topics_take_what_is_old_or_too_much_of_those_alone() {
     assert_eq!(came["chat"], all);
     assert_eq!(came["short/1"], ["new"]);
     assert!(all.ends_with(&came["big"]) && came["big"].len() >= 28);
+}
+
+#[tokio::test]
+async fn what_one_limit_has_taken_is_no_longer_too_much_for_the_next() {
+    let rule = |filter: &str| magpie_cluster::RetentionRule {
+        filter: filter.to_owned(),
+        age: None,
+        bytes: Some(32 << 10),
+    };
+    let node = TestNode::start_limited(
+        |cluster| {
+            hasty(cluster);
+            cluster.partitions = 1;
+            cluster.retention = vec![rule("big/#"), rule("big/+")];
+        },
+        |_| {},
+    )
+    .await;
+    let mut phone = TestClient::begin(node.address, "phone").await;
+    phone.subscribe("big/1", QOS1).await;
+    drop(phone);
+    node.gone("phone").await;
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    for number in 0..100 {
+        writer.publish("big/1", QOS1, of_1_kib(number)).await;
+    }
+    // 31 fit, and a removal leaves 29.
+    node.lost_at_least("phone", 69).await;
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    let mut phone = TestClient::resume(node.address, "phone").await;
+    let came = phone.next_payloads(29).await;
+    let first: usize = came[0][..4].parse().unwrap();
+    assert!((69..=71).contains(&first), "{first}");
+    assert_eq!(came, (first..first + 29).map(of_1_kib).collect::<Vec<_>>());
 }
 
 #[tokio::test]

@@ -13,6 +13,8 @@ use crate::Config;
 use crate::duty::{Partition, propose};
 use crate::index::Waiting;
 
+/// Part of a limit by bytes that goes with what is over it, so that not every message takes a command.
+const LOSE_PART: u64 = 16;
 /// Topics that one command tells of, and bytes of their names, but for the name that reaches it.
 const STEP_TOPICS_MAX: usize = 32;
 const STEP_BYTES_MAX: usize = 64 << 10;
@@ -88,6 +90,11 @@ impl Losses<'_> {
         }
         untold + steps.map(|step| messages_of(&step)).sum::<u64>()
     }
+}
+
+/// Bytes that are to go, if more are kept than the limit.
+pub(super) fn excess(kept: u64, limit: u64) -> Option<u64> {
+    (kept > limit).then(|| kept - limit + limit / LOSE_PART)
 }
 
 /// What sessions are told of messages that are lost.

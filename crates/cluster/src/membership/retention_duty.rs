@@ -18,7 +18,7 @@ use magpie_state::{PartitionId, Position};
 use tokio::time::Instant;
 
 use super::Membership;
-use super::losses::{self, Limit, Losses, by_topic};
+use super::losses::{self, Limit, Losses, by_topic, excess};
 use super::retention_rules::{self, Ages};
 use crate::duty::{Partition, propose};
 use crate::index::{PartitionIndex, Waiting};
@@ -39,8 +39,6 @@ const KEEP_BYTES_MAX: u64 = 4 << 20;
 const CHECKPOINT_WITHIN: Duration = Duration::from_secs(30);
 /// What readers of the log pass over is remembered so long after the trim, for tails that are behind.
 const SKIPPED_KEPT_FOR: Duration = Duration::from_secs(600);
-/// Kept messages that a limit removes at once: a part of the limit, so that not every message takes a command.
-const LOSE_PART: u64 = 16;
 
 /// What the leader tells of the messages that it keeps.
 const SIZES: [&str; 4] = [
@@ -162,7 +160,7 @@ impl Membership {
 /// Beyond the limit, the oldest messages go.
 async fn hold_limit(losses: &Losses<'_>, index: &PartitionIndex) -> Option<()> {
     let limit = losses.config.message_hold_bytes;
-    let kept_bytes = index.size().kept_bytes;
+    let kept_bytes = index.kept_bytes_of(None).await.ok()?;
     let held = losses.group.settled(limit, Duration::MAX).unwrap_or(0);
     let (upto, topics) = if held > losses.group.with_state(PartitionState::trimmed) {
         // Nobody could be asked for too long.
@@ -172,8 +170,7 @@ async fn hold_limit(losses: &Losses<'_>, index: &PartitionIndex) -> Option<()> {
         let mut topics = by_topic(&kept.await.ok()?);
         topics.extend(by_topic(&young));
         (Position::end_of(held), topics)
-    } else if kept_bytes > limit {
-        let excess = kept_bytes - limit + limit / LOSE_PART;
+    } else if let Some(excess) = excess(kept_bytes, limit) {
         let oldest = index.kept_after(Position::START, usize::MAX, usize::MAX, excess);
         let oldest = oldest.await.ok()?;
         (oldest.messages.last()?.position, by_topic(&oldest))

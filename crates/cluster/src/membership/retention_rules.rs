@@ -9,15 +9,13 @@ use magpie_state::partition::PartitionCommand;
 use magpie_state::{PartitionId, Position};
 use tokio::time::Instant;
 
-use super::losses::{Limit, Losses, by_topic};
+use super::losses::{Limit, Losses, by_topic, excess};
 use crate::Config;
 use crate::index::{PartitionIndex, Waiting};
 
 /// Messages of one command, and topics.
 const MESSAGES_MAX: usize = 32_768;
 const TOPICS_MAX: usize = 1024;
-/// Part of a limit by bytes that goes beyond it, so that not every message takes a command.
-const LOSE_PART: u64 = 16;
 
 /// A clock for the age of messages. Messages are stamped by the nodes that took them: it does not run ahead of the newest stamp by more than the
 /// time that passed since, so that a leader whose clock is a day ahead removes nothing for that.
@@ -64,9 +62,8 @@ pub(super) async fn enforce(
             lose(losses, &old.await.ok()?, Limit::Age).await?;
         }
         if let Some(limit) = rule.bytes {
-            let kept = index.kept_bytes_of(filter);
-            if kept > limit {
-                let excess = kept - limit + limit / LOSE_PART;
+            let kept = index.kept_bytes_of(filter).await.ok()?;
+            if let Some(excess) = excess(kept, limit) {
                 let all = Position(u64::MAX);
                 let old = index.oldest_kept_of(filter, all, excess, MESSAGES_MAX, TOPICS_MAX);
                 lose(losses, &old.await.ok()?, Limit::Bytes).await?;
