@@ -6,6 +6,7 @@ mod enforced;
 mod faults;
 mod foreseen;
 mod load;
+mod losses;
 mod messages;
 mod nodes;
 mod operators;

@@ -15,12 +15,12 @@ use crate::index::Waiting;
 
 /// Part of a limit by bytes that goes with what is over it, so that not every message takes a command.
 const LOSE_PART: u64 = 16;
-/// Topics that one command tells of, and bytes of their names, but for the name that reaches it.
+/// Topics that one command tells of, and their bytes, but for the topic that reaches it.
 const STEP_TOPICS_MAX: usize = 32;
 const STEP_BYTES_MAX: usize = 64 << 10;
-/// Sessions are told while no more than this part of the outbox is taken: wills and events come first.
+/// Telling sessions fills the outbox to this part at most: the rest is for wills and events.
 const OUTBOX_PART: u64 = 4;
-/// The log is not trimmed while sessions are told. So that takes as long as the log is kept at most, or this long if that is less.
+/// The log is not trimmed while sessions are told. So a round does that for as long as the log is kept, or for this long if that is less.
 const TELL_WITHIN_MIN: Duration = Duration::from_secs(10);
 
 /// What messages are lost to.
@@ -44,11 +44,14 @@ impl Limit {
     }
 }
 
-/// A partition that this node leads, and that limits take messages from.
+/// One round of limits, in a partition that this node leads.
 pub(super) struct Losses<'a> {
     pub(super) partition: PartitionId,
+    /// How many there are: each is told.
+    pub(super) partitions: u16,
     pub(super) group: &'a Partition,
     pub(super) config: &'a Config,
+    pub(super) began: Instant,
 }
 
 impl Losses<'_> {
@@ -60,11 +63,12 @@ impl Losses<'_> {
         removal: impl FnOnce(Vec<LostTopic>) -> PartitionCommand,
     ) -> Option<u64> {
         let messages = messages_of(&lost);
-        let mut steps = in_steps(lost);
-        let command = removal(steps.next().unwrap_or_default());
-        propose(self.group, &command).await?;
+        let mut steps = steps_to_tell(lost).take_while(|step| self.has_room_for(step));
+        let first = steps.next().unwrap_or_default();
+        let left = messages - messages_of(&first);
+        propose(self.group, &removal(first)).await?;
         count(self.partition, limit, messages);
-        let untold = self.tell(steps).await;
+        let untold = left - self.tell(steps).await;
         if untold > 0 {
             count_untold(self.partition, untold);
             tracing::warn!(partition = %self.partition, untold, "lost messages are not counted for their sessions: they were too many, or a partition has no leader");
@@ -72,23 +76,25 @@ impl Losses<'_> {
         Some(messages)
     }
 
-    /// Gives the number of messages that sessions may not have been told of. Nothing is told again: it would be counted twice.
-    async fn tell(&self, mut steps: impl Iterator<Item = Vec<LostTopic>>) -> u64 {
-        let deadline = Instant::now() + self.config.log_retain.max(TELL_WITHIN_MIN);
-        let room = self.config.outbox_bytes_max / OUTBOX_PART;
-        let mut untold = 0;
-        while untold == 0
-            && Instant::now() < deadline
-            && self.group.with_state(PartitionState::outbox_bytes) <= room
-            && let Some(told) = steps.next()
-        {
-            let (positions, messages) = (Vec::new(), messages_of(&told));
+    /// Gives the number of messages that sessions are told of. A step is not tried again: it might be counted twice.
+    async fn tell(&self, steps: impl Iterator<Item = Vec<LostTopic>>) -> u64 {
+        let within = self.config.log_retain.max(TELL_WITHIN_MIN);
+        let mut messages = 0;
+        for told in steps.take_while(|_| self.began.elapsed() < within) {
+            let (positions, more) = (Vec::new(), messages_of(&told));
             let command = PartitionCommand::LoseAt { positions, told };
             if propose(self.group, &command).await.is_none() {
-                untold = messages;
+                break;
             }
+            messages += more;
         }
-        untold + steps.map(|step| messages_of(&step)).sum::<u64>()
+        messages
+    }
+
+    fn has_room_for(&self, step: &[LostTopic]) -> bool {
+        let bytes = step.iter().map(bytes_of).sum::<usize>() as u64 * u64::from(self.partitions);
+        let taken = self.group.with_state(PartitionState::outbox_bytes);
+        taken + bytes <= self.config.outbox_bytes_max / OUTBOX_PART
     }
 }
 
@@ -116,7 +122,7 @@ pub(super) fn by_topic(lost: &Waiting) -> Vec<LostTopic> {
 }
 
 /// Cuts topics into what one command each tells of.
-fn in_steps(topics: Vec<LostTopic>) -> impl Iterator<Item = Vec<LostTopic>> {
+fn steps_to_tell(topics: Vec<LostTopic>) -> impl Iterator<Item = Vec<LostTopic>> {
     let mut topics = topics.into_iter();
     std::iter::from_fn(move || {
         let (mut step, mut bytes) = (Vec::new(), 0);
@@ -124,11 +130,16 @@ fn in_steps(topics: Vec<LostTopic>) -> impl Iterator<Item = Vec<LostTopic>> {
             && bytes < STEP_BYTES_MAX
             && let Some(lost) = topics.next()
         {
-            bytes += lost.topic.as_str().len();
+            bytes += bytes_of(&lost);
             step.push(lost);
         }
         (!step.is_empty()).then_some(step)
     })
+}
+
+/// What it takes in a command, or a little more.
+fn bytes_of(lost: &LostTopic) -> usize {
+    lost.topic.as_str().len() + size_of::<LostTopic>()
 }
 
 fn messages_of(topics: &[LostTopic]) -> u64 {
@@ -158,13 +169,13 @@ fn count_untold(partition: PartitionId, untold: u64) {
 
 #[cfg(test)]
 mod tests {
-    use magpie_codec::{Text, TopicName};
+    use magpie_codec::TopicName;
 
     use super::*;
 
     fn lost_of(names: impl Iterator<Item = String>) -> Vec<LostTopic> {
         let lost = names.map(|name| LostTopic {
-            topic: TopicName::try_from(Text::try_from(name).unwrap()).unwrap(),
+            topic: TopicName::try_from(name).expect("a topic name"),
             first: Position::at(1, 0),
             last: Position::at(1, 0),
             messages: 1,
@@ -177,7 +188,7 @@ mod tests {
         let short = lost_of((0..65).map(|number| format!("inbox/{number}")));
         let long = lost_of((0..5).map(|number| format!("{number}").repeat(40_000)));
         for (topics, expected) in [(short, [32, 32, 1]), (long, [2, 2, 1])] {
-            let steps: Vec<_> = in_steps(topics.clone()).collect();
+            let steps: Vec<_> = steps_to_tell(topics.clone()).collect();
             assert_eq!(steps.iter().map(Vec::len).collect::<Vec<_>>(), expected);
             assert_eq!(steps.concat(), topics);
         }

@@ -112,11 +112,13 @@ impl Membership {
         let swept = sweep(partition, group, &index, &needs, round).await;
         let losses = Losses {
             partition,
+            partitions,
             group,
             config: &self.inner.config,
+            began: Instant::now(),
         };
         let held = hold_limit(&losses, &index).await;
-        let enforced = retention_rules::enforce(&losses, partitions, &index, &mut round.ages).await;
+        let enforced = retention_rules::enforce(&losses, &index, &mut round.ages).await;
         let size = index.size();
         let sizes = [size.young, size.kept, size.kept_bytes, size.memory];
         round.sizes.set(sizes);

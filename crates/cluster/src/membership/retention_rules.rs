@@ -48,12 +48,11 @@ impl Ages {
 /// Removes what is over a limit, some of it at a time.
 pub(super) async fn enforce(
     losses: &Losses<'_>,
-    partitions: u16,
     index: &PartitionIndex,
     ages: &mut Ages,
 ) -> Option<()> {
     let now_ms = ages.now_ms(index.newest_ms(), wall_ms(), Instant::now());
-    for rule in rules(losses.config, losses.partition, partitions) {
+    for rule in rules(losses.config, losses.partition, losses.partitions) {
         let filter = rule.filter.as_ref();
         if let Some(age) = rule.age {
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
