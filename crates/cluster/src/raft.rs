@@ -10,6 +10,7 @@ mod config;
 mod driver;
 mod entry;
 mod group;
+mod growth;
 mod log_store;
 mod membership;
 mod metrics;

@@ -220,16 +220,12 @@ impl TestNode {
         session.unwrap().lost
     }
 
-    /// Waits until limits have taken so many messages from a session. The logs let go of the last entries when others come.
+    /// Waits until limits have taken so many messages from a session.
     async fn lost_at_least(&self, id: &str, messages: u64) -> u64 {
-        let mut writer = TestClient::connect(self.address, "poke").await;
         for _ in 0..100 {
             let lost = self.lost(id).await;
             if lost >= messages {
                 return lost;
-            }
-            for number in 0..8 {
-                writer.publish(&format!("poke/{number}"), QOS1, "").await;
             }
             tokio::time::sleep(Duration::from_millis(300)).await;
         }

@@ -3,22 +3,20 @@
 //! Votes, entries, truncations and purges go through the log's one queue, in the order in which Raft asks for them; a completion
 //! arrives only after fdatasync.
 
-use std::collections::VecDeque;
 use std::fmt::{Debug, Display};
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures::stream::{self, Stream};
 use magpie_storage::{GroupId, Log, Purged, Space};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::entry::{self, BadEntry, Entry, LogId, Types, Vote};
+use super::growth::Growth;
 
 /// What one read takes from the log at once.
 const READ_BYTES: usize = 1 << 20;
@@ -342,87 +340,3 @@ fn decode_vote(mut bytes: Bytes) -> io::Result<Vote> {
 
 /// About what an entry costs beside its payload.
 const ENTRY_BYTES: u64 = 32;
-/// A mark is set this often; purging is that coarse.
-const MARK_BYTES: u64 = 256 << 10;
-const MARK_EVERY: Duration = Duration::from_secs(1);
-
-/// Samples of the log's growth, for purging by size and age. Each mark has an index, the bytes appended up to it, and the time. Of entries
-/// from before the start, it only knows that they are older.
-#[derive(Default)]
-pub(super) struct Growth {
-    marks: Mutex<Marks>,
-}
-
-#[derive(Default)]
-struct Marks {
-    marks: VecDeque<Mark>,
-    bytes: u64,
-}
-
-#[derive(Clone, Copy)]
-struct Mark {
-    index: u64,
-    bytes: u64,
-    at: Instant,
-}
-
-impl Growth {
-    fn add(&self, last: u64, bytes: u64) {
-        let mut state = self.marks.lock();
-        state.bytes += bytes;
-        // An append after a truncation: the marks above it are of entries that are gone.
-        while state.marks.back().is_some_and(|mark| mark.index >= last) {
-            state.marks.pop_back();
-        }
-        let now = Instant::now();
-        let is_due = state.marks.back().is_none_or(|mark| {
-            state.bytes - mark.bytes >= MARK_BYTES || now - mark.at >= MARK_EVERY
-        });
-        if is_due {
-            let bytes = state.bytes;
-            state.marks.push_back(Mark {
-                index: last,
-                bytes,
-                at: now,
-            });
-        }
-    }
-
-    fn purged(&self, upto: u64) {
-        let mut state = self.marks.lock();
-        while state.marks.front().is_some_and(|mark| mark.index < upto) {
-            state.marks.pop_front();
-        }
-    }
-
-    /// Index up to which entries are behind the last `bytes`, or older than `age`.
-    pub(super) fn settled(&self, bytes: u64, age: Duration) -> Option<u64> {
-        self.index_before_bytes(bytes)
-            .max(self.index_before_age(age))
-    }
-
-    /// The last mark behind which at least `bytes` were appended.
-    pub(super) fn index_before_bytes(&self, bytes: u64) -> Option<u64> {
-        let state = self.marks.lock();
-        let older = |mark: &&Mark| state.bytes - mark.bytes >= bytes;
-        state
-            .marks
-            .iter()
-            .take_while(older)
-            .last()
-            .map(|mark| mark.index)
-    }
-
-    /// The last mark that is older than `age`.
-    fn index_before_age(&self, age: Duration) -> Option<u64> {
-        let state = self.marks.lock();
-        let now = Instant::now();
-        let older = |mark: &&Mark| now - mark.at >= age;
-        state
-            .marks
-            .iter()
-            .take_while(older)
-            .last()
-            .map(|mark| mark.index)
-    }
-}
