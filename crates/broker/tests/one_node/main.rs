@@ -16,6 +16,7 @@ mod renewal;
 mod resume;
 mod retained;
 mod retained_unawaited;
+mod retention;
 mod session_end;
 mod shares;
 mod slow;
