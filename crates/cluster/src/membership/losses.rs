@@ -71,7 +71,7 @@ impl Losses<'_> {
         let untold = left - self.tell(steps).await;
         if untold > 0 {
             count_untold(self.partition, untold);
-            tracing::warn!(partition = %self.partition, untold, "lost messages are not counted for their sessions: they were too many, or a partition has no leader");
+            tracing::warn!(partition = %self.partition, untold, "some lost messages are missing from the counts of their sessions; see that all partitions have a leader, or raise cluster.outbox_bytes_max and cluster.log_retain");
         }
         Some(messages)
     }
