@@ -88,6 +88,29 @@ async fn beyond_the_room_of_a_partition_the_oldest_go_and_their_sessions_are_tol
 }
 
 #[tokio::test]
+async fn what_nobody_waits_for_takes_no_room_from_what_waits() {
+    let node = TestNode::start_limited(
+        |cluster| {
+            hasty(cluster);
+            cluster.partitions = 1;
+            cluster.message_hold_bytes = 64 << 10;
+        },
+        |_| {},
+    )
+    .await;
+    node.put_to_sleep("phone", &["inbox"]).await;
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    writer.publish("inbox", QOS1, "waits").await;
+    for _ in 0..10 {
+        writer.publish("other", QOS1, vec![b'x'; 100_000]).await;
+    }
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(node.lost("phone").await, 0);
+    let mut phone = TestClient::resume(node.address, "phone").await;
+    assert_eq!(text(&phone.next().await), "waits");
+}
+
+#[tokio::test]
 async fn limits_of_topics_take_what_is_old_or_too_much_of_those_alone() {
     let rule = |filter: &str, age, bytes| magpie_cluster::RetentionRule {
         filter: filter.to_owned(),

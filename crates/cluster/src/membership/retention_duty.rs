@@ -117,7 +117,7 @@ impl Membership {
             config: &self.inner.config,
             began: Instant::now(),
         };
-        let held = hold_limit(&losses, &index).await;
+        let held = hold_limit(&losses, &index, trimmed.is_none()).await;
         let enforced = retention_rules::enforce(&losses, &index, &mut round.ages).await;
         let size = index.size();
         let sizes = [size.young, size.kept, size.kept_bytes, size.memory];
@@ -159,12 +159,12 @@ impl Membership {
     }
 }
 
-/// Beyond the limit, the oldest messages go.
-async fn hold_limit(losses: &Losses<'_>, index: &PartitionIndex) -> Option<()> {
+/// Beyond the limit, the oldest messages go. The log counts only while it cannot be trimmed: most of it is needed by nobody.
+async fn hold_limit(losses: &Losses<'_>, index: &PartitionIndex, is_stuck: bool) -> Option<()> {
     let limit = losses.config.message_hold_bytes;
     let kept_bytes = index.kept_bytes_of(None).await.ok()?;
     let held = losses.group.settled(limit, Duration::MAX).unwrap_or(0);
-    let (upto, topics) = if held > losses.group.with_state(PartitionState::trimmed) {
+    let (upto, topics) = if is_stuck && held > losses.group.with_state(PartitionState::trimmed) {
         // Nobody could be asked for too long.
         let young = index.oldest_young(held, usize::MAX, usize::MAX);
         let young = young.await.ok()?;
