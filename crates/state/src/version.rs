@@ -39,8 +39,11 @@ impl Version {
     /// brokers, and replicas are compared.
     pub const THIRD: Self = Self(3);
 
+    /// Of release 0.3.0.
+    pub const FOURTH: Self = Self(4);
+
     /// The newest that this binary reads and writes.
-    pub const NEWEST: Self = Self::THIRD;
+    pub const NEWEST: Self = Self::FOURTH;
 
     /// What a cluster of this version says to a node that knows only versions up to `newest`.
     #[must_use]

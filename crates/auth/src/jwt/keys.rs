@@ -70,7 +70,9 @@ impl Keys {
                     what: format!("a secret has at least {SECRET_BYTES_MIN} bytes"),
                 });
             }
-            let keys = secrets.iter().map(|it| DecodingKey::from_secret(it));
+            let keys = secrets
+                .iter()
+                .filter_map(|it| DecodingKey::from_secret(it).ok());
             fixed.extend(keys.map(|key| Key::new(None, Algorithm::HS256, key)));
         }
         if let Some(path) = &config.jwt_public_key_file {

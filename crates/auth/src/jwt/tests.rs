@@ -57,7 +57,7 @@ fn hs256(claims: &Value) -> String {
     token_of(
         Algorithm::HS256,
         None,
-        &EncodingKey::from_secret(SECRET),
+        &EncodingKey::from_secret(SECRET).unwrap(),
         claims,
     )
 }
@@ -143,7 +143,7 @@ async fn no_token_chooses_its_algorithm() {
         jwt_public_key_file: Some(file(&dir, RSA_PUBLIC)),
         ..AuthConfig::default()
     });
-    let forged = EncodingKey::from_secret(RSA_PUBLIC);
+    let forged = EncodingKey::from_secret(RSA_PUBLIC).unwrap();
     for algorithm in [Algorithm::HS256, Algorithm::HS384, Algorithm::HS512] {
         assert!(is_refused(&jwt, &token_of(algorithm, None, &forged, &claims)).await);
     }
@@ -239,7 +239,7 @@ async fn a_token_with_an_extension_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let jwt = jwt(&with_secret(&dir));
     let claims = json!({"sub": "ann", "exp": now() + 60});
-    let key = EncodingKey::from_secret(SECRET);
+    let key = EncodingKey::from_secret(SECRET).unwrap();
     for extensions in [vec!["b64".to_owned()], Vec::new()] {
         let header = Header {
             crit: Some(extensions),
@@ -313,7 +313,7 @@ async fn keys_are_read_from_files_with_marks() {
         });
         identity(&jwt, &hs256(&claims)).await;
         // Who signs may read the same file as it stands.
-        let key = EncodingKey::from_secret(secret.strip_suffix(b"\n").unwrap_or(&secret));
+        let key = EncodingKey::from_secret(secret.strip_suffix(b"\n").unwrap_or(&secret)).unwrap();
         identity(&jwt, &token_of(Algorithm::HS256, None, &key, &claims)).await;
     }
     let rsa = rsa_key();
@@ -347,7 +347,7 @@ async fn a_secret_may_be_of_any_bytes() {
             jwt_secret_file: Some(file(&dir, &[&bytes[..], b"\n"].concat())),
             ..AuthConfig::default()
         });
-        let key = EncodingKey::from_secret(&bytes);
+        let key = EncodingKey::from_secret(&bytes).unwrap();
         identity(&jwt, &token_of(Algorithm::HS256, None, &key, &claims)).await;
     }
 }
