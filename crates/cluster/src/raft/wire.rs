@@ -37,11 +37,21 @@ pub(super) fn to_log_id(id: proto::LogId) -> LogId {
     entry::log_id(id.term, id.index)
 }
 
+/// Whether the leader with this vote can know the entry as committed: it is not of a later term.
+///
+/// A sender that stalls can pair its old vote with a later commit index or checkpoint (ADR 19). A follower that accepted the pair would apply
+/// entries that a later leader has replaced. Both sides check it, because nodes of release 0.2.0 do not.
+pub(super) fn is_known_to(vote: &Vote, committed: &LogId) -> bool {
+    entry::term_of(committed) <= vote.leader_id.term
+}
+
 pub(super) fn append(request: AppendEntriesRequest<Types>) -> proto::AppendRequest {
+    let commit = request.leader_commit;
+    let commit = commit.filter(|commit| is_known_to(&request.vote, commit));
     proto::AppendRequest {
         vote: Some(vote(&request.vote)),
         prev: request.prev_log_id.as_ref().map(log_id),
-        leader_commit: request.leader_commit.as_ref().map(log_id),
+        leader_commit: commit.as_ref().map(log_id),
         entries: request
             .entries
             .into_iter()
@@ -68,11 +78,13 @@ pub(super) fn to_append(
         .map(|(index, entry)| entry::decode(index, entry.tag, entry.payload))
         .collect::<Result<_, _>>()
         .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
+    let vote = to_vote(request.vote)?;
+    let commit = request.leader_commit.map(to_log_id);
     Ok(AppendEntriesRequest {
-        vote: to_vote(request.vote)?,
+        vote,
         prev_log_id: request.prev.map(to_log_id),
         entries,
-        leader_commit: request.leader_commit.map(to_log_id),
+        leader_commit: commit.filter(|commit| is_known_to(&vote, commit)),
     })
 }
 
