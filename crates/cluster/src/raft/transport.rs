@@ -1,14 +1,13 @@
 //! The client's side of Raft between nodes.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use magpie_state::{Carry, NodeId};
 use magpie_storage::GroupId;
-use openraft::OptionalSend;
 use openraft::alias::SnapshotOf;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
@@ -19,15 +18,18 @@ use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use openraft::{LogIdOptionExt as _, OptionalSend};
+use parking_lot::Mutex;
 use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::config::Config;
 use super::entry::{Types, Vote};
 use super::log_store::LogStore;
-use super::proto::AppendReply;
 use super::proto::raft_client::RaftClient;
+use super::proto::{AppendReply, AppendRequest};
 use super::snapshot::{self, SnapshotBody};
 use super::wire;
 use crate::rpc::{Channels, MESSAGE_BYTES_MAX, PeerChannel, Purpose};
@@ -170,15 +172,13 @@ impl NetStreamAppend<Types> for Link {
             });
             return Box::pin(async { Ok(results.boxed()) });
         }
-        let sent = Arc::new(AtomicU64::new(0));
-        let counted = {
-            let sent = Arc::clone(&sent);
-            input.map(move |request| {
-                sent.fetch_add(1, Ordering::Relaxed);
-                wire::append(request)
-            })
-        };
-        let request = self.request(counted);
+        // The connection's task polls the requests, also after the library has dropped the replies. It would then take requests from the
+        // library's next stream, which shares its state with this one (ADR 19).
+        let ended = CancellationToken::new();
+        let input = input.take_until(ended.clone().cancelled_owned());
+        let ended = ended.drop_guard();
+        let unanswered = Unanswered::default();
+        let request = self.request(requests(input, self.log.clone(), Arc::clone(&unanswered)));
         Box::pin(async move {
             let within = self.config.append_within;
             let opened = tokio::time::timeout(within, self.client.stream_append(request))
@@ -187,7 +187,7 @@ impl NetStreamAppend<Types> for Link {
             match opened {
                 Ok(replies) => {
                     self.failures = 0;
-                    Ok(answers(replies.into_inner(), sent, within).boxed())
+                    Ok(answers(replies.into_inner(), unanswered, ended, within).boxed())
                 }
                 Err(status) => {
                     // The library pauses inside the stream of requests, which nobody polls when there is no connection: without a pause
@@ -201,17 +201,42 @@ impl NetStreamAppend<Types> for Link {
     }
 }
 
+/// The requests of a stream that have no reply yet, oldest first: the number of entries in each.
+type Unanswered = Arc<Mutex<VecDeque<usize>>>;
+
+/// The requests as they go on the wire.
+///
+/// The library may purge entries that a stream still reads (ADR 19). The read then begins at a later entry, and the follower would store it
+/// under the wrong index. Such a request ends the stream and stays unanswered, so that the library sees an error and plans again.
+fn requests(
+    input: impl Stream<Item = AppendEntriesRequest<Types>>,
+    log: LogStore,
+    unanswered: Unanswered,
+) -> impl Stream<Item = AppendRequest> {
+    input
+        .inspect(move |request| unanswered.lock().push_back(request.entries.len()))
+        .enumerate()
+        .take_while(move |(number, request)| {
+            // A stream that only reports the commit index has one empty request, which may name any entry.
+            let is_report = *number == 0 && request.entries.is_empty();
+            std::future::ready(is_report || request.prev_log_id.next_index() >= log.range().start)
+        })
+        .map(|(_, request)| wire::append(request))
+}
+
 /// The answers as they come. Ends with an error when requests are out and nothing came for too long: the connection may look open and
 /// lead nowhere.
 fn answers(
     replies: Streaming<AppendReply>,
-    sent: Arc<AtomicU64>,
+    unanswered: Unanswered,
+    ended: DropGuard,
     within: Duration,
 ) -> impl Stream<Item = Result<StreamAppendResult<Types>, RPCError<Types>>> + Send {
     struct State {
         replies: Streaming<AppendReply>,
-        sent: Arc<AtomicU64>,
-        received: u64,
+        unanswered: Unanswered,
+        /// Ends the stream of requests when the answers are dropped.
+        _ended: DropGuard,
         /// Since when something has been out without any answer.
         waiting: Option<Instant>,
         check: tokio::time::Interval,
@@ -221,8 +246,8 @@ fn answers(
     check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let state = State {
         replies,
-        sent,
-        received: 0,
+        unanswered,
+        _ended: ended,
         waiting: None,
         check,
         is_over: false,
@@ -236,22 +261,29 @@ fn answers(
                 biased;
                 reply = state.replies.message() => match reply {
                     Ok(Some(reply)) => {
-                        state.received += 1;
                         state.waiting = None;
+                        let is_next_empty = {
+                            let mut unanswered = state.unanswered.lock();
+                            unanswered.pop_front();
+                            unanswered.front() == Some(&0)
+                        };
                         match wire::to_append_result(reply) {
+                            // The library would count this reply for the next request too, which ends at the same entry, and confirm a read
+                            // with a reply that is older than the read (ADR 19). The next reply reports the same entry.
+                            Ok(Ok(_)) if is_next_empty => {}
                             Ok(result) => return Some((Ok(result), state)),
                             Err(status) => break status,
                         }
                     }
                     // The other side ended, with requests unanswered: an error, after which the library pauses.
-                    Ok(None) if state.sent.load(Ordering::Relaxed) > state.received => {
+                    Ok(None) if !state.unanswered.lock().is_empty() => {
                         break Status::unavailable("the stream was ended");
                     }
                     Ok(None) => return None,
                     Err(status) => break status,
                 },
                 now = state.check.tick() => {
-                    let is_out = state.sent.load(Ordering::Relaxed) > state.received;
+                    let is_out = !state.unanswered.lock().is_empty();
                     let since = *state.waiting.get_or_insert(now);
                     if !is_out {
                         state.waiting = None;
