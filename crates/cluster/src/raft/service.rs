@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::any_driver::Raft;
 use super::config::Config;
 use super::driver::AppliedState;
-use super::entry::Types;
+use super::entry::{LogId, Types, Vote};
 use super::proto::raft_server::{Raft as Calls, RaftServer};
 use super::proto::{
     AppendReply, AppendRequest, SnapshotPart, SnapshotReply, TransferReply, TransferRequest,
@@ -115,6 +115,7 @@ trait Inbound: Send + Sync {
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<Types>>,
     ) -> BoxStream<'static, Result<StreamAppendResult<Types>, Status>>;
+    fn heartbeat(&self, request: AppendRequest) -> BoxFuture<'_, Result<AppendReply, Status>>;
     fn vote(&self, request: VoteRequest, pre: bool) -> BoxFuture<'_, Result<VoteReply, Status>>;
     fn transfer(&self, request: TransferRequest) -> BoxFuture<'_, Result<TransferReply, Status>>;
     fn snapshot(
@@ -133,6 +134,35 @@ fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
+/// Whether this node still follows `vote`, and has on disk that leader's log up to `last`.
+async fn follows_durably(raft: &Raft, vote: Vote, last: Option<LogId>) -> bool {
+    let flushed = raft.watch_log_progress().get();
+    flushed.is_some_and(|flushed| flushed.vote == vote && flushed.last_log_id >= last)
+        && raft
+            .with_raft_state(move |state| *state.vote_ref() == vote)
+            .await
+            == Ok(true)
+}
+
+/// If the log has the last entry of a snapshot, commits up to it and returns `true`: the snapshot is not needed.
+///
+/// The library must not install such a snapshot. It would move its log position back, and could apply entries ahead of the snapshot (ADR 19).
+async fn commit_from_log(raft: &Raft, vote: Vote, last: Option<LogId>) -> Result<bool, Status> {
+    let is_logged = raft.with_raft_state(move |state| {
+        last.is_some_and(|last| state.log_ids.get(last.index) == Some(last))
+    });
+    if !is_logged.await.map_err(stopped)? {
+        return Ok(false);
+    }
+    let commit = raft.append_entries(AppendEntriesRequest {
+        vote,
+        prev_log_id: last,
+        entries: Vec::new(),
+        leader_commit: last,
+    });
+    Ok(commit.await.map_err(stopped)?.is_success())
+}
+
 impl<M: StateMachine> Inbound for GroupCalls<M> {
     fn stream_append(
         &self,
@@ -140,6 +170,27 @@ impl<M: StateMachine> Inbound for GroupCalls<M> {
     ) -> BoxStream<'static, Result<StreamAppendResult<Types>, Status>> {
         let answers = self.raft.stream_append(requests);
         answers.map(|answer| answer.map_err(stopped)).boxed()
+    }
+
+    fn heartbeat(&self, request: AppendRequest) -> BoxFuture<'_, Result<AppendReply, Status>> {
+        Box::pin(async move {
+            let request = wire::to_append(request)?;
+            let (vote, prev) = (request.vote, request.prev_log_id);
+            let is_empty = request.entries.is_empty();
+            let mut answers = self.stream_append(stream::iter([request]).boxed());
+            // The library replies when all earlier entries are on disk, so a slow disk would end the leader's lease (ADR 19). The reply
+            // only claims the vote and `prev`.
+            let is_confirmed = async {
+                tokio::time::sleep(self.config.heartbeat_every / 4).await;
+                follows_durably(&self.raft, vote, prev).await
+            };
+            let answer = tokio::select! {
+                biased;
+                answer = answers.next() => answer.ok_or_else(|| stopped("the group is stopped"))??,
+                true = is_confirmed, if is_empty => Ok(prev),
+            };
+            Ok(wire::append_reply(answer))
+        })
     }
 
     fn vote(&self, request: VoteRequest, pre: bool) -> BoxFuture<'_, Result<VoteReply, Status>> {
@@ -177,6 +228,12 @@ impl<M: StateMachine> Inbound for GroupCalls<M> {
                 self.config.snapshot_progress_within,
             )
             .await?;
+            if commit_from_log(&self.raft, received.vote, received.meta.last_log_id).await? {
+                snapshot::discard(received.body, Arc::clone(&self.shared.checkpoint)).await?;
+                return Ok(SnapshotReply {
+                    vote: Some(wire::vote(&received.vote)),
+                });
+            }
             let snapshot = openraft::Snapshot {
                 meta: received.meta,
                 snapshot: received.body,
@@ -233,12 +290,10 @@ impl Calls for Service {
         request: Request<AppendRequest>,
     ) -> Result<Response<AppendReply>, Status> {
         let group = self.registry.find(request.metadata())?;
-        let request = wire::to_append(request.into_inner())?;
-        let mut answers = group.stream_append(stream::iter([request]).boxed());
-        match answers.next().await {
-            Some(answer) => Ok(Response::new(wire::append_reply(answer?))),
-            None => Err(Status::unavailable("the group is stopped")),
-        }
+        group
+            .heartbeat(request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {

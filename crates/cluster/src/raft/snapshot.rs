@@ -24,9 +24,12 @@ use super::proto::{SnapshotHead, SnapshotPart, SnapshotRows, SnapshotTail};
 use super::stored::StoredRow;
 use super::transport::Client;
 use super::wire;
+use crate::rpc::MESSAGE_BYTES_MAX;
 
 /// Rows in one message, about.
 const CHUNK_BYTES: usize = 256 << 10;
+/// A longer chunk is split into several messages. Release 0.2.0 takes whole rows only, so a chunk that fits into one message is never split.
+const PART_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 16;
 /// The lowest average speed of a snapshot, enforced after a grace period.
 const BYTES_PER_S_MIN: u64 = 1 << 20;
 /// Chunks read ahead of the network.
@@ -54,6 +57,7 @@ pub(super) async fn send(
 ) -> Result<SnapshotResponse<Types>, Status> {
     let progress_within = config.snapshot_progress_within;
     let checkpoint = checkpoint.read_owned().await;
+    check_term(&vote, checkpoint.meta())?;
     let (parts, outgoing) = mpsc::channel(CHUNKS_AHEAD);
     let feed = feed(checkpoint, log, carry, vote, parts, config);
     let answer = client.snapshot(request(ReceiverStream::new(outgoing)));
@@ -71,6 +75,19 @@ pub(super) async fn send(
     Ok(SnapshotResponse::new(wire::to_vote(
         answer.into_inner().vote,
     )?))
+}
+
+/// Refuses a snapshot of a later term than its sender's vote. The library would panic on it.
+fn check_term(vote: &Vote, meta: &SnapshotMeta) -> Result<(), Status> {
+    match meta
+        .last_log_id
+        .is_none_or(|last| wire::is_known_to(vote, &last))
+    {
+        true => Ok(()),
+        false => Err(Status::failed_precondition(
+            "the snapshot is newer than the sender's term",
+        )),
+    }
 }
 
 async fn feed(
@@ -118,7 +135,9 @@ async fn feed(
         let rows = encode(&chunk);
         crc.update(&rows);
         pace.count(rows.len())?;
-        send(Part::Rows(SnapshotRows { rows })).await?;
+        for rows in split(rows) {
+            send(Part::Rows(rows)).await?;
+        }
     }
     send(Part::Tail(SnapshotTail {
         rows: count,
@@ -238,18 +257,20 @@ pub(super) async fn receive(
         .meta
         .and_then(wire::to_snapshot_meta)
         .ok_or_else(|| Status::invalid_argument("the snapshot does not say what it is"))?;
+    check_term(&vote, &meta)?;
     let mut staging = {
         let checkpoint = checkpoint.read_owned().await;
         blocking(move || checkpoint.stage()).await?
     };
     let mut count = 0;
     let mut crc = crc32fast::Hasher::new();
+    let mut pending = BytesMut::new();
     let tail = loop {
         match next().await? {
             Part::Rows(SnapshotRows { rows }) => {
                 crc.update(&rows);
-                let rows =
-                    decode(rows).ok_or_else(|| Status::invalid_argument("a row is cut off"))?;
+                pending.put(rows);
+                let rows: Vec<_> = std::iter::from_fn(|| take_row(&mut pending)).collect();
                 count += rows.len() as u64;
                 staging = blocking(move || staging.put(rows).map(|()| staging)).await?;
             }
@@ -257,7 +278,7 @@ pub(super) async fn receive(
             Part::Head(_) => return Err(Status::invalid_argument("a second head")),
         }
     };
-    if (tail.rows, tail.crc) != (count, crc.finalize()) {
+    if !pending.is_empty() || (tail.rows, tail.crc) != (count, crc.finalize()) {
         return Err(Status::data_loss("the snapshot was damaged on its way"));
     }
     let finished = meta.clone();
@@ -267,6 +288,20 @@ pub(super) async fn receive(
         meta,
         body: SnapshotBody::Staged(Box::new((staging, receiving))),
     })
+}
+
+/// Removes a received snapshot from the staging area.
+pub(super) async fn discard(
+    body: SnapshotBody,
+    checkpoint: checkpoint::CheckpointLock,
+) -> Result<(), Status> {
+    let checkpoint = checkpoint.read_owned().await;
+    blocking(move || {
+        // The body holds the lock that keeps the next snapshot out of the staging area.
+        let _body = body;
+        checkpoint.drop_replaced()
+    })
+    .await
 }
 
 async fn blocking<T: Send + 'static>(
@@ -290,24 +325,47 @@ fn encode(rows: &[StoredRow]) -> Bytes {
     buffer.freeze()
 }
 
-fn decode(mut bytes: Bytes) -> Option<Vec<StoredRow>> {
-    let take = |bytes: &mut Bytes| {
-        let length = bytes.try_get_u32_le().ok()? as usize;
-        (length <= bytes.len()).then(|| bytes.split_to(length))
-    };
-    let mut rows = Vec::new();
-    while bytes.has_remaining() {
-        let key = take(&mut bytes)?.to_vec();
-        rows.push((key, take(&mut bytes)?));
-    }
-    Some(rows)
+/// The messages of an encoded chunk.
+fn split(mut chunk: Bytes) -> impl Iterator<Item = SnapshotRows> {
+    std::iter::from_fn(move || {
+        let rows = chunk.split_to(chunk.len().min(PART_BYTES_MAX));
+        (!rows.is_empty()).then_some(SnapshotRows { rows })
+    })
+}
+
+/// Takes a row off the front; `None` while it is incomplete.
+fn take_row(bytes: &mut BytesMut) -> Option<StoredRow> {
+    let mut rest = &bytes[..];
+    let key_bytes = rest.try_get_u32_le().ok()? as usize;
+    let (key, mut rest) = rest.split_at_checked(key_bytes)?;
+    let value_bytes = rest.try_get_u32_le().ok()? as usize;
+    rest.get(..value_bytes)?;
+    let key = key.to_vec();
+    bytes.advance(key_bytes + 8);
+    Some((key, bytes.split_to(value_bytes).freeze()))
 }
 
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
+    use prost::Message as _;
+
     use super::*;
+
+    #[test]
+    fn a_row_may_be_longer_than_a_message() {
+        let row = |key: u8, bytes: usize| (vec![key], Bytes::from(vec![key; bytes]));
+        let rows = [row(1, 10), row(2, MESSAGE_BYTES_MAX + 1), row(3, 0)];
+        let (mut pending, mut received) = (BytesMut::new(), Vec::new());
+        for part in split(encode(&rows)) {
+            pending.put(part.rows.clone());
+            received.extend(std::iter::from_fn(|| take_row(&mut pending)));
+            let part = Some(Part::Rows(part));
+            assert!(SnapshotPart { part }.encoded_len() <= MESSAGE_BYTES_MAX);
+        }
+        assert!(pending.is_empty() && received == rows);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_large_snapshot_may_take_long_and_a_slow_one_may_not() {
