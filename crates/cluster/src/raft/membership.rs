@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magpie_state::{NodeId, StateMachine};
-use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
-use openraft::raft::TransferLeaderRequest;
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use openraft::{ChangeMembers, Precondition};
 use prost::Message as _;
 
-use super::entry::Membership;
+use super::entry::{self, Membership, Vote};
 use super::group::RaftGroup;
 use super::proto;
 
@@ -53,7 +53,7 @@ pub enum MembershipError {
         /// The leader, if one is known.
         leader: Option<NodeId>,
     },
-    /// Another change is under way; try again later.
+    /// Another change is under way, or the leader has not committed an entry of its term yet; try again later.
     #[error("another change of members is under way")]
     InProgress,
     /// Not a possible change, and why.
@@ -140,15 +140,26 @@ impl<M: StateMachine> RaftGroup<M> {
         change: ChangeMembers<u64, ()>,
         retain: bool,
     ) -> Result<(), MembershipError> {
-        match self.inner.raft.change_membership(change, retain).await {
+        // A leader may change members only after it has committed an entry of its own term. Until then, an earlier leader's uncommitted
+        // change can still win an election with a disjoint majority. The library does not check this (ADR 19).
+        let raft = &self.inner.raft;
+        let committed = raft.with_raft_state(|state| state.cluster_committed().copied());
+        let committed = committed.await.map_err(|_| MembershipError::Stopped)?;
+        let committed = committed.unwrap_or_else(|| entry::log_id(0, 0));
+        let has_committed = Precondition::CommittedLeaderId {
+            committed_leader_id: *committed.committed_leader_id(),
+        };
+        match raft
+            .change_membership_if(change, retain, [has_committed])
+            .await
+        {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(error)) => Err(match error {
                 ClientWriteError::ForwardToLeader(forward) => MembershipError::NotLeader {
                     leader: forward.leader_id.map(NodeId),
                 },
-                ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
-                    MembershipError::InProgress
-                }
+                ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))
+                | ClientWriteError::PreconditionFailed(_) => MembershipError::InProgress,
                 ClientWriteError::ChangeMembershipError(error) => {
                     MembershipError::Refused(error.to_string())
                 }
@@ -181,7 +192,8 @@ impl<M: StateMachine> RaftGroup<M> {
     /// meanwhile.
     ///
     /// # Errors
-    /// [`MembershipError::NotLeader`]; [`MembershipError::Refused`] when it did not happen `within` the time: the group goes on here.
+    /// [`MembershipError::NotLeader`]; [`MembershipError::Refused`] when it did not happen `within` the time. This node then steps down and
+    /// stands for election, so that the group continues; it waits up to `within` again for the result.
     pub async fn transfer_leader(
         &self,
         to: NodeId,
@@ -196,19 +208,47 @@ impl<M: StateMachine> RaftGroup<M> {
                 leader: before.leader,
             });
         }
-        let asked = self.inner.raft.trigger().transfer_leader(to.0).await;
-        asked.map_err(|_| MembershipError::Stopped)?;
-        let mut leadership = self.watch_leadership();
-        let changed = leadership.wait_for(|now| {
-            now.leader == Some(to) || (now.term > before.term && now.leader.is_some())
-        });
-        match tokio::time::timeout(within, changed).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(MembershipError::Stopped),
-            Err(_) => Err(MembershipError::Refused(format!(
+        // A task of its own ends a failed transfer even if the caller stops waiting.
+        let group = self.clone();
+        let transfer = crate::task::spawn(async move {
+            let asked = group.inner.raft.trigger().transfer_leader(to.0).await;
+            asked.map_err(|_| MembershipError::Stopped)?;
+            if group.has_leader_after(before.term, within).await? {
+                return Ok(());
+            }
+            group.end_transfer(before.term, to).await;
+            group.has_leader_after(before.term, within).await?;
+            Err(MembershipError::Refused(format!(
                 "node {to} did not take over in time"
-            ))),
+            )))
+        });
+        transfer.await.unwrap_or(Err(MembershipError::Stopped))
+    }
+
+    /// Whether a leader of a later term becomes known `within` the time.
+    async fn has_leader_after(&self, term: u64, within: Duration) -> Result<bool, MembershipError> {
+        let mut leadership = self.watch_leadership();
+        let changed = leadership.wait_for(|now| now.term > term && now.leader.is_some());
+        match tokio::time::timeout(within, changed).await {
+            Ok(Ok(_)) => Ok(true),
+            Ok(Err(_)) => Err(MembershipError::Stopped),
+            Err(_) => Ok(false),
         }
+    }
+
+    /// Ends this node's leadership of `term` after a failed transfer, and stands for election.
+    ///
+    /// The library would refuse proposals for ever, while its heartbeats prevent an election (ADR 19). It steps down only for a higher vote,
+    /// so this node votes for `to` in the next term. That vote counts only if `to` requests it, and the library compares the logs then.
+    async fn end_transfer(&self, term: u64, to: NodeId) {
+        let request = VoteRequest {
+            vote: Vote::new(term.saturating_add(1), to.0),
+            last_log_id: Some(entry::log_id(term, u64::MAX)),
+            leadership_transfer: true,
+        };
+        // It fails when the group is stopped.
+        let _ = self.inner.raft.vote(request).await;
+        self.stand().await;
     }
 }
 
