@@ -3,8 +3,10 @@
 mod checkpoint;
 mod cluster;
 mod fatal;
+mod guards;
 mod harness;
 mod install;
 mod log_behind;
 mod log_suite;
+mod peer;
 mod power_loss;

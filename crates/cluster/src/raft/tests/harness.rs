@@ -136,7 +136,7 @@ pub(super) struct Node {
     pub(super) hold: Arc<AtomicU64>,
     pub(super) channels: Channels,
     runtime: Runtime,
-    log: Log,
+    pub(super) log: Log,
 }
 
 impl Node {
