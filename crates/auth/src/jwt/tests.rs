@@ -177,8 +177,11 @@ async fn claims_are_held_to() {
         json!({"nbf": "soon"}),
         json!({"iss": "them"}),
         json!({"iss": null}),
+        json!({"iss": 7}),
         json!({"aud": "other"}),
         json!({"aud": null}),
+        json!({"aud": 7}),
+        json!({"aud": ["chat", 7]}),
         json!({"sub": ""}),
         json!({"sub": 7}),
         json!({"sub": null}),
@@ -251,6 +254,27 @@ async fn a_token_with_an_extension_is_refused() {
         };
         assert!(why.contains("crit"), "{why}");
     }
+}
+
+/// RFC 7797: with `b64` set to false, the payload is not base64.
+#[tokio::test]
+async fn a_token_with_an_unencoded_payload_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let jwt = jwt(&with_secret(&dir));
+    let claims = json!({"sub": "ann", "exp": now() + 60});
+    let key = EncodingKey::from_secret(SECRET).unwrap();
+    for b64 in [true, false] {
+        let header: Header = serde_json::from_value(json!({"alg": "HS256", "b64": b64})).unwrap();
+        let token = encode(&header, &claims, &key).unwrap();
+        assert_eq!(is_refused(&jwt, &token).await, !b64);
+    }
+}
+
+#[tokio::test]
+async fn an_issuer_or_audience_that_is_not_configured_may_have_any_type() {
+    let dir = tempfile::tempdir().unwrap();
+    let claims = json!({"sub": "ann", "exp": now() + 60, "iss": 7, "aud": 7});
+    identity(&jwt(&with_secret(&dir)), &hs256(&claims)).await;
 }
 
 /// A user in 200 groups, with rules for each.
