@@ -132,6 +132,12 @@ impl Cluster {
         self.inner.tls.as_ref().map_or(Ok(()), |tls| tls.reload())
     }
 
+    /// The disk space that this node's checkpoints take.
+    #[must_use]
+    pub fn store_usage(&self) -> magpie_storage::StoreUsage {
+        self.inner.membership.store_usage()
+    }
+
     /// What operators see: members, groups, this node's part in them.
     #[must_use]
     pub fn status(&self) -> Status {

@@ -5,7 +5,7 @@
 //! FORMAT    the number of the data format
 //! reserve   room for small files on a full disk; removed when it is needed
 //! log/      the node-wide log
-//! db/       the key-value store
+//! db/       the key-value store; while it is rewritten, also db.new/ and db.old/
 //! ```
 //! Further small files belong to the caller and are written with [`DataDir::write_file`].
 

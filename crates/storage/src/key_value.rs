@@ -4,7 +4,6 @@
 //! some point since the last flush are there, each wholly or not at all.
 
 mod memory;
-mod room;
 mod sled_store;
 
 use std::sync::Arc;
@@ -41,6 +40,24 @@ pub trait KeyValue: Send + Sync + 'static {
 
     /// Whether a write found the disk full, although room was kept for it. Nothing works any more until the store is opened anew.
     fn has_found_no_room(&self) -> bool;
+
+    /// The disk usage as of the last second; all zero for a store without files. Does not block.
+    fn usage(&self) -> StoreUsage {
+        StoreUsage::default()
+    }
+}
+
+/// The disk space that a store takes, and how often it was reclaimed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StoreUsage {
+    /// The length of the store's file.
+    pub file_bytes: u64,
+    /// The keys and values in it that were neither deleted nor replaced.
+    pub live_bytes: u64,
+    /// Rewrites that were completed since the store was opened.
+    pub rewrites: u64,
+    /// Rewrites that were due and failed, most likely for lack of disk space.
+    pub rewrites_failed: u64,
 }
 
 /// One tree, ordered by key.
@@ -52,7 +69,7 @@ pub trait Tree: Send + Sync {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
 
     /// Calls `each` with the keys that start with `prefix` and are not below `from`, in order, until
-    /// it returns false.
+    /// it returns false. `each` must not call the store.
     ///
     /// # Errors
     /// [`Error::KeyValue`].

@@ -18,7 +18,7 @@ mod permission;
 pub use data_dir::{DataDir, holder};
 pub use disk::{Disk, DiskFile, RealDisk, SimulatedDisk};
 pub use error::Error;
-pub use key_value::{Batch, KeyValue, MemoryStore, SledStore, Tree};
+pub use key_value::{Batch, KeyValue, MemoryStore, SledStore, StoreUsage, Tree};
 pub use log::{
     Entry, FsyncHistogram, GroupId, Log, Metrics, Options, Purged, Recovered, Space, TornTail,
 };

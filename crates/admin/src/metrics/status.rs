@@ -22,6 +22,7 @@ pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
         if let Some((cluster, status)) = cluster.zip(status.as_ref()) {
             report(status);
             report_access(cluster);
+            report_store(cluster);
         }
     });
     let mut text = recorder.handle().render();
@@ -29,6 +30,18 @@ pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
         write_syncs(&mut text, &status.log);
     }
     text
+}
+
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a gauge needs no more than 52 bits"
+)]
+fn report_store(cluster: &Cluster) {
+    let usage = cluster.store_usage();
+    gauge!("magpie_store_file_bytes").set(usage.file_bytes as f64);
+    gauge!("magpie_store_live_bytes").set(usage.live_bytes as f64);
+    counter!("magpie_store_rewrites_total").absolute(usage.rewrites);
+    counter!("magpie_store_rewrites_failed_total").absolute(usage.rewrites_failed);
 }
 
 #[expect(
@@ -171,6 +184,14 @@ fn describe() {
         "1 while the node may accept clients, as /readyz says"
     );
     describe_gauge!("magpie_members", "Nodes of the cluster by state");
+    describe_gauge!(
+        "magpie_store_file_bytes",
+        "Length of the file that holds this node's checkpoints"
+    );
+    describe_gauge!(
+        "magpie_store_live_bytes",
+        "Live data in that file; a rewrite reclaims the rest"
+    );
     describe_gauge!("magpie_users", "Users of the cluster");
     describe_gauge!("magpie_acl_rules", "Access rules of the cluster");
     describe_gauge!(

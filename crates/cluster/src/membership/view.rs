@@ -111,6 +111,10 @@ impl Membership {
         }
     }
 
+    pub(crate) fn store_usage(&self) -> magpie_storage::StoreUsage {
+        self.inner.store.usage()
+    }
+
     /// Whether the log or the store has stopped since a write found the disk full.
     pub(crate) fn has_found_no_room(&self) -> bool {
         let log = self.inner.log.stopped();

@@ -1,171 +1,214 @@
 //! The store on sled 0.34.7.
+//!
+//! sled's file keeps growing under a steady load, and holds on to deleted values. So a thread [rewrites](rewrite) the store whenever most of the
+//! file is garbage.
 
-use std::fs::{File, OpenOptions};
-use std::io;
+mod database;
+mod directories;
+mod rewrite;
+mod room;
+
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::SyncSender;
+use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 
-use super::room::Room;
-use super::{Batch, KeyValue, Tree};
-use crate::error::{Error, is_out_of_space};
-
-const SEGMENT_BYTES: usize = 8 << 20;
-
-/// How long a lock on the store is waited for.
-const LOCK_WAIT: Duration = Duration::from_secs(10);
-
-/// sled's tree that exists always; not one of ours.
-const DEFAULT_TREE: &str = "__sled__default";
+use self::database::Database;
+use self::directories::Directories;
+use super::{Batch, KeyValue, StoreUsage, Tree};
+use crate::error::Error;
 
 /// The store on disk.
 #[derive(Debug)]
 pub struct SledStore {
-    db: sled::Db,
-    /// The file that holds all trees, and what is set aside for it.
-    room: Arc<Room>,
+    shared: Arc<Shared>,
+    /// The handle of each tree that was asked for, until the tree is dropped.
+    handles: Mutex<HashMap<String, Arc<SledTree>>>,
+    rewriter: Option<JoinHandle<()>>,
+}
+
+/// The state that the store shares with its trees and its thread.
+#[derive(Debug)]
+struct Shared {
+    directories: Directories,
+    cache_bytes: u64,
+    /// Readers hold the lock while they read. A rewrite replaces the database while it also holds `changing`.
+    database: RwLock<Arc<Database>>,
+    /// Held by the change that is being made. During a rewrite, it has the queue that takes each change to the copy.
+    changing: Mutex<Option<SyncSender<Change>>>,
+    /// Held by the rewrite that is running.
+    rewriting: Mutex<()>,
+    usage: Mutex<StoreUsage>,
+    is_closing: AtomicBool,
+}
+
+/// A change of the tree with this name.
+#[derive(Debug)]
+enum Change {
+    /// Also creates the tree.
+    Apply(String, Batch),
+    Drop(String),
+}
+
+impl Change {
+    fn make(&self, database: &Database) -> Result<(), Error> {
+        match self {
+            Self::Apply(name, batch) => database.apply(name, batch),
+            Self::Drop(name) => database.drop_tree(name),
+        }
+    }
 }
 
 impl SledStore {
-    /// Opens the store in `dir`, or creates it. `cache_bytes` bounds sled's page cache.
+    /// Opens the store in `dir`, or creates it. `cache_bytes` bounds sled's page cache. Rewrites use two directories beside `dir`, whose names
+    /// end with `.new` and `.old`.
     ///
     /// # Errors
     /// [`Error::KeyValue`] if it is damaged; [`Error::Io`], also if it is still in use after 10 s.
     pub fn open(dir: impl AsRef<Path>, cache_bytes: u64) -> Result<Self, Error> {
-        let dir = dir.as_ref();
-        let config = sled::Config::new()
-            .path(dir)
-            .cache_capacity(cache_bytes)
-            // sled writes a node beyond a quarter of a segment to a file of its own and never syncs
-            // that file. A node holds at most 17 values of Batch::VALUE_BYTES_MAX, so with this
-            // there are no such files.
-            .segment_size(SEGMENT_BYTES)
-            // Flushed when the caller says so: a flush in between would make half a checkpoint
-            // durable at a time that nobody chose.
-            .flush_every_ms(None);
-        remove_unfinished(dir)?;
-        let path = dir.join("db");
-        let db = open_unlocked(&config).map_err(|error| failed(error, &path))?;
-        let file = OpenOptions::new().read(true).write(true).open(&path);
-        let file = file.map_err(Error::io("open", &path))?;
-        for dir in [Some(dir), dir.parent()].into_iter().flatten() {
-            File::open(dir)
-                .and_then(|dir| dir.sync_all())
-                .map_err(Error::io("sync", dir))?;
-        }
+        let directories = Directories::of(dir.as_ref())?;
+        directories.recover()?;
+        let database = Database::open(&directories.current, cache_bytes)?;
+        let shared = Arc::new(Shared {
+            directories,
+            cache_bytes,
+            database: RwLock::new(Arc::new(database)),
+            changing: Mutex::default(),
+            rewriting: Mutex::default(),
+            usage: Mutex::default(),
+            is_closing: AtomicBool::new(false),
+        });
+        let rewriter = thread::Builder::new().name("store-rewrite".into()).spawn({
+            let shared = Arc::clone(&shared);
+            move || rewrite::whenever_due(&shared)
+        });
         Ok(Self {
-            db,
-            room: Arc::new(Room::new(file, path)?),
+            shared,
+            handles: Mutex::default(),
+            rewriter: Some(rewriter.map_err(Error::io("start a thread for", dir.as_ref()))?),
         })
     }
+
+    /// Rewrites the store now. When this returns, no file holds a value that was deleted or replaced before the call. Blocks; reads and
+    /// changes continue meanwhile.
+    ///
+    /// # Errors
+    /// [`Error::Io`], also if the disk has no space for the copy; [`Error::KeyValue`]. The store keeps its content.
+    pub fn rewrite(&self) -> Result<(), Error> {
+        rewrite::run(&self.shared)
+    }
 }
 
-/// At its opening, sled writes what it found to a new file, and renames that when it is whole. If the disk was full or the process died before,
-/// the next opening would take the half file for damage of the store.
-fn remove_unfinished(dir: &Path) -> Result<(), Error> {
-    let files = match std::fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        files => files.map_err(Error::io("list", dir))?,
-    };
-    for file in files {
-        let path = file.map_err(Error::io("list", dir))?.path();
-        if path.extension().is_some_and(|end| end == "generating") {
-            std::fs::remove_file(&path).map_err(Error::io("remove", &path))?;
+impl Drop for SledStore {
+    fn drop(&mut self) {
+        self.shared.is_closing.store(true, Ordering::Release);
+        if let Some(rewriter) = self.rewriter.take() {
+            rewriter.thread().unpark();
+            if rewriter.join().is_err() {
+                tracing::error!("the thread that rewrites the store panicked");
+            }
         }
     }
-    Ok(())
 }
 
-/// A store that was dropped keeps its lock until sled's own threads have ended the work that they were
-/// given, soon after the drop; so a lock is waited for, and only one that stays belongs to somebody else.
-fn open_unlocked(config: &sled::Config) -> sled::Result<sled::Db> {
-    let began = Instant::now();
-    loop {
-        match config.open() {
-            Err(sled::Error::Io(error))
-                if error.to_string().contains("could not acquire lock")
-                    && began.elapsed() < LOCK_WAIT =>
-            {
-                thread::sleep(Duration::from_millis(10));
-            }
-            opened => return opened,
+impl Shared {
+    fn database(&self) -> Arc<Database> {
+        Arc::clone(&self.database.read())
+    }
+
+    /// Makes a change when the disk has space for it, and passes it on to a rewrite that is running. `check` runs when no other change can
+    /// come in between.
+    fn change(
+        &self,
+        change: Change,
+        check: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let changing = self.changing.lock();
+        check()?;
+        let database = self.database();
+        database.room.wait()?;
+        change.make(&database)?;
+        if let Some(to_copy) = &*changing {
+            // An error means that the rewrite has ended.
+            let _ = to_copy.send(change);
         }
+        Ok(())
     }
 }
 
 impl KeyValue for SledStore {
     fn tree(&self, name: &str) -> Result<Arc<dyn Tree>, Error> {
-        let is_new = !self.has_tree(name);
-        let _room = is_new.then(|| self.room.wait()).transpose()?;
-        let tree = self.db.open_tree(name).map_err(|e| self.failed(e))?;
-        Ok(Arc::new(SledTree {
-            tree,
-            room: Arc::clone(&self.room),
-        }))
+        if self.shared.database().tree(name).is_none() {
+            let create = Change::Apply(name.to_owned(), Batch::default());
+            self.shared.change(create, || Ok(()))?;
+        }
+        let mut handles = self.handles.lock();
+        let handle = handles.entry(name.to_owned()).or_insert_with(|| {
+            Arc::new(SledTree {
+                shared: Arc::clone(&self.shared),
+                name: name.to_owned(),
+                is_dropped: AtomicBool::new(false),
+            })
+        });
+        Ok(Arc::<SledTree>::clone(handle))
     }
 
     fn tree_names(&self) -> Vec<String> {
-        let mut names: Vec<_> = self
-            .db
-            .tree_names()
-            .into_iter()
-            .map(|name| String::from_utf8_lossy(&name).into_owned())
-            .filter(|name| name != DEFAULT_TREE)
-            .collect();
-        names.sort_unstable();
-        names
+        self.shared.database().tree_names()
     }
 
     fn drop_tree(&self, name: &str) -> Result<(), Error> {
-        if self.has_tree(name) {
-            let _room = self.room.wait()?;
-            self.db.drop_tree(name).map_err(|e| self.failed(e))?;
+        if self.shared.database().tree(name).is_none() {
+            return Ok(());
         }
-        Ok(())
+        if let Some(handle) = self.handles.lock().remove(name) {
+            handle.is_dropped.store(true, Ordering::Release);
+        }
+        self.shared.change(Change::Drop(name.to_owned()), || Ok(()))
     }
 
     fn flush(&self) -> Result<(), Error> {
-        self.room.sync_length()?;
-        self.db.flush().map_err(|e| self.failed(e))?;
-        // sled's flush hands the pages to the disk but does not wait for its cache
-        // (spacejam/sled#1452).
-        self.room.sync()
+        // A rewrite that replaces this database meanwhile has made the same changes durable in its copy.
+        self.shared.database().flush()
     }
 
     fn has_found_no_room(&self) -> bool {
-        let failure = self.db.context.global_error();
-        matches!(failure, Err(sled::Error::Io(error)) if is_out_of_space(&error))
+        self.shared.database().has_found_no_room()
+    }
+
+    fn usage(&self) -> StoreUsage {
+        *self.shared.usage.lock()
     }
 }
 
-impl SledStore {
-    fn has_tree(&self, name: &str) -> bool {
-        self.db.tree_names().iter().any(|known| *known == name)
-    }
-
-    fn failed(&self, error: sled::Error) -> Error {
-        failed(error, self.room.path())
-    }
-}
-
+/// Finds its tree by name, since a rewrite replaces the database.
 #[derive(Debug)]
 struct SledTree {
-    tree: sled::Tree,
-    room: Arc<Room>,
+    shared: Arc<Shared>,
+    name: String,
+    /// A later tree of the same name is not this one.
+    is_dropped: AtomicBool,
 }
 
 impl SledTree {
-    fn failed(&self, error: sled::Error) -> Error {
-        failed(error, self.room.path())
+    fn find(&self, database: &Database) -> Result<sled::Tree, Error> {
+        // In this order: a tree that was found before the drop began is the right one.
+        let tree = database.tree(&self.name);
+        tree.filter(|_| !self.is_dropped.load(Ordering::Acquire))
+            .ok_or_else(|| database.failed(sled::Error::CollectionNotFound(self.name[..].into())))
     }
 }
 
 impl Tree for SledTree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let value = self.tree.get(key).map_err(|e| self.failed(e))?;
+        let database = self.shared.database.read();
+        let value = self.find(&database)?.get(key);
+        let value = value.map_err(|error| database.failed(error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -175,8 +218,9 @@ impl Tree for SledTree {
         from: &[u8],
         each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
-        for pair in self.tree.range(prefix.max(from)..) {
-            let (key, value) = pair.map_err(|e| self.failed(e))?;
+        let database = self.shared.database.read();
+        for pair in self.find(&database)?.range(prefix.max(from)..) {
+            let (key, value) = pair.map_err(|error| database.failed(error))?;
             if !key.starts_with(prefix) || !each(&key, &value) {
                 break;
             }
@@ -186,28 +230,8 @@ impl Tree for SledTree {
 
     fn apply(&self, batch: Batch) -> Result<(), Error> {
         batch.check()?;
-        let mut changes = sled::Batch::default();
-        for (key, value) in &batch.changes {
-            match value {
-                Some(value) => changes.insert(&key[..], &value[..]),
-                None => changes.remove(&key[..]),
-            }
-        }
-        let _room = self.room.wait()?;
-        let applied = self.tree.apply_batch(changes);
-        applied.map_err(|e| self.failed(e))
-    }
-}
-
-/// Only what sled has read and cannot make sense of is damage. What the system refuses may work another time.
-fn failed(error: sled::Error, path: &Path) -> Error {
-    match error {
-        // A file that ends too early.
-        sled::Error::Io(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
-            Error::io("use", path)(error)
-        }
-        error => Error::KeyValue {
-            reason: format!("{}: {error}", path.display()).into(),
-        },
+        let exists = || self.find(&self.shared.database()).map(drop);
+        let change = Change::Apply(self.name.clone(), batch);
+        self.shared.change(change, exists)
     }
 }

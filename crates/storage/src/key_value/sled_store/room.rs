@@ -15,7 +15,6 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate, fdatasync};
 use rustix::io::Errno;
 
@@ -41,8 +40,6 @@ pub(super) struct Room {
     path: PathBuf,
     /// The file system can set room aside. Else what is free has to do.
     can_hold: bool,
-    /// Held by the change that is being made: two at once would count on the same room.
-    changing: Mutex<()>,
     /// The length of the file when it was made durable last.
     synced_bytes: AtomicU64,
     /// The first failure of a sync. What is on disk is unknown from then on, even if another one succeeds.
@@ -59,15 +56,13 @@ impl Room {
             can_hold: !copies_on_write && sets_aside(&file),
             file,
             path,
-            changing: Mutex::default(),
             synced_bytes: AtomicU64::new(0),
             failed: OnceLock::new(),
         })
     }
 
-    /// Waits until there is room for a change, which may be made as long as the answer is held.
-    pub(super) fn wait(&self) -> Result<MutexGuard<'_, ()>, Error> {
-        let changing = self.changing.lock();
+    /// Waits until there is space for one change. Two changes at once would count on the same space.
+    pub(super) fn wait(&self) -> Result<(), Error> {
         let mut has_waited = false;
         while !self.is_enough()? {
             if !has_waited {
@@ -83,8 +78,7 @@ impl Room {
         if has_waited {
             tracing::info!("checkpoints go on: the disk has room");
         }
-        self.sync_length()?;
-        Ok(changing)
+        self.sync_length()
     }
 
     fn is_enough(&self) -> Result<bool, Error> {
@@ -126,8 +120,7 @@ impl Room {
     pub(super) fn sync(&self) -> Result<(), Error> {
         let (bytes, _) = self.held()?;
         if let Err(errno) = fdatasync(&self.file) {
-            let error = Error::io("sync", &self.path)(errno.into());
-            let _ = self.failed.set(error);
+            self.fail(Error::io("sync", &self.path)(errno.into()));
         }
         if let Some(error) = self.failed.get() {
             return Err(error.clone());
@@ -143,6 +136,15 @@ impl Room {
             return Ok(());
         }
         self.sync()
+    }
+
+    /// Makes every later sync fail.
+    pub(super) fn fail(&self, error: Error) {
+        let _ = self.failed.set(error);
+    }
+
+    pub(super) fn file_bytes(&self) -> Result<u64, Error> {
+        Ok(self.held()?.0)
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -171,7 +173,7 @@ mod tests {
         let room = Room::new(file.reopen().unwrap(), path).unwrap();
         for bytes in [1 << 20, 3 << 20, 1 << 20, 2 << 20] {
             file.as_file().set_len(bytes).unwrap();
-            let _changing = room.wait().unwrap();
+            room.wait().unwrap();
             assert_eq!(room.synced_bytes.load(Ordering::Acquire), bytes);
         }
     }

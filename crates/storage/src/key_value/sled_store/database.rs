@@ -1,0 +1,209 @@
+//! One sled database in one directory, and the number of live bytes in each of its trees.
+//!
+//! sled cannot report its live bytes without reading everything. So every change updates a count, which is kept in sled's default tree. A
+//! crash, or a release that does not count, makes it inexact until the next rewrite.
+
+use std::collections::BTreeMap;
+use std::fs::OpenOptions;
+use std::io;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::RwLock;
+
+use super::room::Room;
+use crate::disk::{Disk as _, RealDisk};
+use crate::error::{Error, is_out_of_space};
+use crate::key_value::Batch;
+
+const SEGMENT_BYTES: usize = 8 << 20;
+
+/// How long a lock on the store is waited for.
+const LOCK_WAIT: Duration = Duration::from_secs(10);
+
+/// sled's tree that exists always; not one of ours.
+const DEFAULT_TREE: &str = "__sled__default";
+
+/// A row counts as its key, its value and this much, for sled's headers.
+const ROW_OVERHEAD_BYTES: usize = 16;
+
+/// The caller makes one change at a time. Reads and flushes may run beside it.
+#[derive(Debug)]
+pub(super) struct Database {
+    db: sled::Db,
+    trees: RwLock<BTreeMap<String, Counted>>,
+    /// The file that holds all trees, and the space reserved for it.
+    pub(super) room: Room,
+}
+
+#[derive(Debug, Clone)]
+struct Counted {
+    tree: sled::Tree,
+    live_bytes: u64,
+}
+
+impl Database {
+    /// Opens the database in `dir`, or creates it.
+    pub(super) fn open(dir: &Path, cache_bytes: u64) -> Result<Self, Error> {
+        let config = sled::Config::new()
+            .path(dir)
+            .cache_capacity(cache_bytes)
+            // sled writes a node beyond a quarter of a segment to a file of its own and never syncs
+            // that file. A node holds at most 17 values of Batch::VALUE_BYTES_MAX, so with this
+            // there are no such files.
+            .segment_size(SEGMENT_BYTES)
+            // sled's flusher thread would write at any time, also when `Room` has neither reserved space nor synced the file's length.
+            .flush_every_ms(None);
+        remove_unfinished(dir)?;
+        let path = dir.join("db");
+        let db = open_unlocked(&config).map_err(|error| failed(error, &path))?;
+        let trees = counted_trees(&db).map_err(|error| failed(error, &path))?;
+        let file = OpenOptions::new().read(true).write(true).open(&path);
+        let file = file.map_err(Error::io("open", &path))?;
+        for dir in [Some(dir), dir.parent()].into_iter().flatten() {
+            RealDisk.sync_dir(dir).map_err(Error::io("sync", dir))?;
+        }
+        Ok(Self {
+            db,
+            trees: RwLock::new(trees),
+            room: Room::new(file, path)?,
+        })
+    }
+
+    pub(super) fn tree(&self, name: &str) -> Option<sled::Tree> {
+        Some(self.trees.read().get(name)?.tree.clone())
+    }
+
+    pub(super) fn tree_names(&self) -> Vec<String> {
+        self.trees.read().keys().cloned().collect()
+    }
+
+    pub(super) fn live_bytes(&self) -> u64 {
+        self.trees.read().values().map(|it| it.live_bytes).sum()
+    }
+
+    /// Applies a batch atomically. Creates the tree if there is none.
+    pub(super) fn apply(&self, name: &str, batch: &Batch) -> Result<(), Error> {
+        let apply = || {
+            let mut counted = match self.trees.read().get(name) {
+                Some(known) => known.clone(),
+                None => Counted {
+                    tree: self.db.open_tree(name)?,
+                    live_bytes: 0,
+                },
+            };
+            let last_changes: BTreeMap<_, _> = batch.changes.iter().map(|(k, v)| (k, v)).collect();
+            let mut changes = sled::Batch::default();
+            for (key, value) in last_changes {
+                let replaced = counted.tree.get(key)?;
+                let freed = replaced.map_or(0, |value| row_bytes(key, &value));
+                counted.live_bytes = counted.live_bytes.saturating_sub(freed);
+                match value {
+                    Some(value) => {
+                        counted.live_bytes += row_bytes(key, value);
+                        changes.insert(&key[..], &value[..]);
+                    }
+                    None => changes.remove(&key[..]),
+                }
+            }
+            counted.tree.apply_batch(changes)?;
+            self.db.insert(name, &counted.live_bytes.to_le_bytes())?;
+            Ok(counted)
+        };
+        let counted = apply().map_err(|error| self.failed(error))?;
+        self.trees.write().insert(name.to_owned(), counted);
+        Ok(())
+    }
+
+    pub(super) fn drop_tree(&self, name: &str) -> Result<(), Error> {
+        self.trees.write().remove(name);
+        let dropped = self.db.remove(name).and_then(|_| self.db.drop_tree(name));
+        dropped.map(drop).map_err(|error| self.failed(error))
+    }
+
+    pub(super) fn flush(&self) -> Result<(), Error> {
+        self.room.sync_length()?;
+        self.db.flush().map_err(|error| self.failed(error))?;
+        // sled's flush hands the pages to the disk but does not wait for its cache
+        // (spacejam/sled#1452).
+        self.room.sync()
+    }
+
+    pub(super) fn has_found_no_room(&self) -> bool {
+        let failure = self.db.context.global_error();
+        matches!(failure, Err(sled::Error::Io(error)) if is_out_of_space(&error))
+    }
+
+    pub(super) fn failed(&self, error: sled::Error) -> Error {
+        failed(error, self.room.path())
+    }
+}
+
+/// All our trees. One without a stored count is read in full.
+fn counted_trees(db: &sled::Db) -> sled::Result<BTreeMap<String, Counted>> {
+    let mut trees = BTreeMap::new();
+    for name in db.tree_names().iter().filter(|name| **name != DEFAULT_TREE) {
+        let tree = db.open_tree(name)?;
+        let live_bytes = match db.get(name)?.and_then(|count| count[..].try_into().ok()) {
+            Some(count) => u64::from_le_bytes(count),
+            None => tree
+                .iter()
+                .map(|row| row.map(|(key, value)| row_bytes(&key, &value)))
+                .sum::<sled::Result<u64>>()?,
+        };
+        let name = String::from_utf8_lossy(name).into_owned();
+        trees.insert(name, Counted { tree, live_bytes });
+    }
+    Ok(trees)
+}
+
+fn row_bytes(key: &[u8], value: &[u8]) -> u64 {
+    (key.len() + value.len() + ROW_OVERHEAD_BYTES) as u64
+}
+
+/// At its opening, sled writes what it found to a new file, and renames that when it is whole. If the disk was full or the process died before,
+/// the next opening would take the half file for damage of the store.
+fn remove_unfinished(dir: &Path) -> Result<(), Error> {
+    let files = match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        files => files.map_err(Error::io("list", dir))?,
+    };
+    for file in files {
+        let path = file.map_err(Error::io("list", dir))?.path();
+        if path.extension().is_some_and(|end| end == "generating") {
+            std::fs::remove_file(&path).map_err(Error::io("remove", &path))?;
+        }
+    }
+    Ok(())
+}
+
+/// A store that was dropped keeps its lock until sled's own threads have ended the work that they were
+/// given, soon after the drop; so a lock is waited for, and only one that stays belongs to somebody else.
+fn open_unlocked(config: &sled::Config) -> sled::Result<sled::Db> {
+    let began = Instant::now();
+    loop {
+        match config.open() {
+            Err(sled::Error::Io(error))
+                if error.to_string().contains("could not acquire lock")
+                    && began.elapsed() < LOCK_WAIT =>
+            {
+                thread::sleep(Duration::from_millis(10));
+            }
+            opened => return opened,
+        }
+    }
+}
+
+/// Only what sled has read and cannot make sense of is damage. What the system refuses may work another time.
+fn failed(error: sled::Error, path: &Path) -> Error {
+    match error {
+        // A file that ends too early.
+        sled::Error::Io(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
+            Error::io("use", path)(error)
+        }
+        error => Error::KeyValue {
+            reason: format!("{}: {error}", path.display()).into(),
+        },
+    }
+}

@@ -1,0 +1,212 @@
+//! Reclaims disk space: copies the live rows into a new database, which then replaces the old one.
+//!
+//! The original serves all reads and takes all changes until the end. Each change is also queued for the copy, and replayed there after any
+//! rows that were read before it. So the copy ends up with the last value of every key. Changes wait only while that queue is full, and
+//! during the swap; reads wait only during the swap.
+
+use std::io;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::MutexGuard;
+
+use super::database::Database;
+use super::{Change, Shared};
+use crate::disk::{Disk as _, RealDisk};
+use crate::error::Error;
+use crate::key_value::Batch;
+
+/// A rewrite is due when the file is longer than this plus [`LIVE_FACTOR`] times the live bytes.
+const SLACK_BYTES: u64 = 64 << 20;
+const LIVE_FACTOR: u64 = 3;
+/// A copy is expected to take this many times the live bytes.
+const COPY_FACTOR: u64 = 2;
+/// A rewrite leaves this much of the disk to the log.
+const LEFT_BYTES: u64 = 96 << 20;
+/// Rows are copied in batches of about this size.
+const BATCH_BYTES: usize = 1 << 20;
+/// Changes that wait for the copy.
+const QUEUED_MAX: usize = 64;
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// After a failure, the next attempt waits this long, and ten times as long as the failed one took.
+const RETRY_AFTER: Duration = Duration::from_secs(30);
+
+/// Updates the store's usage and rewrites it when that is due, until the store closes.
+pub(super) fn whenever_due(shared: &Shared) {
+    // The bytes by which the last copy was larger than expected. Without this, such a copy would be due again at once.
+    let mut excess = 0;
+    let mut not_before = Instant::now();
+    while !shared.is_closing.load(Ordering::Acquire) {
+        let (file_bytes, live_bytes) = measure(shared);
+        let began = Instant::now();
+        let limit = SLACK_BYTES + LIVE_FACTOR * live_bytes + excess.min(LIVE_FACTOR * live_bytes);
+        if file_bytes > limit && began >= not_before {
+            match run(shared) {
+                Ok(()) => {
+                    let (now_bytes, live_bytes) = measure(shared);
+                    excess = now_bytes.saturating_sub(COPY_FACTOR * live_bytes);
+                    let took_ms = began.elapsed().as_millis();
+                    tracing::info!(file_bytes, now_bytes, took_ms, "store rewritten");
+                }
+                Err(Error::Closed) => return,
+                Err(error) => {
+                    tracing::warn!(%error, file_bytes, live_bytes, "the store could not be rewritten, and keeps its size until a later attempt");
+                    shared.usage.lock().rewrites_failed += 1;
+                    not_before = Instant::now() + RETRY_AFTER + began.elapsed() * 10;
+                }
+            }
+        }
+        thread::park_timeout(CHECK_EVERY);
+    }
+}
+
+/// The length of the file, and the live bytes.
+fn measure(shared: &Shared) -> (u64, u64) {
+    let database = shared.database();
+    let file_bytes = database.room.file_bytes().unwrap_or(0);
+    let live_bytes = database.live_bytes();
+    let mut usage = shared.usage.lock();
+    (usage.file_bytes, usage.live_bytes) = (file_bytes, live_bytes);
+    (file_bytes, live_bytes)
+}
+
+/// Rewrites the store once.
+pub(super) fn run(shared: &Shared) -> Result<(), Error> {
+    let _rewriting = shared.rewriting.lock();
+    shared.directories.recover()?;
+    check_space(shared, COPY_FACTOR * shared.database().live_bytes())?;
+    let (to_copy, changes) = sync_channel(QUEUED_MAX);
+    let rewritten = Rewrite { shared, changes }.run(to_copy);
+    // This removes the original, or the copy after a failure.
+    let removed = shared.directories.recover();
+    rewritten.and(removed)?;
+    shared.usage.lock().rewrites += 1;
+    Ok(())
+}
+
+/// Fails unless the disk can take `bytes` more.
+fn check_space(shared: &Shared, bytes: u64) -> Result<(), Error> {
+    let dir = &shared.directories.current;
+    let free = RealDisk
+        .free_bytes(dir)
+        .map_err(Error::io("look at", dir))?;
+    if free >= bytes + LEFT_BYTES {
+        return Ok(());
+    }
+    let (needed, free) = ((bytes + LEFT_BYTES) >> 20, free >> 20);
+    let why = format!("it needs {needed} MiB, and the disk has {free} MiB; free some space");
+    let full = io::Error::new(io::ErrorKind::StorageFull, why);
+    Err(Error::io("rewrite", dir)(full))
+}
+
+struct Rewrite<'a> {
+    shared: &'a Shared,
+    changes: Receiver<Change>,
+}
+
+impl<'a> Rewrite<'a> {
+    fn run(self, to_copy: SyncSender<Change>) -> Result<(), Error> {
+        let Shared {
+            directories,
+            cache_bytes,
+            ..
+        } = self.shared;
+        // The copy is written and hardly read.
+        let open_copy = || Database::open(&directories.new, cache_bytes / 8);
+        let copy = open_copy()?;
+        *self.hold_changes(&copy)? = Some(to_copy);
+        let original = self.shared.database();
+        for name in original.tree_names() {
+            self.copy_tree(&original, &name, &copy)?;
+        }
+        copy.flush()?;
+        drop(copy);
+        // sled reads the whole file when it opens one for the first time. Reads continue during this opening, and not during the next.
+        let copy = open_copy()?;
+        let mut changing = self.hold_changes(&copy)?;
+        *changing = None;
+        copy.flush()?;
+        let content = (copy.tree_names(), copy.live_bytes());
+        // sled keeps the path that it was opened with.
+        drop(copy);
+
+        let mut current = self.shared.database.write();
+        let swapped = directories.swap().and_then(|()| {
+            let copy = Database::open(&directories.current, *cache_bytes)?;
+            if (copy.tree_names(), copy.live_bytes()) != content {
+                let reason = "the copy opens with other content than was written".into();
+                return Err(Error::KeyValue { reason });
+            }
+            Ok(copy)
+        });
+        match swapped {
+            Ok(copy) => *current = Arc::new(copy),
+            Err(error) => {
+                if let Err(error) = directories.swap_back() {
+                    // The next start may open either directory, so no later change can be durable.
+                    original.room.fail(error);
+                }
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    fn copy_tree(&self, original: &Database, name: &str, copy: &Database) -> Result<(), Error> {
+        let mut after = Bound::Unbounded;
+        // A tree that is dropped meanwhile has its drop in the queue. If it is created again, so are all its rows.
+        while let Some(tree) = original.tree(name) {
+            let mut batch = Batch::default();
+            let mut bytes = 0;
+            for row in tree.range((after.clone(), Bound::Unbounded)) {
+                let (key, value) = match row {
+                    Ok(row) => row,
+                    Err(sled::Error::CollectionNotFound(_)) => return Ok(()),
+                    Err(error) => return Err(original.failed(error)),
+                };
+                bytes += key.len() + value.len();
+                after = Bound::Excluded(key.clone());
+                batch.put(Bytes::from_owner(key), Bytes::from_owner(value));
+                if bytes >= BATCH_BYTES || batch.len() == Batch::KEYS_MAX {
+                    break;
+                }
+            }
+            check_space(self.shared, 0)?;
+            copy.apply(name, &batch)?;
+            self.replay(copy)?;
+            if batch.is_empty() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the queued changes in the copy: at most one queue's worth, so that busy writers cannot stall the copying.
+    fn replay(&self, copy: &Database) -> Result<(), Error> {
+        if self.shared.is_closing.load(Ordering::Acquire) {
+            return Err(Error::Closed);
+        }
+        let mut queued = self.changes.try_iter().take(QUEUED_MAX);
+        queued.try_for_each(|change| change.make(copy))
+    }
+
+    /// Takes the lock that changes need, and leaves none in the queue. Its holder may be waiting for the queue or for disk space.
+    fn hold_changes(
+        &self,
+        copy: &Database,
+    ) -> Result<MutexGuard<'a, Option<SyncSender<Change>>>, Error> {
+        loop {
+            let held = self.shared.changing.try_lock_for(Duration::from_millis(50));
+            self.replay(copy)?;
+            match held {
+                Some(held) => return Ok(held),
+                None => check_space(self.shared, 0)?,
+            }
+        }
+    }
+}
