@@ -7,6 +7,7 @@
 mod ban;
 mod change;
 mod foreign;
+mod hash_memory;
 mod limits;
 mod name;
 mod password;
@@ -22,6 +23,7 @@ mod user;
 
 pub use ban::{Ban, BanTarget, Network};
 pub use change::{Change, Changed, UserIs};
+pub use hash_memory::HashMemory;
 pub use limits::Limits;
 pub use name::{NAME_BYTES_MAX, NameError, check_name};
 pub use password::{PASSWORD_BYTES_MAX, PasswordError, PasswordHash, SALT_BYTES, verify_nobody};

@@ -5,12 +5,13 @@
 use std::fmt;
 use std::hint::black_box;
 
-use argon2::password_hash::{PasswordHasher, PasswordVerifier, SaltString};
-use argon2::{Algorithm, Argon2, KeyId, Params, ParamsBuilder, Version};
+use argon2::password_hash::{ParamsString, SaltString};
+use argon2::{KeyId, Params, ParamsBuilder, Version};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::foreign::Foreign;
+use crate::hash_memory::HashMemory;
 
 /// Longest password that can be set.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
@@ -79,9 +80,15 @@ impl PasswordHash {
         salt: [u8; SALT_BYTES],
     ) -> Result<Self, PasswordError> {
         let salt = SaltString::encode_b64(&salt).map_err(|_| PasswordError::Unknown)?;
-        let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
-        let hash = argon2.hash_password(password, &salt);
-        let hash = hash.map_err(|_| PasswordError::Unknown)?;
+        let params_text = ParamsString::try_from(&params).map_err(|_| PasswordError::Unknown)?;
+        let output = HashMemory::default().hash(Version::V0x13, params, password, salt.as_salt());
+        let hash = argon2::PasswordHash {
+            algorithm: argon2::ARGON2ID_IDENT,
+            version: Some(Version::V0x13.into()),
+            params: params_text,
+            salt: Some(salt.as_salt()),
+            hash: Some(output.ok_or(PasswordError::Unknown)?),
+        };
         Ok(Self(hash.to_string()))
     }
 
@@ -122,16 +129,21 @@ impl PasswordHash {
 
     /// Whether this is the hash of `password`.
     #[must_use]
-    pub fn verify(&self, password: &[u8]) -> bool {
+    pub fn verify(&self, password: &[u8], memory: &mut HashMemory) -> bool {
         if self.is_foreign() {
             // Not quicker than others: a weak hash must not be told by the time. One that costs much can be, until it is renewed.
-            let _ = verify_nobody(password);
+            let _ = verify_nobody(password, memory);
             return Foreign::parse(&self.0).is_ok_and(|hash| hash.verify(password));
         }
-        let Ok(hash) = argon2::PasswordHash::new(&self.0) else {
-            return false;
+        let mut is_equal = || {
+            let hash = argon2::PasswordHash::new(&self.0).ok()?;
+            let version = hash.version.map(Version::try_from).transpose().ok()?;
+            let params = Params::try_from(&hash).ok()?;
+            let output = memory.hash(version.unwrap_or_default(), params, password, hash.salt?)?;
+            // `Output` compares in constant time.
+            Some(output == hash.hash?)
         };
-        Argon2::default().verify_password(password, &hash).is_ok()
+        is_equal().unwrap_or(false)
     }
 
     /// The PHC text. A secret: it goes into the replicated state and nowhere else.
@@ -143,8 +155,8 @@ impl PasswordHash {
 
 /// Takes as long as verifying a password of ours, and says no: whoever asks cannot tell an unknown user from a wrong password.
 #[must_use]
-pub fn verify_nobody(password: &[u8]) -> bool {
-    black_box(PasswordHash(String::from(NOBODY)).verify(black_box(password)));
+pub fn verify_nobody(password: &[u8], memory: &mut HashMemory) -> bool {
+    black_box(PasswordHash(String::from(NOBODY)).verify(black_box(password), memory));
     false
 }
 
@@ -194,20 +206,44 @@ mod tests {
 
     #[test]
     fn a_hash_knows_its_password() {
+        let memory = &mut HashMemory::default();
         let hash = PasswordHash::of(b"correct horse", [7; 16]).unwrap();
-        assert!(hash.verify(b"correct horse"));
-        assert!(!hash.verify(b"battery staple"));
+        assert!(hash.verify(b"correct horse", memory));
+        assert!(!hash.verify(b"battery staple", memory));
         assert!(hash.as_str().starts_with("$argon2id$v=19$m=19456,t=2,p=1$"));
         assert_eq!(PasswordHash::try_from(String::from(hash.clone())), Ok(hash));
     }
 
     #[test]
+    fn reused_memory_gives_the_hashes_of_the_library() {
+        use argon2::{Algorithm, Argon2, PasswordHasher as _};
+        let salt = SaltString::encode_b64(&[7; 16]).unwrap();
+        let library = |version, params| {
+            let argon2 = Argon2::new(Algorithm::Argon2id, version, params);
+            PasswordHash(argon2.hash_password(b"secret", &salt).unwrap().to_string())
+        };
+        let ours = PasswordHash::of(b"secret", [7; 16]).unwrap();
+        assert_eq!(ours, library(Version::V0x13, Params::DEFAULT));
+        let small = library(Version::V0x10, Params::new(64, 3, 2, Some(20)).unwrap());
+        let large = library(Version::V0x13, Params::new(40 << 10, 1, 1, None).unwrap());
+        let memory = &mut HashMemory::default();
+        for hash in [&ours, &small, &large, &ours] {
+            assert!(!hash.verify(b"wrong", memory) && hash.verify(b"secret", memory));
+        }
+    }
+
+    #[test]
     fn a_foreign_hash_is_renewed_under_its_mark() {
+        let memory = &mut HashMemory::default();
         let text = "$7$101$LaQyvPilsSHd8ZNf$0GkJK0nTKvSPF0gj8G3owp7G27KkipJfJR1ir55gkR0bkAz/aG9m36DKa68BoZ7s+EDosJvev1Ixfbs/f6fQBg==";
         let foreign = PasswordHash::try_from(text.to_owned()).unwrap();
-        assert!(foreign.is_foreign() && foreign.verify(b"secret") && !foreign.verify(b"x"));
+        assert!(
+            foreign.is_foreign()
+                && foreign.verify(b"secret", memory)
+                && !foreign.verify(b"x", memory)
+        );
         let ours = foreign.renewed(b"secret", [7; 16]).unwrap();
-        assert!(!ours.is_foreign() && ours.verify(b"secret") && !ours.verify(b"x"));
+        assert!(!ours.is_foreign() && ours.verify(b"secret", memory) && !ours.verify(b"x", memory));
         assert_eq!(ours.mark(), foreign.mark());
         assert_eq!(PasswordHash::try_from(String::from(ours.clone())), Ok(ours));
         let new = PasswordHash::of(b"secret", [7; 16]).unwrap();
@@ -222,6 +258,7 @@ mod tests {
 
     #[test]
     fn nobody_is_a_hash_like_ours_and_never_right() {
+        let memory = &mut HashMemory::default();
         let nobody = PasswordHash::try_from(String::from(NOBODY)).unwrap();
         let ours = PasswordHash::of(b"x", [7; 16]).unwrap();
         let costs = |hash: &PasswordHash| {
@@ -233,7 +270,7 @@ mod tests {
         assert_eq!(costs(&nobody).0.t_cost(), costs(&ours).0.t_cost());
         assert_eq!(costs(&nobody).0.p_cost(), costs(&ours).0.p_cost());
         assert_eq!(costs(&nobody).1, costs(&ours).1);
-        assert!(!verify_nobody(b"anything"));
+        assert!(!verify_nobody(b"anything", memory));
     }
 
     #[test]

@@ -1,7 +1,10 @@
 //! Checking passwords of users: costly on purpose.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use magpie_access::{PasswordHash, SALT_BYTES, verify_nobody};
+use magpie_access::{HashMemory, PasswordHash, SALT_BYTES, verify_nobody};
+use parking_lot::Mutex;
 
 use crate::pool::Pool;
 use crate::proven::Proven;
@@ -12,6 +15,8 @@ use crate::{AuthConfig, Refusal};
 pub(crate) struct Passwords {
     pool: Pool,
     proven: Proven,
+    /// The memory of the check that ended last, for the next one. Only one is kept, however many checks a burst has run at once.
+    spare: Arc<Mutex<HashMemory>>,
 }
 
 /// The most passwords that are remembered: 64 bytes each.
@@ -22,6 +27,7 @@ impl Passwords {
         Self {
             pool: Pool::new(config),
             proven: Proven::new(config.password_memory, PROVEN_MAX),
+            spare: Arc::default(),
         }
     }
 
@@ -67,9 +73,15 @@ impl Passwords {
     }
 
     async fn check(&self, hash: Option<PasswordHash>, password: Bytes) -> Result<bool, Refusal> {
-        let check = move || match hash {
-            Some(hash) => hash.verify(&password),
-            None => verify_nobody(&password),
+        let spare = Arc::clone(&self.spare);
+        let check = move || {
+            let mut memory = std::mem::take(&mut *spare.lock());
+            let is_right = match hash {
+                Some(hash) => hash.verify(&password, &mut memory),
+                None => verify_nobody(&password, &mut memory),
+            };
+            *spare.lock() = memory;
+            is_right
         };
         self.pool.run(check).await
     }

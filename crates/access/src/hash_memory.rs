@@ -1,0 +1,49 @@
+//! The working memory of argon2.
+
+use std::fmt;
+
+use argon2::password_hash::{Output, Salt};
+use argon2::{Algorithm, Argon2, Block, Params, Version};
+
+/// glibc maps an allocation above 32 MiB separately, and returns it to the system when it is freed. Smaller ones come from a heap, where they
+/// leave holes that later hashes do not fit into. Pages that are never touched take no memory.
+const CAPACITY_BLOCKS: usize = (33 << 20) / Block::SIZE;
+
+/// Memory for one hash at a time: none at first, 19 MiB after use. Reusing it saves the page faults of a new allocation.
+#[derive(Default)]
+pub struct HashMemory(Vec<Block>);
+
+impl HashMemory {
+    /// Computes an argon2id hash. `None` if argon2 does not take the salt or the parameters.
+    pub(crate) fn hash(
+        &mut self,
+        version: Version,
+        params: Params,
+        password: &[u8],
+        salt: Salt<'_>,
+    ) -> Option<Output> {
+        let mut salt_bytes = [0; Salt::MAX_LENGTH];
+        let salt = salt.decode_b64(&mut salt_bytes).ok()?;
+        let count = params.block_count();
+        // An imported hash may need more than ours, which is not kept.
+        let mut larger = Vec::new();
+        let blocks = match count > Params::DEFAULT.block_count() {
+            true => &mut larger,
+            false => &mut self.0,
+        };
+        blocks.reserve_exact(count.max(CAPACITY_BLOCKS) - blocks.len());
+        blocks.resize(count, Block::default());
+        let length = params.output_len().unwrap_or(Params::DEFAULT_OUTPUT_LEN);
+        let argon2 = Argon2::new(Algorithm::Argon2id, version, params);
+        let hash = Output::init_with(length, |hash| {
+            Ok(argon2.hash_password_into_with_memory(password, salt, hash, blocks)?)
+        });
+        hash.ok()
+    }
+}
+
+impl fmt::Debug for HashMemory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("HashMemory")
+    }
+}
