@@ -52,6 +52,8 @@ const SIZES: [&str; 4] = [
 struct Round {
     /// Kept messages up to here were asked about in this pass.
     swept: Position,
+    /// The batches of young messages that this round has trimmed.
+    batches: usize,
     /// Indexes that were trimmed, and since when.
     trims: VecDeque<(u64, Instant)>,
     /// Up to where [`PartitionCommand::ForgetSkipped`] was proposed.
@@ -65,6 +67,7 @@ impl Round {
         losses::begin_to_count(partition);
         Self {
             swept: Position::START,
+            batches: 0,
             trims: VecDeque::new(),
             forgotten: 0,
             ages: Ages::default(),
@@ -153,6 +156,7 @@ impl Membership {
                     checkpointed(group, at).await;
                 }
             }
+            round.batches += 1;
             round.trims.push_back((young.upto, Instant::now()));
         }
         forget_skipped(group, round).await
@@ -209,7 +213,9 @@ fn in_steps(
     steps
 }
 
-/// Asks again about some kept messages, and forgets those that nobody needs any more.
+/// Asks again about some kept messages, and forgets those that no session needs any more.
+///
+/// A round takes more batches than it has trimmed. Otherwise, under a steady load, the pass would never reach the end and start over.
 async fn sweep(
     partition: PartitionId,
     group: &Partition,
@@ -217,26 +223,28 @@ async fn sweep(
     needs: &Needs<'_>,
     round: &mut Round,
 ) -> Option<()> {
-    let kept = index.kept_after(round.swept, MESSAGES_MAX, TOPICS_MAX, u64::MAX);
-    let kept = kept.await.ok()?;
-    let Some(last) = kept.messages.last() else {
-        round.swept = Position::START;
-        return Some(());
-    };
-    let last = last.position;
-    let mut needed = needs.ask(partition, &kept.topics).await?;
-    if group.with_state(PartitionState::share_generation) > 0 {
-        needed.add_shares(&kept.topics, group);
+    for _ in 0..2 * (1 + std::mem::take(&mut round.batches)) {
+        let kept = index.kept_after(round.swept, MESSAGES_MAX, TOPICS_MAX, u64::MAX);
+        let kept = kept.await.ok()?;
+        let Some(last) = kept.messages.last() else {
+            round.swept = Position::START;
+            break;
+        };
+        let last = last.position;
+        let mut needed = needs.ask(partition, &kept.topics).await?;
+        if group.with_state(PartitionState::share_generation) > 0 {
+            needed.add_shares(&kept.topics, group);
+        }
+        let kept = kept.messages.into_iter();
+        let positions: Vec<Position> = kept
+            .filter(|message| !needed.is_needed(message.topic, message.position))
+            .map(|message| message.position)
+            .collect();
+        if !positions.is_empty() {
+            propose(group, &PartitionCommand::Forget { positions }).await?;
+        }
+        round.swept = last;
     }
-    let kept = kept.messages.into_iter();
-    let positions: Vec<Position> = kept
-        .filter(|message| !needed.is_needed(message.topic, message.position))
-        .map(|message| message.position)
-        .collect();
-    if !positions.is_empty() {
-        propose(group, &PartitionCommand::Forget { positions }).await?;
-    }
-    round.swept = last;
     Some(())
 }
 

@@ -586,3 +586,39 @@ async fn nothing_that_a_session_needs_is_dropped() {
     println!("{number} messages, {born} sessions");
     node.cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kept_messages_go_while_others_are_kept_in_every_round() {
+    let node = nodes(1, |config| {
+        config.partitions = 1;
+        config.log_retain = Duration::from_secs(4);
+        // Each round finds a part of the log to trim.
+        config.log_retain_bytes = 4096;
+    });
+    let node = node.await.remove(0);
+    let mut ends = Session::attach(&node.cluster, "ends").await;
+    ends.subscribe(&node.cluster, "ends").await;
+    let mut stays = Session::attach(&node.cluster, "stays").await;
+    stays.subscribe(&node.cluster, "stays").await;
+    publish(&node, &[big(0, "ends".into()), big(0, "unread".into())]).await;
+    let steady = async {
+        let messages: Vec<_> = (0..30).map(|number| big(number, "stays".into())).collect();
+        loop {
+            publish(&node, &messages).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let forgotten = async {
+        trimmed(&node.cluster, "unread", 0).await;
+        // The round that kept the message has also asked about it again by then.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_eq!(fetch_all(&node.cluster, "ends", 1 << 20).await.len(), 1);
+        ends.end(&node.cluster);
+        trimmed(&node.cluster, "ends", 0).await;
+    };
+    tokio::select! {
+        () = forgotten => {}
+        () = steady => {}
+    }
+    node.cluster.stop().await;
+}
