@@ -6,8 +6,10 @@ use magpie_state::Position;
 
 /// Of times that are closer together than this, the first and the last are remembered.
 const STEP_MS: u64 = 100;
-/// More are thinned out.
-const SAMPLES_MAX: usize = 65_536;
+/// More are thinned out. About half as many remain of ten years.
+const SAMPLES_MAX: usize = 32_768;
+/// Thinning makes a message appear younger by at most its age divided by this.
+const PRECISION: u64 = 512;
 
 /// Ascending in both: what is at or below a place was published by then, as far as the clocks of the nodes agree.
 #[derive(Debug, Default)]
@@ -29,12 +31,24 @@ impl Times {
         }
         self.samples.push_back((position, published_ms));
         if self.samples.len() > SAMPLES_MAX {
-            let mut is_kept = false;
-            self.samples.retain(|_| {
-                is_kept = !is_kept;
-                is_kept
-            });
+            self.thin_out();
         }
+    }
+
+    /// Drops each sample whose neighbours are close together for their age.
+    fn thin_out(&mut self) {
+        let newest_ms = self.newest_ms();
+        let mut kept = 1;
+        for next in 1..self.samples.len() {
+            let next_ms = self.samples[next].1;
+            if kept >= 2 && next_ms - self.samples[kept - 2].1 <= (newest_ms - next_ms) / PRECISION
+            {
+                kept -= 1;
+            }
+            self.samples[kept] = self.samples[next];
+            kept += 1;
+        }
+        self.samples.truncate(kept);
     }
 
     /// Messages up to here were published by then. Some behind it may have been, too.
@@ -62,15 +76,20 @@ mod tests {
     fn what_is_old_is_found_and_never_what_is_young() {
         let mut times = Times::default();
         assert_eq!(times.published_by(u64::MAX), Position::START);
-        for index in 1..200_000u64 {
-            times.note(Position::at(index, 0), index * 50);
+        // Ten messages a second, for three days.
+        let (hour, now_ms) = (3_600_000, 3 * 86_400_000);
+        for index in 1..=now_ms / 100 {
+            times.note(Position::at(index, 0), index * 100);
         }
         assert!(times.samples.len() <= SAMPLES_MAX);
-        for by in [1000, 77_777, 5_000_000, 9_999_900] {
-            let upto = times.published_by(by).index() * 50;
-            assert!(upto <= by && upto + 1000 >= by, "{upto} {by}");
+        for age in [0, 77_777, hour, 12 * hour, 24 * hour, 71 * hour] {
+            let found = now_ms - times.published_by(now_ms - age).index() * 100;
+            assert!(
+                found >= age && found <= age + age / 500 + 100,
+                "{age} {found}"
+            );
         }
-        assert!(times.newest_ms() > 9_999_000);
+        assert_eq!(times.newest_ms(), now_ms);
     }
 
     #[test]
