@@ -12,7 +12,15 @@ import time
 from pathlib import Path
 
 # Name and time limit in seconds.
-SUITES = {"interop": 660, "compare": 285, "stored": 240, "messenger": 420, "backend": 180, "dashboard": 170, "faults": 600, "durable": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 285, "examples": 170, "rolling": 420, "install": 240, "compose": 2400}
+SUITES = {"interop": 660, "compare": 285, "stored": 240, "messenger": 420, "backend": 180, "dashboard": 170, "faults": 600, "durable": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 285, "examples": 170, "rolling": 420, "install": 240, "compose": 2400, "soak": 600}
+# The flags and the time limit of the long variants.
+LONG = {
+    "compare": (["--seconds", "600"], 900),
+    "durable": (["--all"], 2400),
+    "bytefuzz": (["--minutes", "10", "--seeds", "10"], 1200),
+    "failpoints": (["--all"], 2700),
+    "soak": (["--long"], 5400),
+}
 
 
 def main():
@@ -20,6 +28,7 @@ def main():
     parser.add_argument("suites", nargs="*", metavar="SUITE", help=f"of {', '.join(SUITES)}")
     parser.add_argument("--magpie", help="the binary; compose builds its own")
     parser.add_argument("--seed", type=int)
+    parser.add_argument("--long", action="store_true", help=f"the long variants of {', '.join(LONG)}")
     arguments = parser.parse_args()
     if unknown := set(arguments.suites) - set(SUITES):
         parser.error(f"there is no suite {', '.join(unknown)}")
@@ -35,7 +44,8 @@ def main():
 
 def run(name, arguments):
     """How many steps passed and failed; a suite that does not end in order has failed once more."""
-    command = [sys.executable, "-B", str(Path(__file__).with_name(f"{name}.py"))]
+    flags, limit = LONG[name] if arguments.long and name in LONG else ([], SUITES[name])
+    command = [sys.executable, "-B", str(Path(__file__).with_name(f"{name}.py")), *flags]
     if name != "compose":
         command += ["--magpie", str(Path(arguments.magpie).resolve())]
     if arguments.seed is not None:
@@ -43,7 +53,7 @@ def run(name, arguments):
     started = time.monotonic()
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True,
                                env={**os.environ, "PYTHONUNBUFFERED": "1"}, start_new_session=True)
-    deadline = time_limit(SUITES[name], process)
+    deadline = time_limit(limit, process)
     last = ""
     try:
         for line in process.stdout:
@@ -59,7 +69,7 @@ def run(name, arguments):
     passed, failed = (int(sums[1]), int(sums[2])) if sums else (0, 0)
     took = time.monotonic() - started
     if code != 0 and failed == 0 or sums is None:
-        print(f"FAILED {name} ended with {code} after {took:.0f} s (limit {SUITES[name]} s)", flush=True)
+        print(f"FAILED {name} ended with {code} after {took:.0f} s (limit {limit} s)", flush=True)
         failed += 1
     print(f"   {name} took {took:.0f} s\n", flush=True)
     return passed, failed

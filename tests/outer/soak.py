@@ -1,0 +1,214 @@
+#!/usr/bin/env python3
+"""Three nodes under a steady load take steady disk and memory, and everything that the load wrote goes away after it.
+
+The default run has rounds of a few seconds and a log that is kept as long. `--long` runs for an hour, with rounds of a minute and default limits.
+"""
+
+import argparse
+import asyncio
+import contextlib
+import dataclasses
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections import namedtuple
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import packets
+from nodes import Cluster, http
+from report import Failure, Suite, check, say, wait_until
+from soak_load import SUPERUSER, Load, Shape
+
+MIB = 1 << 20
+LONG = Shape(round_s=60, rounds=60, clients=3000, messages=60_000, payload_bytes=500, retained=3000, jobs=600)
+SHORT = Shape(round_s=4, rounds=30, clients=300, messages=6000, payload_bytes=3000, retained=300, jobs=60)
+MEMORY_MAX = 300 * MIB
+SEGMENT = 64 * MIB
+PASSWORDS_MEMORY_MAX = 200 * MIB
+# These are zero when no session, retained message or queued message is left.
+LIVE_GAUGES = ("magpie_sessions", "magpie_messages_kept", "magpie_messages_young", "magpie_retained_messages", "magpie_retained_bytes",
+               "magpie_share_open_messages", "magpie_share_pending_messages", "magpie_outbox_bytes", "magpie_subscriptions")
+
+# In bytes: the data directory, the store within it, and resident memory.
+Usage = namedtuple("Usage", "disk store memory")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--magpie", required=True, help="the binary, a release build")
+    parser.add_argument("--seed", type=int)
+    parser.add_argument("--long", action="store_true")
+    parser.add_argument("--rounds", type=int, help="in place of the usual number")
+    arguments = parser.parse_args()
+    # Nodes do not outlive this process.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    suite = Suite("soak", arguments.seed)
+    shape = LONG if arguments.long else SHORT
+    shape = dataclasses.replace(shape, rounds=arguments.rounds or shape.rounds)
+    with tempfile.NamedTemporaryFile("w", suffix=".toml") as config:
+        config.write(f'[cluster]\nevents = true\nlog_retain = "{shape.round_s}s"\n')
+        config.flush()
+        with Cluster(arguments.magpie, flags=("--config", config.name)) as cluster:
+            soak(suite, cluster, arguments.magpie, shape)
+    suite.step("hashing passwords leaves no memory behind", passwords, arguments.magpie, 1000 if arguments.long else 100)
+    return suite.end()
+
+
+def soak(suite, cluster, magpie, shape):
+    ctl(magpie, cluster, "user", "add", SUPERUSER["username"], "--superuser", text=SUPERUSER["password"])
+    rounds = []
+    if not suite.step("every acknowledged message arrives", lambda: asyncio.run(run(cluster, shape, suite.random, rounds))):
+        return
+    suite.step("disk and memory level off", levels_off, rounds, shape)
+    suite.step("the store follows the live data", store_follows, rounds)
+    suite.step("a node stays below 300 MiB", stays_small, rounds)
+    suite.step("everything goes away after the load", goes_away, cluster, shape)
+
+
+async def run(cluster, shape, random, rounds):
+    """Appends the peak usage and the store's live bytes of each round to `rounds`."""
+    load = Load(cluster.nodes, shape, random)
+    await load.begin()
+    began = time.monotonic()
+    with sampling(cluster.nodes) as samples:
+        for number in range(1, shape.rounds + 1):
+            await load.run_round()
+            usage, samples[:] = peak(samples), []
+            metrics = await asyncio.to_thread(lambda: [gauges(node) for node in cluster.nodes])
+            # Releases before 0.3.0 do not report it.
+            live = max(one.get("magpie_store_live_bytes", 0) for one in metrics)
+            kept = sum(one.get("magpie_messages_kept_bytes", 0) for one in metrics)
+            rounds.append((usage, max(live, kept)))
+            say(f"       round {number}, {time.monotonic() - began:.0f} s: {in_mib(usage)}, live {live / MIB:.0f}, queued {kept / MIB:.0f} MiB")
+    await load.end()
+    return f"{load.acknowledged} messages"
+
+
+def levels_off(rounds, shape):
+    half = len(rounds) // 2
+    first, second = (peak([usage for usage, _ in part]) for part in (rounds[:half], rounds[half:]))
+    found = f"first half {in_mib(first)}; second half {in_mib(second)} MiB"
+    # In a short run, the log may take its last segment late.
+    late = 0 if shape.round_s >= LONG.round_s else SEGMENT
+    check(second.disk <= 1.1 * first.disk + late and second.memory <= 1.1 * first.memory, found)
+    return found
+
+
+def store_follows(rounds):
+    """The copy of a rewrite and the space that is reserved for the file count, too."""
+    store, live = max(usage.store for usage, _ in rounds), max(live for _, live in rounds)
+    found = f"{store / MIB:.0f} MiB for {live / MIB:.0f} MiB"
+    check(store <= 256 * MIB + 4 * live, found)
+    return found
+
+
+def stays_small(rounds):
+    memory = max(usage.memory for usage, _ in rounds)
+    check(memory < MEMORY_MAX, f"{memory / MIB:.0f} MiB")
+    return f"{memory / MIB:.0f} MiB"
+
+
+def goes_away(cluster, shape):
+    def left():
+        metrics = [gauges(node) for node in cluster.nodes]
+        for name in LIVE_GAUGES:
+            check(any(name in one for one in metrics), f"no node reports {name}")
+        found = {name: sum(one.get(name, 0) for one in metrics) for name in LIVE_GAUGES}
+        # Idempotency keys last for ten minutes or more.
+        found["live MiB"] = max(one.get("magpie_store_live_bytes", 0) for one in metrics) // (4 * MIB) * 4
+        found["file MiB above 80"] = max(0, max((node.directory / "db" / "db").stat().st_size for node in cluster.nodes) // MIB - 80)
+        return {name: value for name, value in found.items() if value}
+
+    def is_empty():
+        # The file is missing for a moment during a rewrite.
+        with contextlib.suppress(FileNotFoundError):
+            return not left()
+
+    try:
+        return f"after {wait_until('nothing is left', 90 + 3 * shape.round_s, is_empty, every=1):.0f} s"
+    except Failure as error:
+        raise Failure(f"{error}: {left()}") from None
+
+
+def passwords(magpie, count):
+    with Cluster(magpie, count=1) as cluster:
+        node, users = cluster.nodes[0], cluster.home / "users.csv"
+        users.write_text("user_id,password\n" + "".join(f"user-{number},password-{number}\n" for number in range(count)))
+        ctl(magpie, cluster, "user", "import", str(users))
+
+        def log_in(number):
+            packets.connected(node.mqtt, f"client-{number}", username=f"user-{number}", password=f"password-{number}").close()
+
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(log_in, range(count)))
+        memory = resident(node)
+    found = f"{memory / MIB:.0f} MiB after an import of {count} and as many logins"
+    check(memory < PASSWORDS_MEMORY_MAX, found)
+    return found
+
+
+def ctl(magpie, cluster, *arguments, text=""):
+    command = [magpie, "ctl", "--http", f"127.0.0.1:{cluster.nodes[0].http}", "--token-file", str(cluster.home / "token"), *arguments]
+    ended = subprocess.run(command, input=text, capture_output=True, text=True, timeout=240, check=False)
+    check(ended.returncode == 0, f"ctl {' '.join(arguments)}: {ended.stdout}{ended.stderr}")
+
+
+@contextlib.contextmanager
+def sampling(nodes):
+    """A list to which a thread appends the usage of each node, often enough to see the copy of a rewrite."""
+    samples, is_over = [], threading.Event()
+
+    def sample():
+        while not is_over.wait(0.1):
+            # A file that was renamed meanwhile could count twice.
+            with contextlib.suppress(FileNotFoundError):
+                samples.extend([usage_of(node) for node in nodes])
+
+    thread = threading.Thread(target=sample)
+    thread.start()
+    try:
+        yield samples
+    finally:
+        is_over.set()
+        thread.join()
+
+
+def usage_of(node):
+    parts = {entry.name: allocated(entry) for entry in list(os.scandir(node.directory))}
+    return Usage(sum(parts.values()), sum(size for name, size in parts.items() if name.startswith("db")), resident(node))
+
+
+def allocated(entry):
+    return sum(map(allocated, list(os.scandir(entry)))) if entry.is_dir() else entry.stat().st_blocks * 512
+
+
+def resident(node):
+    return int(Path(f"/proc/{node.process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+
+def gauges(node):
+    """The node's metrics, summed over their labels."""
+    code, text = http(node.http, "/metrics", seconds=30)
+    check(code == 200, f"{node.name}: /metrics answers {code} {text}")
+    sums = {}
+    for name, value in re.findall(r"^(magpie_\w+)(?:\{.*\})? (\S+)$", text, re.MULTILINE):
+        sums[name] = sums.get(name, 0) + float(value)
+    return sums
+
+
+def peak(usages):
+    return Usage(*map(max, zip(*usages, strict=True)))
+
+
+def in_mib(usage):
+    return ", ".join(f"{name} {size / MIB:.0f}" for name, size in usage._asdict().items())
+
+
+if __name__ == "__main__":
+    sys.exit(main())
