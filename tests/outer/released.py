@@ -18,7 +18,7 @@ from report import Failure, say
 
 ROOT = Path(__file__).parents[2]
 CACHE = Path(os.environ.get("CI_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "magpie-ci"))
-NAME, COMMIT = "0.1.0", "12d5f3bbee1cf7375e3fa05e064a8a322bdf152a"
+NAME, COMMIT = "0.2.0", "8f8c6489929f480ec6471a11f67980863c5ed584"
 BINARY = CACHE / "released" / f"{NAME}-{COMMIT[:10]}" / "magpie"
 
 
@@ -36,8 +36,9 @@ def build():
         copy_libraries(Path(home, "target", "debug"))
         copy_profiles(sources / "Cargo.toml")
         environment = {**os.environ, "CARGO_TARGET_DIR": f"{home}/target"}
-        # With the same features as today's tests. One that runs the binary has it built.
-        command = [os.environ.get("CARGO", "cargo"), "test", "--locked", "--workspace", "--no-run", "--test", "start"]
+        # With the same features as today's tests. Any integration test of its package has the binary built.
+        (sources / "crates/cli/tests/empty.rs").write_text("//! Empty.\n")
+        command = [os.environ.get("CARGO", "cargo"), "test", "--locked", "--workspace", "--no-run", "--test", "empty"]
         subprocess.run(command, cwd=sources, env=environment, check=True)
         # Whoever ends this process earlier leaves no half of a binary.
         Path(home, "target", "debug", "magpie").rename(BINARY)

@@ -25,12 +25,15 @@ from durable_rig import Rig
 from nodes import Cluster
 from report import Suite, check, wait_until
 
+# The exit code of a node that finds data of a newer format.
+NEWER_DATA = 72
+
 
 class Version:
-    """What nodes can run. `refuses_with` is its exit code on data of a newer format."""
+    """What nodes can run."""
 
-    def __init__(self, name, magpie, formats_ahead=0, refuses_with=72):
-        self.name, self.magpie, self.refuses_with = name, Path(magpie).resolve(), refuses_with
+    def __init__(self, name, magpie, formats_ahead=0):
+        self.name, self.magpie = name, Path(magpie).resolve()
         self.environment = {"FORMATS_AHEAD": str(formats_ahead)}
 
     def __str__(self):
@@ -140,7 +143,7 @@ def go_on(older, following, formats):
         for version in older:
             version.start_on(node)
             code = node.process.wait(30)
-            check(code == version.refuses_with, f"{version} ended with {code} on newer data:\n{node.log_tail()}")
+            check(code == NEWER_DATA, f"{version} ended with {code} on newer data:\n{node.log_tail()}")
         following.start_on(node)
         return {**figures, "told": f"format {current + 1}; {node.name} was killed, and no older version started on it"}
 
@@ -156,8 +159,7 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     suite = Suite("rolling", arguments.seed)
     if suite.step(f"{released.NAME} is built", check, released.BINARY.exists(), f"{released.BINARY} is missing: run tests/outer/released.py"):
-        # 0.1.0 has no exit code of its own for newer data.
-        before = Version(released.NAME, released.BINARY, refuses_with=1)
+        before = Version(released.NAME, released.BINARY)
         this = Version("this version", arguments.magpie)
         following = Version("the next version", arguments.magpie, formats_ahead=1)
         scenario(suite, before, this, following)
