@@ -23,7 +23,8 @@ pub struct Config {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// Open connections; one more is closed at once.
+    /// Open connections, besides 16 spare ones, and running API requests. At the limit, a new connection displaces the one that has been idle the
+    /// longest, so health checks always get through; a further API request is answered with 503. At most an eighth of the limit of open files.
     pub max_connections: usize,
     /// How long a request's head may take, which is also how long a connection may be idle.
     #[serde(with = "humantime_serde")]

@@ -10,6 +10,7 @@ mod api;
 mod ask;
 mod audited;
 mod config;
+mod connections;
 mod dashboard;
 mod health;
 mod history;

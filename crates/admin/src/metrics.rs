@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::HeaderName;
 use axum::http::header::CONTENT_TYPE;
-use metrics::{counter, describe_counter};
+use metrics::{counter, describe_counter, describe_gauge};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
 use crate::state::SharedState;
@@ -153,8 +153,9 @@ fn describe() {
     );
     count(
         "magpie_http_refused_total",
-        "HTTP connections closed because there were too many",
+        "HTTP connections closed, and API requests refused, because there were too many: http.max_connections",
     );
+    describe_gauge!("magpie_http_connections", "Open HTTP connections");
     count(
         "magpie_share_redelivered_total",
         "Messages that a member of a share group did not acknowledge, and that went to another",

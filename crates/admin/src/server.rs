@@ -20,7 +20,6 @@ use magpie_audit::Audit;
 use magpie_broker::Node;
 use magpie_cluster::Cluster;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 use tracing::{debug, warn};
@@ -29,6 +28,7 @@ use crate::access::{self, Access};
 use crate::api::{self, ApiError};
 use crate::audited::Caller;
 use crate::config::Limits;
+use crate::connections::{self, Connection, Connections};
 use crate::state::{SharedState, State};
 use crate::{Config, Metrics, ask, dashboard, health, history, metrics};
 
@@ -152,6 +152,7 @@ pub(crate) fn router(state: SharedState, config: &Config) -> Router {
                 "this resource has no such method",
             )
         })
+        .layer(from_fn(connections::protect))
         .layer(from_fn_with_state(Access::new(config), access::guard));
     let body_max = usize::try_from(config.limits.max_body.as_u64()).unwrap_or(usize::MAX);
     let request_timeout = config.limits.request_timeout;
@@ -183,10 +184,7 @@ async fn in_time(limit: Duration, request: Request, next: Next) -> Response {
 
 /// Accepts for ever.
 async fn accept(listener: TcpListener, router: Router, limits: Limits, audit: Audit) {
-    let seats = Arc::new(Semaphore::new(
-        limits.max_connections.min(Semaphore::MAX_PERMITS),
-    ));
-    let mut has_warned = false;
+    let connections = Connections::new(limits.max_connections);
     loop {
         let (stream, remote) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -196,23 +194,19 @@ async fn accept(listener: TcpListener, router: Router, limits: Limits, audit: Au
                 continue;
             }
         };
-        let Ok(seat) = Arc::clone(&seats).try_acquire_owned() else {
-            ::metrics::counter!("magpie_http_refused_total").increment(1);
-            if !has_warned {
-                warn!(
-                    max_connections = limits.max_connections,
-                    "too many HTTP connections, more are closed at once"
-                );
-                has_warned = true;
-            }
-            continue;
-        };
+        let admitted = connections.admit().await;
         let caller = Caller {
             remote,
             audit: audit.clone(),
         };
         let router = router.clone();
-        tokio::spawn(serve(stream, router, caller, limits.header_timeout, seat));
+        tokio::spawn(serve(
+            stream,
+            router,
+            caller,
+            limits.header_timeout,
+            admitted,
+        ));
     }
 }
 
@@ -221,9 +215,12 @@ async fn serve(
     router: Router,
     caller: Caller,
     header_timeout: Duration,
-    _seat: OwnedSemaphorePermit,
+    admitted: Arc<Connection>,
 ) {
+    let displaced = admitted.displaced.clone();
     let router = router.map_request(move |mut request: hyper::Request<Incoming>| {
+        admitted.mark_used();
+        request.extensions_mut().insert(Arc::clone(&admitted));
         request.extensions_mut().insert(caller.clone());
         request
     });
@@ -232,7 +229,7 @@ async fn serve(
         .header_read_timeout(header_timeout)
         .max_buf_size(64 * 1024)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
-    if let Err(error) = connection.await {
+    if let Some(Err(error)) = displaced.run_until_cancelled(connection).await {
         debug!(%error, "an HTTP connection failed");
     }
 }

@@ -10,6 +10,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::connections::SPARE;
 use crate::{Config, Limits, Metrics, Server, Token, api};
 
 async fn server(listen: &str, token: Option<&str>) -> Server {
@@ -309,28 +310,86 @@ async fn the_description_has_the_routes_and_no_others() {
     assert_eq!(described, served.collect());
 }
 
-#[tokio::test]
-async fn one_connection_too_many_is_closed_and_room_comes_back() {
+/// A server on which nothing times out during a test.
+async fn with_two_connections() -> Server {
     let limits = Limits {
         max_connections: 2,
-        header_timeout: Duration::from_millis(300),
+        header_timeout: Duration::from_secs(3600),
+        request_timeout: Duration::from_secs(3600),
+        ..Limits::default()
+    };
+    with_limits("127.0.0.1:0", None, limits).await
+}
+
+async fn open(server: &Server, text: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(server.address()).await.unwrap();
+    stream.write_all(text.as_bytes()).await.unwrap();
+    stream
+}
+
+/// The next bytes from the server; empty if it has closed the connection.
+async fn next_text(stream: &mut TcpStream) -> String {
+    let mut bytes = [0; 1024];
+    let read = tokio::time::timeout(Duration::from_secs(60), stream.read(&mut bytes));
+    let length = read.await.unwrap().unwrap_or(0);
+    String::from_utf8_lossy(&bytes[..length]).into_owned()
+}
+
+#[tokio::test]
+async fn health_checks_displace_idle_and_slow_connections() {
+    for sent in [
+        "",
+        "GET /livez HT",
+        "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n",
+    ] {
+        let server = with_two_connections().await;
+        let mut held = Vec::new();
+        for _ in 0..2 * SPARE {
+            let mut stream = open(&server, sent).await;
+            if sent.ends_with('\n') {
+                assert!(next_text(&mut stream).await.ends_with("ok\n"));
+            }
+            held.push(stream);
+        }
+        check(&server, "GET /livez", "", 200).await;
+        let why = check(&server, "GET /readyz", "", 503).await;
+        assert_eq!(why, "the node starts\n");
+        assert_eq!(next_text(&mut held[0]).await, "", "the oldest is closed");
+    }
+}
+
+#[tokio::test]
+async fn running_requests_are_limited_and_not_displaced() {
+    let server = with_two_connections().await;
+    let head = "PUT /api/v1/bans/user:a HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 1\r\nExpect: 100-continue\r\n\r\n";
+    let mut running = Vec::new();
+    for _ in 0..2 {
+        let mut stream = open(&server, head).await;
+        assert!(next_text(&mut stream).await.starts_with("HTTP/1.1 100"));
+        running.push(stream);
+    }
+    let mut idle = Vec::new();
+    for _ in 0..2 * SPARE {
+        idle.push(open(&server, "").await);
+    }
+    check(&server, "GET /livez", "", 200).await;
+    let refusal = check(&server, "GET /api/v1/openapi.json", "", 503).await;
+    assert!(refusal.contains("http.max_connections"), "{refusal}");
+    for stream in &mut running {
+        stream.write_all(b"?").await.unwrap();
+        assert!(next_text(stream).await.starts_with("HTTP/1.1 400"));
+    }
+    check(&server, "GET /api/v1/openapi.json", "", 200).await;
+}
+
+#[tokio::test]
+async fn a_connection_that_sends_nothing_is_closed() {
+    let limits = Limits {
+        header_timeout: Duration::from_millis(50),
         ..Limits::default()
     };
     let server = with_limits("127.0.0.1:0", None, limits).await;
-    let mut idle = Vec::new();
-    for _ in 0..2 {
-        idle.push(TcpStream::connect(server.address()).await.unwrap());
-    }
-    tokio::time::sleep(Duration::from_millis(50)).await;
-    let mut third = TcpStream::connect(server.address()).await.unwrap();
-    assert_eq!(third.read(&mut [0; 1]).await.unwrap_or(0), 0);
-    // Those who say nothing are closed after the header timeout.
-    let mut rest = Vec::new();
-    let _ = tokio::time::timeout(Duration::from_secs(5), idle[0].read_to_end(&mut rest))
-        .await
-        .unwrap();
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    check(&server, "GET /livez", "", 200).await;
+    assert_eq!(next_text(&mut open(&server, "").await).await, "");
 }
 
 #[tokio::test]

@@ -113,7 +113,7 @@ pub(super) const RISING: [Rising; 14] = [
         Warning,
         "magpie_http_refused_total",
         "",
-        "HTTP connections were refused, because 256 were open already: find out who opens so many",
+        "HTTP connections were closed or API requests refused, because there were too many: raise http.max_connections, or use smaller connection pools",
     ),
 ];
 

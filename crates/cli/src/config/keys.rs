@@ -90,7 +90,6 @@ const RETIRED: &[(&str, &str)] = &[
         "cluster.queue_bytes",
         "16MiB may wait for each link between nodes",
     ),
-    ("http.max_connections", "256 connections may be open"),
     ("http.header_timeout", "the head of a request may take 30s"),
     ("http.request_timeout", "a request is answered within 15s"),
     (

@@ -53,7 +53,7 @@ const FIRST: [(&str, &str); 10] = [
     ("cluster.pause_max", "on slow disks or machines"),
 ];
 
-const SECTION_HEADS: [(&str, &str); 7] = [
+const SECTION_HEADS: [(&str, &str); 8] = [
     (
         "",
         "## The node\n\nAt the top of the file; each is also a flag.\n",
@@ -73,6 +73,7 @@ const SECTION_HEADS: [(&str, &str); 7] = [
         "cluster",
         "## `[cluster]`: between nodes\n\nThe same on every node.\n",
     ),
+    ("http", "## `[http]`: health checks, metrics and the API\n"),
 ];
 
 /// The whole page.
