@@ -107,7 +107,7 @@ impl StartArgs {
         let end = runtime.block_on(async {
             let manager = ServiceManager::of_environment();
             let stops = Stops::new(self.stop_with_stdin, manager.clone())?;
-            let reloads = Reloads::new()?;
+            let reloads = [Reloads::new()?, Reloads::new()?];
             let ended = serve(config, metrics, audit.clone(), stops, reloads, &manager).await;
             anyhow::Ok(ended)
         })?;
@@ -157,7 +157,7 @@ async fn serve(
     metrics: Metrics,
     audit: Audit,
     mut stops: Stops,
-    reloads: Reloads,
+    [cluster_reloads, node_reloads]: [Reloads; 2],
     manager: &ServiceManager,
 ) -> End {
     tokio::spawn(audit_log::reopen_on_hangup(audit.clone()));
@@ -195,6 +195,8 @@ async fn serve(
         );
     }
     server.attach_cluster(cluster.clone());
+    let reloaded = cluster.clone();
+    tokio::spawn(cluster_reloads.run(move || reload::cluster_tls(&reloaded)));
     tokio::spawn(report(cluster.readiness(), manager.clone()));
     tokio::spawn(lose_patience(manager.clone()));
     let joined = tokio::select! {
@@ -206,7 +208,8 @@ async fn serve(
         Ok(()) => match Node::start(config.broker, cluster.clone(), events, audit) {
             Ok(node) => {
                 server.attach_node(node.clone());
-                tokio::spawn(reloads.run(node.clone(), cluster.clone()));
+                let reloaded = node.clone();
+                tokio::spawn(node_reloads.run(move || reloaded.reload_tls()));
                 run(&node, &cluster, &server, &mut stops, manager).await
             }
             Err(error) => End::NotStarted(error.to_string()),

@@ -1,11 +1,10 @@
 //! SIGHUP: what can change while the node runs is read again.
 
-use magpie_broker::Node;
 use magpie_cluster::Cluster;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, warn};
 
-/// The signal. From when this is there, it does not end the process.
+/// A listener for the signal. From when one exists, the signal does not end the process.
 pub(super) struct Reloads(Signal);
 
 impl Reloads {
@@ -15,20 +14,19 @@ impl Reloads {
         Ok(Self(signal(SignalKind::hangup())?))
     }
 
-    /// Waits for the signal, again and again.
-    pub(super) async fn run(mut self, node: Node, cluster: Cluster) {
+    /// Calls `reload`, which may block, after each signal; at once if one has come since [`new`](Self::new).
+    pub(super) async fn run(mut self, reload: impl FnOnce() + Clone + Send + 'static) {
         while self.0.recv().await.is_some() {
-            let (node, cluster) = (node.clone(), cluster.clone());
-            // It reads files.
-            let read = tokio::task::spawn_blocking(move || {
-                node.reload_tls();
-                if let Err(problem) = cluster.reload_tls() {
-                    error!("{problem}; the certificate from before stays");
-                }
-            });
-            if let Err(error) = read.await {
+            if let Err(error) = tokio::task::spawn_blocking(reload.clone()).await {
                 warn!(%error, "nothing was read again");
             }
         }
+    }
+}
+
+/// Reloads the certificate between nodes. A node may need the new one to find its cluster at all.
+pub(super) fn cluster_tls(cluster: &Cluster) {
+    if let Err(problem) = cluster.reload_tls() {
+        error!("{problem}; the certificate from before stays");
     }
 }

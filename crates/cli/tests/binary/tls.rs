@@ -60,6 +60,27 @@ fn clients_come_over_tls_and_sighup_brings_a_new_certificate() {
 }
 
 #[test]
+fn sighup_reloads_the_certificate_of_a_node_that_waits_for_its_cluster() {
+    let data = tempfile::tempdir().unwrap();
+    let path = |name: &str| data.path().join(name).to_str().unwrap().to_owned();
+    certify(data.path());
+    let ports = free_ports(4);
+    let at = |offset: u16| format!("127.0.0.1:{}", ports + offset);
+    let mut command = magpie(&["start", "--data-dir", &path("data")]);
+    command.args(["--mqtt-listen", &at(0), "--http-listen", &at(1)]);
+    command.args(["--cluster-listen", &at(2), "--seeds", &at(3)]);
+    command.args(["--cluster-tls-cert", &path("node.pem")]);
+    command.args(["--cluster-tls-key", &path("node.key")]);
+    command.args(["--cluster-tls-ca", &path("node.pem")]);
+    command.env("MAGPIE_CLUSTER_SECRET", "of a test");
+    let mut process = Process::start(command);
+    process.wait_for("waiting for seeds");
+    std::fs::write(path("node.key"), "no key").unwrap();
+    process.signal(Signal::HUP);
+    process.wait_for("the certificate from before stays");
+}
+
+#[test]
 fn problems_with_certificates_are_told_by_line() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
