@@ -1,9 +1,11 @@
 //! Settings of a node as a member of its cluster.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use magpie_state::Version;
+use magpie_state::control::Settings;
 use magpie_state::partition::PartitionLimits;
 
 use crate::rpc::NodeTls;
@@ -193,6 +195,37 @@ impl Config {
             Some(Ok(tls)) => tls.warnings(),
             _ => Vec::new(),
         }
+    }
+
+    /// The settings that have no effect, because the cluster was formed with other values.
+    pub(crate) fn ignored(&self, formed: &Settings) -> Vec<ConfigError> {
+        let filters = |list: &[String]| format!("{:?}", Vec::from_iter(BTreeSet::from_iter(list)));
+        let values = [
+            (
+                "partitions",
+                self.partitions.to_string(),
+                formed.partitions.to_string(),
+            ),
+            (
+                "replication_factor",
+                self.replication_factor.to_string(),
+                formed.replication_factor.to_string(),
+            ),
+            (
+                "direct_filters",
+                filters(&self.direct_filters),
+                filters(&formed.direct_filters),
+            ),
+        ];
+        let differing = values.into_iter().filter(|(_, own, formed)| own != formed);
+        let ignored = differing.map(|(key, own, formed)| ConfigError {
+            key,
+            problem: format!(
+                "{own} is ignored, because the cluster was formed with {formed} and keeps that value; set it to {formed} on this node, or form a new \
+                 cluster from empty data directories"
+            ),
+        });
+        ignored.collect()
     }
 
     /// Every problem of these settings, at once.

@@ -255,9 +255,9 @@ async fn open_disk(config: &Arc<Config>) -> Result<OnDisk, StartError> {
             identity,
         })
     });
-    opened.await.map_err(|error| {
-        StartError::DataDir(format!("opening the data directory failed: {error}"))
-    })?
+    opened
+        .await
+        .map_err(|error| StartError::Disk(format!("opening the data directory failed: {error}")))?
 }
 
 impl Parts {
@@ -435,6 +435,9 @@ async fn run(
         if let Ok(known) = settings.wait_for(Option::is_some).await
             && let Some(known) = &*known
         {
+            for ignored in parts.config.ignored(known) {
+                tracing::warn!("{ignored}");
+            }
             crate::task::spawn(share::run(parts.shares(known.partitions)));
             crate::task::spawn(awaited::run(parts.shares(known.partitions)));
             // Set once, here.

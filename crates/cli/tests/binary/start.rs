@@ -41,6 +41,28 @@ fn a_node_stops_as_asked_and_starts_again() {
 }
 
 #[test]
+fn settings_that_a_formed_cluster_ignores_are_warned_of() {
+    let data = tempfile::tempdir().unwrap();
+    let start = |flags: &str| {
+        let mut command = node(&data, free_ports(3));
+        command.args(flags.split(' '));
+        let mut process = Process::start(command);
+        process.wait_for("listening");
+        process.seen.clone()
+    };
+    let log = start("--partitions 2 --direct-filters b,a");
+    assert!(!log.contains("is ignored"), "{log}");
+    let log = start("--partitions 3 --replication-factor 5 --direct-filters a");
+    for warning in [
+        "partitions: 3 is ignored, because the cluster was formed with 2",
+        "replication_factor: 5 is ignored, because the cluster was formed with 3",
+        r#"direct_filters: ["a"] is ignored, because the cluster was formed with ["a", "b"]"#,
+    ] {
+        assert!(log.contains(warning), "{log}");
+    }
+}
+
+#[test]
 fn a_service_manager_is_told() {
     let data = tempfile::tempdir().unwrap();
     let path = data.path().join("notify");
