@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use bytes::Bytes;
 use magpie_access::{Change, Tables};
 use magpie_codec::TopicFilter;
-use magpie_router::{Limits, RouteTable};
+use magpie_router::{Limits, NODES_MAX, RouteTable};
 
 pub use command::{ControlAnswer, ControlCommand, RouteChange};
 pub use member::{Member, MemberState, Settings};
@@ -151,6 +151,26 @@ impl ControlState {
         }
         ControlAnswer::Done
     }
+
+    /// Why `member` must not join in place of `replaces`: the cluster is full, or the member to be replaced is back.
+    ///
+    /// The proposer asks this in every version. From version 4 on, applying the command asks again, which closes the race with other commands.
+    #[must_use]
+    pub fn objection_to_join(&self, member: &Member, replaces: Option<NodeId>) -> Option<String> {
+        match replaces.and_then(|old| self.members.get(&old)) {
+            Some(old)
+                if old.state == MemberState::Up || old.cluster_addr != member.cluster_addr =>
+            {
+                Some(format!("member {} ({}) has come back", old.id, old.name))
+            }
+            None if self.members.len() >= NODES_MAX && !self.members.contains_key(&member.id) => {
+                Some(format!(
+                    "the cluster has reached its limit of {NODES_MAX} nodes: take one out with magpie ctl remove first"
+                ))
+            }
+            _ => None,
+        }
+    }
 }
 
 impl StateMachine for ControlState {
@@ -256,6 +276,11 @@ impl ControlState {
         }
         if newest < self.version {
             return ControlAnswer::Refused(self.version.refuses(newest));
+        }
+        if self.version >= Version::FOURTH
+            && let Some(why) = self.objection_to_join(&member, replaces)
+        {
+            return ControlAnswer::Refused(why);
         }
         let same_address = self
             .members

@@ -252,6 +252,68 @@ fn a_wiped_node_takes_the_place_of_its_former_self_only_when_that_is_down() {
     }));
 }
 
+fn join(state: &mut ControlState, member: Member, replaces: Option<u64>) -> ControlAnswer {
+    let join = ControlCommand::Join {
+        member,
+        replaces: replaces.map(NodeId),
+        newest: Version::NEWEST,
+    };
+    apply(state, join)
+}
+
+/// A newcomer at the address of member 3, which is declared down.
+fn successor_of_third(state: &mut ControlState) -> Member {
+    let Member {
+        id,
+        incarnation,
+        cluster_addr,
+        ..
+    } = member(3, 1);
+    apply(
+        state,
+        ControlCommand::Down {
+            node: id,
+            incarnation,
+        },
+    );
+    Member {
+        cluster_addr,
+        ..member(100, 1)
+    }
+}
+
+#[test]
+fn a_member_that_is_back_at_another_address_is_not_replaced() {
+    // Logs of older versions must apply as they always did.
+    for (version, stays) in [(Version::THIRD, false), (Version::FOURTH, true)] {
+        let mut state = formed(3);
+        state.version = version;
+        let newcomer = successor_of_third(&mut state);
+        let moved = Member {
+            cluster_addr: "elsewhere:7883".into(),
+            ..member(3, 2)
+        };
+        apply(&mut state, announce(moved));
+        let answer = join(&mut state, newcomer, Some(3));
+        assert_eq!(answer != ControlAnswer::Done, stays, "{answer:?}");
+        assert_eq!(state.members().contains_key(&NodeId(3)), stays);
+    }
+}
+
+#[test]
+fn a_full_cluster_takes_replacements_and_no_further_node() {
+    let mut state = formed(63);
+    state.version = Version::FOURTH;
+    for _retry in 0..2 {
+        assert_eq!(join(&mut state, member(64, 1), None), ControlAnswer::Done);
+    }
+    let answer = join(&mut state, member(65, 1), None);
+    assert!(matches!(answer, ControlAnswer::Refused(why) if why.contains("64 nodes")));
+    let newcomer = successor_of_third(&mut state);
+    assert_eq!(join(&mut state, newcomer, Some(3)), ControlAnswer::Done);
+    assert_eq!(state.members().len(), 64);
+}
+
 #[test]
 fn a_restored_or_copied_directory_is_fenced() {
     let mut state = formed(3);
