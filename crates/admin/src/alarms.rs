@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use magpie_cluster::{GroupStatus, Readiness, Status};
+use magpie_cluster::{ForeignSeed, GroupStatus, Readiness, Status};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +90,12 @@ pub(crate) fn of_node(
         Readiness::NotReady(why) => tell(Severity::Critical, format!("takes no clients: {why}")),
         Readiness::Ready => {}
     }
+    // A cluster of one reports a split as the reason why it is not ready.
+    if let Some(split) =
+        ForeignSeed::problem(&status.foreign_seeds).filter(|_| status.members.len() > 1)
+    {
+        tell(Severity::Critical, format!("is part of a {split}"));
+    }
     if status.log.space != "ok" {
         let what = "The disk is nearly full, and messages of QoS 1 and 2 are refused: make room on the disk of its data directory";
         tell(Severity::Critical, what.into());
@@ -166,24 +172,27 @@ pub(crate) fn of_node(
 
 /// What any node can tell of the cluster, in the same words.
 fn of_cluster(status: &Status) -> Vec<Alarm> {
-    let down = status
-        .members
-        .iter()
-        .filter(|member| member.state == "down");
-    let text = match status.groups.iter().all(|group| group.leader.is_some()) {
+    let is_led = |group: &GroupStatus| group.has_quorum && group.leader.is_some();
+    let down = match status.groups.iter().all(is_led) {
         true => {
             "is down, and one more may stop the cluster: start it again, or remove it if it will never return"
         }
         false => "is down: start it again",
     };
-    let mut alarms: Vec<Alarm> = down
-        .map(|member| Alarm {
+    let missing = status.members.iter().filter_map(|member| {
+        let text = match (member.state.as_str(), member.reachable) {
+            ("down", _) => down,
+            (_, false) => "does not answer other nodes: start it again, or check the network between the nodes",
+            (_, true) => return None,
+        };
+        Some(Alarm {
             severity: Severity::Critical,
             node: Some(member.name.clone()),
             text: text.into(),
         })
-        .collect();
-    let leaderless = status.groups.iter().filter(|group| group.leader.is_none());
+    });
+    let mut alarms: Vec<Alarm> = missing.collect();
+    let leaderless = status.groups.iter().filter(|group| !is_led(group));
     alarms.extend(leaderless.map(|group| Alarm {
         severity: Severity::Critical,
         node: None,
@@ -206,6 +215,7 @@ mod tests {
             id: name.into(),
             name: name.into(),
             state: state.into(),
+            reachable: true,
             incarnation: String::new(),
             cluster_addr: String::new(),
             mqtt_addr: String::new(),
@@ -219,6 +229,7 @@ mod tests {
             group: group.into(),
             term: 1,
             leader: Some("node1".into()),
+            has_quorum: true,
             leading: true,
             voters: Vec::new(),
             last_log: 7,
@@ -236,6 +247,7 @@ mod tests {
             members: vec![member("node1", "up"), member("node2", "up")],
             groups: vec![group("control"), group("3")],
             routes: 0,
+            foreign_seeds: Vec::new(),
             log: LogStatus {
                 space: "ok".into(),
                 ..LogStatus::default()
@@ -291,6 +303,30 @@ mod tests {
             (Severity::Critical, "node1", "disk"),
             (Severity::Warning, "node1", "20000 log entries behind"),
         ];
+        check(&status, &Watched::default(), "", &expected);
+    }
+
+    #[test]
+    fn a_lost_quorum_is_reported_although_nobody_can_record_it() {
+        let mut status = status();
+        status.members[1].reachable = false;
+        status.groups[0].has_quorum = false;
+        let expected = [
+            (Severity::Critical, "node2", "does not answer"),
+            (Severity::Critical, "", "The control group has no leader"),
+        ];
+        check(&status, &Watched::default(), "", &expected);
+    }
+
+    #[test]
+    fn a_seed_of_another_cluster_is_an_alarm() {
+        let mut status = status();
+        status.foreign_seeds.push(ForeignSeed {
+            seed: "stray:7883".into(),
+            node_name: "stray".into(),
+            cluster_id: "7".into(),
+        });
+        let expected = [(Severity::Critical, "node1", "stray:7883")];
         check(&status, &Watched::default(), "", &expected);
     }
 

@@ -218,10 +218,7 @@ pub(crate) fn draw() -> Result<u64, StartError> {
 }
 
 fn cannot(error: magpie_storage::Error) -> StartError {
-    match error.is_shortage() {
-        true => StartError::NoRoom(error.to_string()),
-        false => StartError::Config(error.to_string()),
-    }
+    StartError::classify(&error, error.to_string())
 }
 
 fn fenced(dir: &DataDir, why: &str) -> String {

@@ -79,8 +79,8 @@ pub use retained::{RetainedItem, RetainedPage};
 pub use scan::AwayReceiver;
 pub use share::{DealtMessage, DealtTail};
 pub use status::{
-    Compared, Fatal, GroupStatus, LogStatus, MemberStatus, PartitionHolds, StartError, Status,
-    Upgrade, UpgradeWaits,
+    Compared, Fatal, ForeignSeed, GroupStatus, LogStatus, MemberStatus, PartitionHolds, StartError,
+    Status, Upgrade, UpgradeWaits,
 };
 pub use subscribe::{ShareMember, Watch};
 pub use tail::{Tail, TailBatch, TailLost, Tailed};

@@ -3,7 +3,8 @@
 //! What is agreed on stands in the control group's state; this module acts on it. [`formation`] gives a blank node its cluster,
 //! [`announce`] tells each new life to the control group, [`whereabouts`] finds members whose addresses have changed, [`ping`] watches the
 //! other members and learns who leads, [`replicas`] starts and stops replicas as the placement says, [`control_duties`] and
-//! [`partition_duties`] are what leaders do, [`compare`] finds replicas that have gone wrong. It knows no message and no client.
+//! [`partition_duties`] are what leaders do, [`compare`] finds replicas that have gone wrong, [`split`] finds seeds of another cluster. It
+//! knows no message and no client.
 
 mod access;
 mod announce;
@@ -27,6 +28,7 @@ mod retention_rules;
 mod service;
 mod session_bytes_duty;
 mod silence;
+mod split;
 mod stand_in;
 mod versions;
 mod view;
@@ -108,6 +110,7 @@ struct LocalMember {
     stop: CancellationToken,
     peers: Peers,
     whereabouts: Whereabouts,
+    seed_check: split::SeedCheck,
     started: Instant,
     /// What is known before the control group runs.
     blank: ControlState,
@@ -163,6 +166,7 @@ impl Membership {
                 stop: parts.stop,
                 peers: Peers::default(),
                 whereabouts: Whereabouts::default(),
+                seed_check: split::SeedCheck::default(),
                 started: Instant::now(),
                 blank: ControlState::default(),
                 applied: watch::Sender::new(0),
@@ -195,6 +199,7 @@ impl Membership {
         crate::task::spawn(this.clone().find_cluster());
         crate::task::spawn(this.clone().announce());
         crate::task::spawn(this.clone().look_for_members());
+        crate::task::spawn(this.clone().check_seeds());
         crate::task::spawn(this.clone().ping_all());
         crate::task::spawn(this.clone().place_replicas());
         crate::task::spawn(this.clone().lead_control());

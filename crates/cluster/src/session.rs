@@ -22,7 +22,12 @@ impl Cluster {
     /// # Errors
     /// [`Error::NotProposed`], [`Error::Unknown`] (close). The connection is attached to nothing then.
     pub fn attach(&self, attach: Attach) -> BoxFuture<'_, Result<Attached, Error>> {
-        Box::pin(async move { self.parts().takeover.attach(attach).await })
+        Box::pin(async move {
+            if self.is_split_off() {
+                return Err(Error::NotProposed("a seed belongs to another cluster"));
+            }
+            self.parts().takeover.attach(attach).await
+        })
     }
 
     /// The filters of a client's session as a replica of this node knows them, if there is one: usually those that an attach will find.

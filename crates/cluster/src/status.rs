@@ -1,7 +1,7 @@
 //! What operators see of the cluster, and how a node ends.
 
 use magpie_state::Version;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// One node's view of the cluster.
 #[derive(Debug, Clone, Serialize)]
@@ -22,6 +22,36 @@ pub struct Status {
     pub routes: usize,
     /// The node-wide log.
     pub log: LogStatus,
+    /// Seeds of this node that belong to another cluster.
+    pub foreign_seeds: Vec<ForeignSeed>,
+}
+
+/// A seed that answers with another cluster id than this node's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForeignSeed {
+    /// `HOST:PORT`, as in the list of seeds.
+    pub seed: String,
+    /// The name of the node at that address.
+    pub node_name: String,
+    /// The cluster that it belongs to.
+    pub cluster_id: String,
+}
+
+impl ForeignSeed {
+    /// One line that names these seeds and says how to resolve the split; `None` if there are none.
+    #[must_use]
+    pub fn problem(seeds: &[Self]) -> Option<String> {
+        let name = |it: &Self| format!("{} ({}, cluster {})", it.seed, it.node_name, it.cluster_id);
+        let names: Vec<String> = seeds.iter().map(name).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "split cluster: this node has seeds in another cluster, which gets none of its messages: {}. If the list of seeds is wrong, correct \
+                 it. Otherwise keep one cluster running, stop all nodes of the others, move their data directories away, and start them again: they \
+                 join it without their sessions, messages and users",
+                names.join(", ")
+            )
+        })
+    }
 }
 
 /// What the node-wide log has counted since the process started.
@@ -68,8 +98,10 @@ pub struct MemberStatus {
     pub id: String,
     /// Name for people.
     pub name: String,
-    /// `up` or `down`.
+    /// `up` or `down`, as the control group has recorded it.
     pub state: String,
+    /// Whether it answered the reporting node lately. Unlike `state`, this needs no quorum to change.
+    pub reachable: bool,
     /// Its present life.
     pub incarnation: String,
     /// `HOST:PORT` between nodes.
@@ -127,6 +159,8 @@ pub struct GroupStatus {
     pub term: u64,
     /// Leader's node id, if one is known.
     pub leader: Option<String>,
+    /// Whether a leader with a quorum answered lately. Without one, `leader` may still name the last leader.
+    pub has_quorum: bool,
     /// Whether this node leads.
     pub leading: bool,
     /// Node ids of the voters.
@@ -290,27 +324,78 @@ impl Fatal {
     }
 }
 
-/// Whether the system refused something, now or before, which says nothing about the data.
+/// Whether the system refused something, now or before, which says nothing about the data. Errors that pass through the Raft library arrive
+/// as text only, in which the standard library's `(os error N)` identifies them.
 fn is_refused(error: &std::io::Error) -> bool {
     use magpie_storage::Error;
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(
         cause,
         Some(Error::Io { .. } | Error::Stopped { .. } | Error::Closed)
-    )
+    ) || error.to_string().contains("(os error ")
 }
 
 impl StartError {
     /// What the storage says about a data directory, with the way out.
     pub(crate) fn from_storage(dir: &std::path::Path, error: &magpie_storage::Error) -> Self {
-        let text = format!("data directory {}: {error}", dir.display());
+        Self::classify(error, format!("data directory {}: {error}", dir.display()))
+    }
+
+    /// The kind of failure that a storage error is at start, with `text` as its message.
+    pub(crate) fn classify(error: &magpie_storage::Error, text: String) -> Self {
         match error {
             error if error.is_shortage() => Self::NoRoom(text),
             magpie_storage::Error::Damaged { .. } | magpie_storage::Error::KeyValue { .. } => {
                 Self::DataDir(text)
             }
             magpie_storage::Error::NewerFormat { .. } => Self::Newer(text),
+            magpie_storage::Error::Io { source, .. } if source.raw_os_error() == Some(EIO) => {
+                Self::Disk(format!("{text}; check the disk, then start the node again"))
+            }
             _ => Self::Config(text),
         }
+    }
+}
+
+/// The error number of a failing device, on every Unix.
+const EIO: i32 = 5;
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use magpie_storage::Error;
+
+    use super::*;
+    use crate::raft::GroupId;
+
+    fn failed_read(number: i32) -> Error {
+        Error::Io {
+            what: "read",
+            path: "log/1".into(),
+            source: io::Error::from_raw_os_error(number).into(),
+        }
+    }
+
+    #[test]
+    fn a_failed_read_at_start_blames_the_disk_and_not_the_data() {
+        let of_group = |text: String| {
+            StartError::from(Fatal::from(crate::raft::StartError::Storage {
+                group: GroupId(1),
+                source: io::Error::other(text),
+            }))
+        };
+        let failed = of_group(failed_read(EIO).to_string());
+        assert!(matches!(failed, StartError::Disk(_)), "{failed:?}");
+        let damaged = of_group("the vote cannot be read".into());
+        assert!(matches!(damaged, StartError::DataDir(_)), "{damaged:?}");
+
+        let of_directory = |number| StartError::from_storage("data".as_ref(), &failed_read(number));
+        assert!(matches!(of_directory(EIO), StartError::Disk(_)));
+        let not_a_directory = 20;
+        assert!(matches!(
+            of_directory(not_a_directory),
+            StartError::Config(_)
+        ));
     }
 }

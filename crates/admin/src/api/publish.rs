@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use magpie_broker::{NewMessage, Node, NotPublished};
+use magpie_cluster::Cluster;
 use magpie_codec::{
     Message, MessageId, MessageProperties, ProtocolVersion, PublishHeader, QoS, Text, TopicName,
     publish_bytes,
@@ -122,6 +123,10 @@ pub(crate) async fn publish(
     body: Unread,
 ) -> Result<Response, ApiError> {
     let node = node(&state)?;
+    if state.cluster().is_some_and(Cluster::is_split_off) {
+        let why = "a seed of this node belongs to another cluster; /readyz says how to resolve it";
+        return Err(ApiError::unavailable(&why));
+    }
     let header = key_of(&headers)?;
     if !body.has_messages()? {
         let mut one: One = body.read()?;

@@ -107,7 +107,8 @@ export async function show(main, { signal }) {
   async function lookForAlarms() {
     try {
       const told = await ask('alarms', { signal });
-      const all = [...told.alarms, ...told.missing.map(({ node, error }) => ({ severity: 'warning', node, text: `${error}.` }))];
+      const unexplained = told.missing.filter(({ node }) => !told.alarms.some((it) => it.node === node));
+      const all = [...told.alarms, ...unexplained.map(({ node, error }) => ({ severity: 'warning', node, text: `${error}.` }))];
       alarms.replaceChildren(...(all.length ? [make('ul', { class: 'card alarms', 'aria-label': 'What is wrong now' }, all.map(alarm))] : []));
       const before = silent;
       silent = told.missing.filter(({ error }) => error === 'does not answer').map(({ node }) => node);
@@ -128,9 +129,9 @@ function alarm({ severity, node, text }) {
     make('span', {}, node ? make('strong', {}, node) : null, node ? (goesOn ? ' ' : ': ') : '', text));
 }
 
-/** It takes a majority to say that a node is down: until then a dead one is `up`. A node without a version may be too old to tell its load. */
+/** It takes a majority to say that a node is down: until then a dead one is `up`. */
 function isSilent(node, silent) {
-  return node.state === 'up' && (silent?.includes(node.name) || (!node.load && node.version !== null));
+  return node.state === 'up' && (!node.reachable || silent?.includes(node.name));
 }
 
 /** Whether each partition has kept a leader that tells its load. Otherwise a sum over the nodes may have a partition twice, or not at all. */
@@ -190,7 +191,7 @@ function showGroups(place, status) {
   const behind = (more, less) => count(Math.max(0, more - less));
   place.replaceChildren(table('Partitions', [
     { title: 'Group', cell: ({ group }) => (group === 'control' ? 'control' : `partition ${group}`) },
-    { title: 'Leader', cell: ({ leader }) => (leader ? names[leader] ?? leader : make('span', { class: 'bad' }, 'none')) },
+    { title: 'Leader', cell: ({ leader, has_quorum }) => (leader && has_quorum ? names[leader] ?? leader : make('span', { class: 'bad' }, 'none')) },
     { title: 'Voters', is: 'n', cell: ({ voters }) => voters.length },
     { title: 'Term', is: 'n', cell: ({ term }) => count(term) },
     { title: 'Committed', is: 'n', cell: ({ committed }) => count(committed) },

@@ -73,6 +73,10 @@ fn report(status: &Status) {
             .count();
         gauge!("magpie_members", "state" => state).set(members as f64);
     }
+    let reachable = status.members.iter().filter(|it| it.reachable).count();
+    gauge!("magpie_members_reachable").set(reachable as f64);
+    gauge!("magpie_members_unreachable").set((status.members.len() - reachable) as f64);
+    gauge!("magpie_foreign_seeds").set(status.foreign_seeds.len() as f64);
     gauge!("magpie_routes").set(status.routes as f64);
     report_log(&status.log);
     for group in &status.groups {
@@ -83,6 +87,7 @@ fn report(status: &Status) {
         set("magpie_raft_term", group.term);
         set("magpie_raft_leading", u64::from(group.leading));
         set("magpie_raft_has_leader", u64::from(group.leader.is_some()));
+        set("magpie_raft_has_quorum", u64::from(group.has_quorum));
         set(
             "magpie_raft_commit_lag_entries",
             group.last_log.saturating_sub(group.committed),
@@ -183,7 +188,6 @@ fn describe() {
         "magpie_ready",
         "1 while the node may accept clients, as /readyz says"
     );
-    describe_gauge!("magpie_members", "Nodes of the cluster by state");
     describe_gauge!(
         "magpie_store_file_bytes",
         "Length of the file that holds this node's checkpoints"
@@ -191,6 +195,26 @@ fn describe() {
     describe_gauge!(
         "magpie_store_live_bytes",
         "Live data in that file; a rewrite reclaims the rest"
+    );
+    describe_gauge!(
+        "magpie_members",
+        "Nodes of the cluster by their recorded state, which changes only with a quorum"
+    );
+    describe_gauge!(
+        "magpie_members_reachable",
+        "Nodes of the cluster that answer this node, itself included"
+    );
+    describe_gauge!(
+        "magpie_members_unreachable",
+        "Nodes of the cluster that do not answer this node"
+    );
+    describe_gauge!(
+        "magpie_foreign_seeds",
+        "Seeds of this node that belong to another cluster"
+    );
+    describe_gauge!(
+        "magpie_raft_has_quorum",
+        "1 if a leader of the group with a quorum answered this node lately"
     );
     describe_gauge!("magpie_users", "Users of the cluster");
     describe_gauge!("magpie_acl_rules", "Access rules of the cluster");

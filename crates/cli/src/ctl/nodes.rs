@@ -23,6 +23,18 @@ pub(super) struct Node {
     // A node of 0.1.0 that is asked does not say it.
     #[serde(default)]
     pub(super) version: Option<String>,
+    /// Nodes before 0.3.0 do not report it.
+    reachable: Option<bool>,
+}
+
+impl Node {
+    /// The recorded state, or `unreachable`: without a quorum, a dead node stays recorded as up.
+    pub(super) fn shown_state(&self) -> &str {
+        match (self.state.as_str(), self.reachable) {
+            ("up", Some(false)) => "unreachable",
+            (state, _) => state,
+        }
+    }
 }
 
 #[derive(Deserialize)]
@@ -49,12 +61,12 @@ pub(super) fn nodes(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         let name = if member.this {
             format!("{} *", member.name)
         } else {
-            member.name
+            member.name.clone()
         };
         let voter = if member.voter { "yes" } else { "no" };
         table.row([
             &name,
-            &member.state,
+            &member.shown_state(),
             &voter,
             &member.mqtt_addr,
             &member.http_addr,

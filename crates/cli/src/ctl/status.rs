@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use magpie_cluster::ForeignSeed;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -26,6 +27,9 @@ pub(super) struct Status {
     members: Vec<Node>,
     pub(super) groups: Vec<Group>,
     routes: usize,
+    /// Nodes before 0.3.0 do not report it.
+    #[serde(default)]
+    foreign_seeds: Vec<ForeignSeed>,
 }
 
 #[derive(Deserialize)]
@@ -33,6 +37,8 @@ pub(super) struct Group {
     group: String,
     term: u64,
     leader: Option<String>,
+    /// Nodes before 0.3.0 do not report it.
+    has_quorum: Option<bool>,
     pub(super) leading: bool,
     voters: Vec<String>,
     last_log: u64,
@@ -66,15 +72,17 @@ impl Status {
             (true, _) => "ready".to_owned(),
             (false, _) => format!("not ready: {}", self.not_ready),
         };
-        let up = self
-            .members
-            .iter()
-            .filter(|member| member.state == "up")
-            .count();
-        let away = match self.members.len() - up {
-            0 => String::new(),
-            away => format!(", {away} away"),
+        let count = |state| {
+            let members = self.members.iter();
+            members.filter(|it| it.shown_state() == state).count()
         };
+        let up = count("up");
+        let away = [("unreachable", "unreachable"), ("down", "away")]
+            .map(|(state, word)| match count(state) {
+                0 => String::new(),
+                count => format!(", {count} {word}"),
+            })
+            .concat();
         let cluster = self.cluster_id.as_deref().unwrap_or("not formed yet");
         let mut text = format!(
             "node     {} ({}), magpie {}, up {}\nstate    {state}\ncluster  {cluster}: {} nodes up{away}\n\
@@ -89,6 +97,10 @@ impl Status {
             self.subscriptions,
             self.routes,
         );
+        let split = ForeignSeed::problem(&self.foreign_seeds);
+        if let Some(split) = split.filter(|split| *split != self.not_ready) {
+            text += &format!("alarm    {split}\n");
+        }
         if self.groups.is_empty() {
             return text;
         }
@@ -113,6 +125,7 @@ impl Status {
             let leader = group
                 .leader
                 .as_ref()
+                .filter(|_| group.has_quorum != Some(false))
                 .map_or_else(|| "none".to_owned(), name);
             let to_serve = group.tail.map_or_else(
                 || "-".to_owned(),

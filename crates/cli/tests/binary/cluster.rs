@@ -14,5 +14,6 @@ mod people;
 mod probes;
 mod rights;
 mod sessions;
+mod split;
 mod sys_topics;
 mod traces;

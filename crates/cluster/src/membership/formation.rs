@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
 use std::time::Duration;
 
+use magpie_router::NODES_MAX;
 use magpie_state::control::{Member, Settings};
 use magpie_state::{ClusterId, NodeId, Version};
 use tonic::Status;
@@ -133,11 +134,16 @@ impl Membership {
         let clusters: BTreeSet<ClusterId> = said.iter().filter_map(|said| said.cluster).collect();
         if clusters.len() > 1 {
             return Next::Wait(String::from(
-                "the seeds belong to different clusters: correct the list of seeds, or empty the data directories of those that ran alone before",
+                "the seeds belong to different clusters: correct the list of seeds, or keep one cluster running, stop all nodes of the others, and move their data directories away",
             ));
         }
         if let Some(with_data) = said.iter().find(|said| said.cluster.is_some()) {
             return Next::Join(with_data.seed.clone());
+        }
+        if seeds.len() > NODES_MAX {
+            return Next::Wait(format!(
+                "a cluster has at most {NODES_MAX} nodes: shorten the list of seeds"
+            ));
         }
         if !silent.is_empty() {
             return Next::Wait(format!(

@@ -22,6 +22,8 @@ pub(crate) struct Facts<'a> {
     /// Whether this life stands in the control group's state, here as well.
     pub(crate) is_announced: bool,
     pub(crate) is_draining: bool,
+    /// Why the seeds keep a cluster of one from being ready.
+    pub(crate) seeds_objection: Option<String>,
     /// By how much this node's clock is off, and what is allowed.
     pub(crate) clock_off: Duration,
     pub(crate) clock_off_max: Duration,
@@ -40,6 +42,9 @@ pub(crate) fn readiness(facts: &Facts<'_>) -> Readiness {
         return not(String::from("the node is about to stop"));
     }
     if let Some(why) = &facts.waiting {
+        return not(why.clone());
+    }
+    if let Some(why) = &facts.seeds_objection {
         return not(why.clone());
     }
     if facts.is_disk_full {
@@ -79,7 +84,7 @@ pub(crate) fn readiness(facts: &Facts<'_>) -> Readiness {
 
 impl Membership {
     /// Keeps [`readiness`](Self::readiness) up to date, and has clients closed when they are better off elsewhere: at once when this node hears
-    /// nobody at all, for then it is the one that is cut off; else when the cluster may take it for dead.
+    /// nobody at all, for then it is the one that is cut off; else when the cluster may take it for dead, or when it is split off from its seeds.
     pub(crate) async fn watch_readiness(self) {
         let mut is_closed = false;
         let mut alone_since = None;
@@ -92,17 +97,26 @@ impl Membership {
             let now = Instant::now();
             alone_since = self.is_alone().then(|| alone_since.unwrap_or(now));
             let is_alone = alone_since.is_some_and(|since| now - since > ALONE_FOR);
-            if (is_alone || cut_off.is_some_and(|time| time > limit)) && !is_closed {
+            let has_lost_majority = is_alone || cut_off.is_some_and(|time| time > limit);
+            let why = match self.is_split_off() {
+                true => Some("a seed of this node belongs to another cluster"),
+                false => {
+                    has_lost_majority.then_some("this node has lost the majority of the cluster")
+                }
+            };
+            if let Some(why) = why.filter(|_| !is_closed) {
                 is_closed = true;
-                let why = "this node has lost the majority of the cluster";
-                tracing::warn!("no quorum for long: closing all clients");
+                tracing::warn!(why, "closing all clients");
                 let sent = self.events().send(Event::CloseAll { why });
                 tokio::select! {
                     () = self.stopped() => return,
                     // It fails when the broker is gone, and its clients with it.
                     _ = sent => {}
                 }
-            } else if alone_since.is_none() && cut_off.is_some_and(|time| time <= limit) {
+            } else if why.is_none()
+                && alone_since.is_none()
+                && cut_off.is_some_and(|time| time <= limit)
+            {
                 is_closed = false;
             }
             tokio::select! {
@@ -123,6 +137,7 @@ mod tests {
             partitions: Some(4),
             is_announced: true,
             is_draining: false,
+            seeds_objection: None,
             clock_off: Duration::from_millis(40),
             clock_off_max: Duration::from_secs(5),
             is_disk_full: false,

@@ -95,6 +95,13 @@ impl Membership {
                 "member {id} ({name}) had the same address, {address}; it is at {now} now, and has not told the cluster yet"
             ));
         }
+        // A replacement is final. An empty data directory may only mean that the member's volume is not mounted.
+        if let Some(partition) = self.kept_without_leader(id) {
+            return Err(format!(
+                "member {id} ({name}) had the same address, {address}, and partition {partition} has no leader and may need its replica: start this \
+                 node with the data directory of that member, or start the other nodes of that partition"
+            ));
+        }
         match self.holder_of(newcomer) == Some(holder) {
             true => Ok(Some(id)),
             false => Err(format!("member {id} has just come back")),
@@ -121,6 +128,9 @@ impl Formation for Membership {
         request: Request<proto::HelloRequest>,
     ) -> Result<Response<proto::HelloReply>, Status> {
         let cluster = self.inner.file.cluster();
+        if let Some(callers) = Peer::of(&request)?.cluster {
+            self.handle_caller_of(callers);
+        }
         let is_member = self.same_cluster(&request).is_ok();
         if is_member && !request.get_ref().member.is_empty() {
             self.meet(&self.speaker(&request, &request.get_ref().member)?);
@@ -192,6 +202,9 @@ impl Formation for Membership {
             Ok(replaces) => replaces,
             Err(why) => return refused(why),
         };
+        if let Some(why) = self.state(|state| state.objection_to_join(&member, replaces)) {
+            return refused(why);
+        }
         let join = ControlCommand::Join {
             member,
             replaces,

@@ -49,6 +49,7 @@ impl Membership {
                     MemberState::Up => "up",
                     MemberState::Down => "down",
                 }),
+                reachable: member.id == self.node() || self.hears(member.id),
                 incarnation: member.incarnation.to_string(),
                 cluster_addr: member.cluster_addr.clone(),
                 mqtt_addr: member.mqtt_addr.clone(),
@@ -63,9 +64,9 @@ impl Membership {
         let partitions = partitions.iter().map(|(partition, group)| GroupStatus {
             holds: Some(group.with_state(PartitionHolds::of)),
             compared: self.inner.compared.of(*partition),
-            ..group_status(partition.to_string(), group)
+            ..group_status(self, partition.to_string(), group)
         });
-        let control = control.map(|group| group_status(String::from("control"), group));
+        let control = control.map(|group| group_status(self, String::from("control"), group));
         Status {
             cluster_id: self.inner.file.cluster().map(|cluster| cluster.to_string()),
             node_id: self.node().to_string(),
@@ -77,6 +78,7 @@ impl Membership {
             members,
             groups: control.into_iter().chain(partitions).collect(),
             routes,
+            foreign_seeds: self.foreign_seeds(),
             log: LogStatus::of(&self.inner.log),
         }
     }
@@ -103,6 +105,7 @@ impl Membership {
                 .map(|settings| settings.partitions),
             is_announced: self.inner.announced.borrow().is_some() && self.is_policy_current(),
             is_draining: self.is_draining(),
+            seeds_objection: self.seeds_objection(),
             clock_off: self.inner.peers.clock_off(age),
             clock_off_max: CLOCK_DIFFERENCE_MAX,
             is_disk_full: self.inner.log.space() == Space::Hard,
@@ -182,8 +185,7 @@ impl Membership {
         let name = name.ok_or_else(|| Error::Refused(format!("{node} is not a member")))?;
         if let Some(partition) = self.kept_without_leader(node) {
             return Err(Error::Refused(format!(
-                "partition {partition} has no leader now and may need the copy on {name}: start {name} again, or the other nodes of that partition. If their \
-                 data is gone, start new nodes at their addresses"
+                "partition {partition} has no leader now and may need the copy on {name}: start {name} again, or the other nodes of that partition"
             )));
         }
         match self.propose(ControlCommand::Remove { node }).await? {
@@ -199,7 +201,7 @@ impl Membership {
     }
 
     /// A partition that has a replica on `node` and no leader. Its majority may need that replica: without it, the data would be lost for good.
-    fn kept_without_leader(&self, node: NodeId) -> Option<PartitionId> {
+    pub(super) fn kept_without_leader(&self, node: NodeId) -> Option<PartitionId> {
         let is_voter = |partition| {
             let report = self.inner.peers.report_of(group_of(partition));
             report.is_some_and(|report| report.members.all().any(|member| member == node))
@@ -251,12 +253,17 @@ impl Membership {
     }
 }
 
-fn group_status<M: StateMachine>(name: String, group: &RaftGroup<M>) -> GroupStatus {
+fn group_status<M: StateMachine>(
+    here: &Membership,
+    name: String,
+    group: &RaftGroup<M>,
+) -> GroupStatus {
     let metrics = group.metrics();
     GroupStatus {
         group: name,
         term: metrics.term,
         leader: metrics.leader.map(|leader| leader.to_string()),
+        has_quorum: here.is_confirmed(group.group()),
         leading: group.is_leader(),
         voters: group
             .members()

@@ -212,7 +212,7 @@ impl Membership {
         missing
     }
 
-    fn hears(&self, node: NodeId) -> bool {
+    pub(super) fn hears(&self, node: NodeId) -> bool {
         let age = self.inner.config.quorum_lost_after;
         self.inner.peers.hears(node, age)
     }

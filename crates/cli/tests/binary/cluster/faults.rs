@@ -7,7 +7,7 @@ use magpie_codec::{ProtocolVersion, QoS};
 use tokio::time::{sleep, timeout};
 
 use super::load::Load;
-use super::nodes::{Cluster, PATIENCE};
+use super::nodes::{Cluster, Node, PATIENCE};
 
 /// While one node is gone the other two have only each other: neither is to close its clients when a slow machine holds up the other.
 const PATIENT: &[(&str, &str)] = &[
@@ -107,6 +107,9 @@ async fn a_minority_acknowledges_nothing_and_heals() {
     timeout(PATIENCE, unready)
         .await
         .expect("readiness fails without quorum");
+    timeout(PATIENCE, shows_the_others_as_unreachable(&cluster.nodes[0]))
+        .await
+        .expect("the node reports what it cannot reach");
     let refused = timeout(
         PATIENCE,
         client.publish("minority", "without quorum", QoS::AtLeastOnce, false, None),
@@ -160,4 +163,25 @@ async fn a_subscribe_gives_up_on_a_frozen_node_and_that_is_counted() {
     let got = timeout(PATIENCE, client.next()).await.unwrap().unwrap();
     assert_eq!((&got.payload[..], got.retain), (&b"on"[..], true));
     assert!(!has_none_failed().await);
+}
+
+/// Without a quorum, the recorded state of the dead nodes stays `up`.
+async fn shows_the_others_as_unreachable(node: &Node) {
+    let expected = [
+        "magpie_members_unreachable 2",
+        "magpie_members{state=\"up\"} 3",
+        "magpie_raft_has_quorum{group=\"control\"} 0",
+    ];
+    loop {
+        let metrics = node.http("GET /metrics", "").await;
+        if expected.iter().all(|line| metrics.contains(line)) {
+            break;
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+    let http = format!("127.0.0.1:{}", node.http);
+    let (_, nodes, _) = crate::common::run(&["ctl", "nodes", "--http", &http]);
+    assert_eq!(nodes.matches("unreachable").count(), 2, "{nodes}");
+    let (_, status, _) = crate::common::run(&["ctl", "status", "--http", &http]);
+    assert!(status.contains("1 nodes up, 2 unreachable"), "{status}");
 }

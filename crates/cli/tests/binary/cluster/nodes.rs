@@ -77,6 +77,21 @@ impl Cluster {
             .await
     }
 
+    /// Three nodes that do not run, and whose data directories are of three clusters of one.
+    pub(super) async fn stopped_after_running_alone() -> Self {
+        let mut cluster = Self::new(CALM).await;
+        for node in &mut cluster.nodes {
+            let with_seeds = node.arguments.clone();
+            let at = with_seeds.iter().position(|it| it == "--seeds").unwrap();
+            node.arguments.drain(at..at + 2);
+            node.start();
+            node.arguments = with_seeds;
+        }
+        cluster.wait_ready().await;
+        cluster.nodes.iter_mut().for_each(Node::kill);
+        cluster
+    }
+
     /// The same with settings of the environment.
     pub(super) async fn start_with(settings: &'static [(&str, &str)]) -> Self {
         Self::new(settings).await.begin(|_| {}).await
@@ -251,10 +266,21 @@ impl Node {
         }
     }
 
+    /// `kill -9`, and the data directory is deleted.
+    pub(super) fn wipe(&mut self) {
+        self.kill();
+        fs::remove_dir_all(self.home().join(&self.name)).unwrap();
+    }
+
     /// `kill -STOP`: its connections stay, and answer nothing.
     pub(super) fn freeze(&self) {
         let process = self.process.as_ref().unwrap();
         kill_process(Pid::from_child(process), Signal::STOP).unwrap();
+    }
+
+    /// Whether the HTTP port is open.
+    pub(super) async fn is_listening(&self) -> bool {
+        TcpStream::connect(("127.0.0.1", self.http)).await.is_ok()
     }
 
     /// Whether `/readyz` answers 200.

@@ -119,3 +119,41 @@ fn a_node_that_is_no_seed_joins() {
     nodes.know(&nodes.ids());
     nodes.replicated_on(&nodes.ids());
 }
+
+#[test]
+fn only_a_cluster_of_one_stops_for_a_seed_of_another_cluster() {
+    let mut nodes = Nodes::new(&[]);
+    nodes.start(3);
+    nodes.set_seeds(&[1, 2]);
+    nodes.start(1);
+    nodes.start(2);
+    nodes.all_ready();
+    nodes.set_seeds(&[1, 2, 3]);
+    for number in [1, 3] {
+        nodes.kill(number);
+        nodes.start(number);
+    }
+    nodes.not_ready(3, "split cluster");
+    let (larger, stray) = (nodes.running.remove(&1).unwrap(), nodes.address(3));
+    let reports = |seeds: &[&str]| {
+        eventually(
+            || larger.membership.status(),
+            || {
+                let found = larger.membership.status().foreign_seeds;
+                let is_reported = found.iter().map(|it| &it.seed).eq(seeds);
+                (is_reported && larger.is_ready()).then_some(())
+            },
+        );
+    };
+    reports(&[&stray]);
+    // A seed that is down stops counting.
+    nodes.kill(3);
+    reports(&[]);
+}
+
+#[test]
+fn more_seeds_than_a_cluster_may_have_nodes_do_not_form() {
+    let mut nodes = Nodes::new(&Vec::from_iter(1..=65));
+    nodes.start(1);
+    nodes.not_ready(1, "at most 64 nodes");
+}

@@ -85,6 +85,7 @@ pub(super) struct Nodes {
     pub(super) newest: Version,
     pub(super) upgrade_after: Duration,
     pub(super) down_after: Duration,
+    pub(super) replication_factor: u8,
 }
 
 pub(super) const PARTITIONS: u16 = 4;
@@ -100,6 +101,7 @@ impl Nodes {
             newest: Version::NEWEST,
             upgrade_after: Config::default().upgrade_after,
             down_after: Duration::from_secs(6),
+            replication_factor: 3,
         }
     }
 
@@ -149,6 +151,7 @@ impl Nodes {
             newest: self.newest,
             upgrade_after: self.upgrade_after,
             partitions: PARTITIONS,
+            replication_factor: self.replication_factor,
             heartbeat: Duration::from_millis(50),
             // A busy machine's pauses are shorter than these.
             election_timeout: Duration::from_secs(1),
@@ -276,6 +279,12 @@ impl Nodes {
         eventually(why, || {
             self.running.values().all(Node::is_ready).then_some(())
         });
+    }
+
+    /// Waits until a node is not ready for a reason that contains `text`.
+    pub(super) fn not_ready(&self, number: u64, text: &str) {
+        let why = || self.node(number).why_not();
+        eventually(why, || why().contains(text).then_some(()));
     }
 
     /// The control group's leader.

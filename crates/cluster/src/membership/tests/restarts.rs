@@ -227,6 +227,28 @@ fn a_wiped_node_takes_the_place_of_its_former_self() {
     );
 }
 
+/// As when a node starts before its volume is mounted.
+#[test]
+fn a_member_is_not_replaced_while_a_partition_needs_its_replica() {
+    let mut nodes = Nodes::new(&[1, 2, 3]);
+    nodes.replication_factor = 1;
+    for number in 1..=3 {
+        nodes.start(number);
+    }
+    nodes.all_ready();
+    let ids = nodes.ids();
+    nodes.kill(3);
+    let intact = nodes.back_up(3);
+    nodes.restore(3, tempfile::tempdir().unwrap());
+    nodes.start(3);
+    nodes.not_ready(3, "may need its replica");
+    nodes.kill(3);
+    nodes.restore(3, intact);
+    nodes.start(3);
+    nodes.all_ready();
+    nodes.know(&ids);
+}
+
 #[test]
 fn a_life_declared_down_while_it_goes_on_stops() {
     let nodes = Nodes::three();
