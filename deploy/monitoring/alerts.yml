@@ -4,12 +4,19 @@ groups:
   - name: magpie
     rules:
       # Somebody has to act now.
+      # Only a quorum can declare a node down, so this counts the nodes that do not answer. Nodes of 0.2.0 have only the second metric.
       - alert: MagpieNodeDown
-        expr: max by (job) (magpie_members{state="down"}) > 0
+        expr: max by (job) (magpie_members_unreachable or magpie_members{state="down"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Nodes down in {{ $labels.job }}: {{ $value }}. One more may stop the cluster"
+          summary: "Nodes down or unreachable in {{ $labels.job }}: {{ $value }}. magpie ctl nodes names them"
+      - alert: MagpieSplitCluster
+        expr: magpie_foreign_seeds > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has seeds in another cluster, which gets none of its messages: magpie ctl status says how to resolve it"
       # What a node tells of itself or of others ends with the last one.
       - alert: MagpieNodeUnreachable
         expr: up == 0 and on (job, instance) last_over_time(magpie_ready[14d])
@@ -24,7 +31,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} takes no clients; its /readyz says why"
       - alert: MagpieNoLeader
-        expr: max by (job, group) (magpie_raft_has_leader) == 0
+        expr: max by (job, group) (magpie_raft_has_quorum or magpie_raft_has_leader) == 0
         for: 30s
         labels: {severity: critical}
         annotations:

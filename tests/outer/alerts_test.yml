@@ -8,6 +8,9 @@ tests:
     input_series:
       - {series: 'magpie_members{job="magpie",instance="a",state="up"}', values: '3x40'}
       - {series: 'magpie_members{job="magpie",instance="a",state="down"}', values: '0x40'}
+      - {series: 'magpie_members_unreachable{job="magpie",instance="a"}', values: '0x40'}
+      - {series: 'magpie_foreign_seeds{job="magpie",instance="a"}', values: '0x40'}
+      - {series: 'magpie_raft_has_quorum{job="magpie",instance="a",group="p1"}', values: '1x40'}
       - {series: 'magpie_ready{job="magpie",instance="a"}', values: '1x40'}
       - {series: 'up{job="magpie",instance="a"}', values: '1x40'}
       - {series: 'up{job="another",instance="c"}', values: '0x40'}
@@ -21,6 +24,7 @@ tests:
       - {series: 'magpie_tls_reloads_total{job="magpie",instance="a",outcome="failed"}', values: '0x40'}
     alert_rule_test:
       - {eval_time: 9m, alertname: MagpieNodeDown, exp_alerts: []}
+      - {eval_time: 9m, alertname: MagpieSplitCluster, exp_alerts: []}
       - {eval_time: 9m, alertname: MagpieNodeUnreachable, exp_alerts: []}
       - {eval_time: 9m, alertname: MagpieNodeNotReady, exp_alerts: []}
       - {eval_time: 9m, alertname: MagpieNoLeader, exp_alerts: []}
@@ -45,7 +49,7 @@ tests:
         alertname: MagpieNodeDown
         exp_alerts:
           - exp_labels: {job: magpie, severity: critical}
-            exp_annotations: {summary: "Nodes down in magpie: 1. One more may stop the cluster"}
+            exp_annotations: {summary: "Nodes down or unreachable in magpie: 1. magpie ctl nodes names them"}
       - eval_time: 6m
         alertname: MagpieNodeNotReady
         exp_alerts:
@@ -56,6 +60,36 @@ tests:
         exp_alerts:
           - exp_labels: {job: magpie, group: p1, severity: critical}
             exp_annotations: {summary: "Nothing is stored in p1: it has no leader"}
+
+  - name: two of three nodes die at once, and the last one still records them as up and itself as leader
+    interval: 15s
+    input_series:
+      - {series: 'magpie_members{job="magpie",instance="a",state="down"}', values: '0x40'}
+      - {series: 'magpie_members_unreachable{job="magpie",instance="a"}', values: '0x8 2x30'}
+      - {series: 'magpie_raft_has_leader{job="magpie",instance="a",group="p1"}', values: '1x40'}
+      - {series: 'magpie_raft_has_quorum{job="magpie",instance="a",group="p1"}', values: '1x8 0x30'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: MagpieNodeDown
+        exp_alerts:
+          - exp_labels: {job: magpie, severity: critical}
+            exp_annotations: {summary: "Nodes down or unreachable in magpie: 2. magpie ctl nodes names them"}
+      - eval_time: 6m
+        alertname: MagpieNoLeader
+        exp_alerts:
+          - exp_labels: {job: magpie, group: p1, severity: critical}
+            exp_annotations: {summary: "Nothing is stored in p1: it has no leader"}
+
+  - name: a seed belongs to another cluster
+    interval: 15s
+    input_series:
+      - {series: 'magpie_foreign_seeds{job="magpie",instance="a"}', values: '0x8 1x30'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: MagpieSplitCluster
+        exp_alerts:
+          - exp_labels: {job: magpie, instance: a, severity: critical}
+            exp_annotations: {summary: "a has seeds in another cluster, which gets none of its messages: magpie ctl status says how to resolve it"}
 
   - name: the only node is gone
     interval: 15s
