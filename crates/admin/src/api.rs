@@ -29,7 +29,6 @@ pub(crate) mod user_subscriptions;
 mod users;
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::extract::DefaultBodyLimit;
 use axum::handler::Handler;
@@ -42,6 +41,7 @@ use axum::{Extension, Json, Router};
 use magpie_access::{Change, Changed, Policy};
 use magpie_broker::Node;
 use magpie_cluster::{Cluster, Error};
+pub(crate) use magpie_failpoint::wall_ms as now_ms;
 use serde::Serialize;
 
 use crate::audited::{Failed, audited};
@@ -371,10 +371,4 @@ async fn change_access(state: &State, change: Change) -> Result<Option<Changed>,
         Changed::Absent => Ok(None),
         changed => Ok(Some(changed)),
     }
-}
-
-/// Milliseconds since 1970, by this node's clock.
-pub(crate) fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }

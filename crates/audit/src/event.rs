@@ -1,7 +1,6 @@
 //! What is told, and the line that it becomes.
 
 use std::net::SocketAddr;
-use std::time::SystemTime;
 
 use serde::Serialize;
 use serde_json::Value;
@@ -185,7 +184,7 @@ impl Line {
 
 /// In UTC, to the millisecond.
 fn now() -> String {
-    humantime::format_rfc3339_millis(SystemTime::now()).to_string()
+    humantime::format_rfc3339_millis(magpie_failpoint::wall_clock()).to_string()
 }
 
 /// At most [`TEXT_BYTES_MAX`], between characters.

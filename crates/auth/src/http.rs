@@ -83,7 +83,7 @@ fn holds(known: &Decision) -> bool {
         Decision::Allow(identity) => identity.expires_at,
         _ => None,
     };
-    ends_at.is_none_or(|at| at > SystemTime::now())
+    ends_at.is_none_or(|at| at > magpie_failpoint::wall_clock())
 }
 
 impl Hook {

@@ -1,21 +1,13 @@
 //! The node's reading of the wall clock.
 
 use std::sync::LazyLock;
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use magpie_codec::Message;
+pub(crate) use magpie_failpoint::wall_ms;
 use magpie_inbox::Now;
 
-/// Milliseconds since 1970. For stamps and expiry only; nothing is ordered by it.
-pub(crate) fn wall_ms() -> u64 {
-    magpie_failpoint::wall_clock()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .map_or(0, |since| {
-            u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-        })
-}
-
-/// The same at an instant that is known: for people, who do not mind if the wall clock was set since.
+/// The wall time of an instant, for display. It ignores that the wall clock may have been set since.
 pub(crate) fn wall_ms_at(instant: Instant) -> u64 {
     static BEGAN: LazyLock<(Instant, u64)> = LazyLock::new(|| (Instant::now(), wall_ms()));
     let (began, began_ms) = *BEGAN;

@@ -100,7 +100,7 @@ impl Handle {
         Self {
             number,
             peer,
-            accepted_at: SystemTime::now(),
+            accepted_at: magpie_failpoint::wall_clock(),
             mailbox: Arc::new(Mailbox::new(mailbox)),
             traffic: Traffic::default(),
             heard_ms: AtomicU64::new(clock::wall_ms()),

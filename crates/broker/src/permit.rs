@@ -1,13 +1,14 @@
 //! What one connection may do: its identity under the newest policy, with what was asked of it lately.
 
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 use magpie_access::Policy;
 use magpie_auth::Identity;
 use magpie_codec::{TopicFilter, TopicName};
+use magpie_failpoint::wall_clock;
 use magpie_state::StoredSubscription;
 
 use crate::access::Access;
@@ -179,7 +180,7 @@ fn is_open(identity: &Identity, policy: &Policy) -> bool {
 
 fn expiry(identity: &Identity) -> Option<Instant> {
     let at = identity.expires_at?;
-    let left = at.duration_since(SystemTime::now()).unwrap_or_default();
+    let left = at.duration_since(wall_clock()).unwrap_or_default();
     // Read after the wall clock: with an older instant, the connection would end while its token is still good.
     Instant::now().checked_add(left)
 }

@@ -13,8 +13,9 @@ mod sent;
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
+use magpie_failpoint::wall_ms;
 use magpie_state::partition::{
     AppendAnswer, OutboxBatch, PartitionAnswer, PartitionCommand, PartitionState,
 };
@@ -339,11 +340,4 @@ fn messages(batch: &proto::AppendBatch) -> Vec<Publish> {
         _ => None,
     });
     messages.collect()
-}
-
-/// Wall clock, milliseconds since 1970.
-fn wall_ms() -> u64 {
-    magpie_failpoint::wall_clock()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |now| u64::try_from(now.as_millis()).unwrap_or(u64::MAX))
 }

@@ -1,6 +1,6 @@
 //! Reading retained messages of a partition, as of an index of its log.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use futures::future::BoxFuture;
@@ -147,9 +147,7 @@ impl Page {
     }
 
     fn into_items(self, partition: PartitionId) -> RetainedPage {
-        let now_ms = magpie_failpoint::wall_clock()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |now| u64::try_from(now.as_millis()).unwrap_or(u64::MAX));
+        let now_ms = magpie_failpoint::wall_ms();
         let found = self.messages.len();
         let messages = self.messages.into_iter();
         let alive = messages.filter(|(_, publish)| !has_expired(publish, now_ms));

@@ -56,11 +56,18 @@ pub fn lies(name: &str) -> bool {
     }
 }
 
-/// The wall clock of this node.
+/// The wall clock of this node. No other code reads the system's, so a test that sets this one wrong reaches every use.
 #[must_use]
 pub fn wall_clock() -> SystemTime {
     #[cfg(debug_assertions)]
     return SystemTime::now() + armed::clock_ahead();
     #[cfg(not(debug_assertions))]
     SystemTime::now()
+}
+
+/// The [wall clock](wall_clock) in milliseconds since 1970; 0 if it is set to an earlier time.
+#[must_use]
+pub fn wall_ms() -> u64 {
+    let since = wall_clock().duration_since(SystemTime::UNIX_EPOCH);
+    u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }

@@ -21,7 +21,7 @@ impl Validity {
     /// Of a certificate and its chain, that are shown to `others`.
     #[must_use]
     pub fn of(chain: &[CertificateDer<'_>], others: &str) -> Self {
-        let now = SystemTime::now();
+        let now = magpie_failpoint::wall_clock();
         let mut found = Self::default();
         for (number, certificate) in chain.iter().enumerate() {
             let which = if number == 0 {

@@ -8,14 +8,14 @@ use super::tree::{fail_on, root};
 /// Each crate and those of ours that it uses, lowest first. A crate may only use crates above its line.
 const ARROWS: [(&str, &[&str]); 20] = [
     ("failpoint", &[]),
-    ("audit", &[]),
+    ("audit", &["failpoint"]),
     ("codec", &[]),
     ("dial", &[]),
     ("framing", &[]),
     ("storage", &["failpoint"]),
-    ("tls", &[]),
+    ("tls", &["failpoint"]),
     ("access", &["codec"]),
-    ("auth", &["access", "codec", "dial", "tls"]),
+    ("auth", &["access", "codec", "dial", "failpoint", "tls"]),
     ("transport", &["auth", "framing", "tls"]),
     ("router", &["codec"]),
     ("session", &["codec"]),
@@ -54,7 +54,15 @@ const ARROWS: [(&str, &[&str]); 20] = [
     // Shows what the broker, the cluster and the state are called; drives the broker only.
     (
         "admin",
-        &["access", "audit", "broker", "cluster", "codec", "state"],
+        &[
+            "access",
+            "audit",
+            "broker",
+            "cluster",
+            "codec",
+            "failpoint",
+            "state",
+        ],
     ),
     (
         "cli",

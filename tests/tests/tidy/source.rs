@@ -39,6 +39,15 @@ fn pure_crates_have_no_clock_socket_task_lock_or_disk() {
 }
 
 #[test]
+fn there_is_one_wall_clock() {
+    let found: Vec<String> = sources()
+        .filter(|file| !file.path.starts_with("crates/failpoint/"))
+        .flat_map(|file| file.with_any(&["SystemTime::now", "UNIX_EPOCH.elapsed"]))
+        .collect();
+    fail_on(&found, "use `magpie_failpoint::wall_clock` or `wall_ms`");
+}
+
+#[test]
 fn no_channel_is_unbounded() {
     let found: Vec<String> = sources()
         .flat_map(|file| {

@@ -1,6 +1,6 @@
 //! `ctl ban`: who may not come.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
@@ -110,6 +110,8 @@ fn list(node: &NodeHttp, limit: usize, after: Option<&str>, json: bool) -> anyho
 /// How long until then, by this machine's clock.
 fn left(until_ms: u64) -> String {
     let until = UNIX_EPOCH + Duration::from_millis(until_ms);
-    let left = until.duration_since(SystemTime::now()).unwrap_or_default();
+    let left = until
+        .duration_since(magpie_failpoint::wall_clock())
+        .unwrap_or_default();
     humantime::format_duration(Duration::from_secs(left.as_secs())).to_string()
 }

@@ -1,7 +1,8 @@
 //! Asking every member, again and again, whether it lives and what it leads.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
+use magpie_failpoint::wall_ms;
 use magpie_state::{Incarnation, NodeId, NodeLife};
 use tokio::time::Instant;
 use tonic::Code;
@@ -233,10 +234,4 @@ fn led_here<M: magpie_state::StateMachine>(
 
 fn read_digest(told: &proto::Digest) -> (GroupId, (u64, u64)) {
     (GroupId(told.group), (told.index, told.value))
-}
-
-/// Milliseconds since 1970.
-fn wall_ms() -> u64 {
-    let since = magpie_failpoint::wall_clock().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_millis() as u64)
 }

@@ -2,9 +2,10 @@
 //!
 //! They are about messages that the log has let go: what is younger than that is bounded by the log.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use magpie_codec::TopicFilter;
+use magpie_failpoint::wall_ms;
 use magpie_state::partition::PartitionCommand;
 use magpie_state::{PartitionId, Position};
 use tokio::time::Instant;
@@ -116,13 +117,6 @@ async fn lose(losses: &Losses<'_>, old: &Waiting, limit: Limit) -> Option<()> {
     let lost = losses.remove(limit, by_topic(old), removal).await?;
     tracing::info!(partition = %losses.partition, limit = limit.name(), lost, "messages that wait are over a limit; the oldest are lost");
     Some(())
-}
-
-fn wall_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| {
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-    })
 }
 
 #[cfg(test)]
