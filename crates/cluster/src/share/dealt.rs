@@ -25,6 +25,8 @@ const DEAL_BYTES: usize = 48;
 const CHUNKS: usize = 4;
 /// Pause before a leader is asked again.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// The same after an answer that could not be read.
+const UNREADABLE_RETRY_AFTER: Duration = Duration::from_secs(5);
 /// A call is opened within this time, or tried again.
 const OPEN_WITHIN: Duration = Duration::from_secs(2);
 
@@ -131,8 +133,12 @@ impl DealtTail {
         let (chunks, leader) = self.remote.as_mut()?;
         tokio::select! {
             chunk = chunks.message() => {
-                let proto::DealtChunk { upto, deals } = chunk.ok()??;
-                Some((deals.into_iter().filter_map(from_proto).collect(), upto))
+                let read = from_chunk(chunk.ok()??);
+                if read.is_none() {
+                    tracing::warn!(partition = %self.partition, %leader, "unreadable assignment of a shared message, asking again");
+                    tokio::time::sleep(UNREADABLE_RETRY_AFTER).await;
+                }
+                read
             }
             () = inner.leaders.is_another(group, *leader) => None,
         }
@@ -246,6 +252,12 @@ fn to_proto(dealt: Dealt) -> proto::Dealt {
     }
 }
 
+/// `None` if any deal is unreadable. Skipping it would leave its message assigned to a member that never gets it.
+fn from_chunk(chunk: proto::DealtChunk) -> Option<(Vec<Dealt>, u64)> {
+    let deals: Option<_> = chunk.deals.into_iter().map(from_proto).collect();
+    Some((deals?, chunk.upto))
+}
+
 fn from_proto(dealt: proto::Dealt) -> Option<Dealt> {
     Some(Dealt {
         member: dealt.member,
@@ -254,4 +266,22 @@ fn from_proto(dealt: proto::Dealt) -> Option<Dealt> {
         position: Position(dealt.position),
         qos: QoS::from_u8(u8::try_from(dealt.qos).ok()?)?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_deal_is_not_skipped() {
+        let deal = |qos| proto::Dealt {
+            filter: "$share/g/a".to_owned(),
+            qos,
+            ..proto::Dealt::default()
+        };
+        let count =
+            |deals| from_chunk(proto::DealtChunk { upto: 9, deals }).map(|(deals, _)| deals.len());
+        assert_eq!(count(vec![deal(1), deal(2)]), Some(2));
+        assert_eq!(count(vec![deal(1), deal(3)]), None);
+    }
 }
