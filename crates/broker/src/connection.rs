@@ -22,10 +22,10 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use magpie_codec::{Decoder, Oversized, QoS, ReasonCode};
 use magpie_failpoint::fail_point;
-use magpie_inbox::{Inbox, Origin, SLICE_BYTES_MIN};
+use magpie_inbox::{Deal, Inbox, Origin, QueueLock, SLICE_BYTES_MIN};
 use magpie_session as session;
-use magpie_session::{CloseCause, Eviction};
-use magpie_state::{Departure, SessionProgress};
+use magpie_session::{CloseCause, Delivery, Eviction};
+use magpie_state::{Departure, SessionProgress, Version};
 use magpie_transport::{Peer, Stream};
 use tokio::sync::oneshot;
 
@@ -146,7 +146,7 @@ struct End {
     cause: CloseCause,
     /// What it means for the will.
     departure: Departure,
-    /// If DISCONNECT changed it.
+    /// The final Session Expiry Interval, if the CONNECT was accepted.
     session_expiry_s: Option<u32>,
 }
 
@@ -289,16 +289,36 @@ impl Driver {
                 break;
             };
             fail_point!("deliver", self.handle.about());
+            has_any = true;
             let (token, qos) = (delivery.token, delivery.qos);
+            if let Origin::Dealt(deal) = token.into()
+                && self.declines(deal, &delivery)
+            {
+                continue;
+            }
             self.session.handle_delivery(delivery, now);
             self.drain(now);
             if qos == QoS::AtMostOnce && matches!(token.into(), Origin::Dealt(_)) {
                 // Its group waits to hear of it, and no acknowledgement will come.
                 self.finish_delivery(token);
             }
-            has_any = true;
         }
         has_any
+    }
+
+    /// Returns a share group's message to the group if it is too large for this client, and reports whether it did.
+    fn declines(&self, deal: Deal, delivery: &Delivery) -> bool {
+        let Some(max) = self.session.packet_bytes_max() else {
+            return false;
+        };
+        let declines = delivery.exceeds(max) && self.node.cluster.allows(Version::FOURTH);
+        if declines {
+            self.handle
+                .mailbox
+                .with_queue(|queue| queue.settle_deals(&[deal]));
+            self.node.shares.too_large(&self.handle, deal, max);
+        }
+        declines
     }
 
     /// Starts the reads that the inbox asks for.
@@ -464,6 +484,6 @@ mod tests {
         }
         assert!(size_of::<Driver>() <= 896, "{}", size_of::<Driver>());
         assert!(future_bytes(run) <= 192, "{}", future_bytes(run));
-        assert!(size_of::<Handle>() + size_of::<crate::mailbox::Mailbox>() <= 416);
+        assert!(size_of::<Handle>() + size_of::<crate::mailbox::Mailbox>() <= 424);
     }
 }

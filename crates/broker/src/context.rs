@@ -84,6 +84,7 @@ pub struct Totals {
 impl NodeContext {
     pub(crate) fn new(config: Config, cluster: Cluster, access: Access) -> Self {
         let subscribers = Arc::new(Subscribers::new(cluster.partitions()));
+        let metrics = Arc::new(Metrics::register());
         let listener = &config.listener;
         Self {
             limits: Arc::new(config.session.limits(cluster.partitions())),
@@ -91,8 +92,8 @@ impl NodeContext {
             registry: Arc::new(Registry::new()),
             durables: Arc::new(Durables::new(cluster.partitions())),
             departed: Departed::default(),
-            shares: Shares::start(&cluster, &subscribers),
-            metrics: Arc::new(Metrics::register()),
+            shares: Shares::start(&cluster, &subscribers, &metrics),
+            metrics,
             dropped_publishes: DroppedPublishes::register(),
             rates: Rates::new(
                 listener.max_connect_rate,

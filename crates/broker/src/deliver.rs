@@ -140,14 +140,21 @@ impl Deliverer {
 
     /// Delivers to a member of a share group on this node.
     pub(crate) fn deliver_to_any_member(&mut self, filter: &TopicFilter, published: Published<'_>) {
-        let Some(receiver) = self.subscribers.pick_member(filter) else {
-            self.dropped.no_member += 1;
-            return;
-        };
         // The group keeps no place for a member: what it does not acknowledge is not remembered.
         let published = Published {
             position: None,
             ..published
+        };
+        let is_too_large = |receiver: &Receiver| {
+            let max = receiver.handle.packet_bytes_max();
+            max.is_some_and(|max| {
+                delivery(receiver, published, PartitionId(0))
+                    .is_some_and(|it| it.exceeds(max.get()))
+            })
+        };
+        let Some(receiver) = self.subscribers.pick_member(filter, is_too_large) else {
+            self.dropped.no_member += 1;
+            return;
         };
         let offered = push(&receiver, published, PartitionId(0), &mut self.wakes);
         self.dropped.count(offered);
@@ -200,10 +207,22 @@ fn push(
     partition: PartitionId,
     wakes: &mut Wakes,
 ) -> Offered {
-    let Some(grant) = receiver.grant(published.publisher) else {
+    let Some(delivery) = delivery(receiver, published, partition) else {
         return Offered::Ignored;
     };
-    let delivery = Delivery {
+    let mailbox = &receiver.handle.mailbox;
+    mailbox.offer(wakes, |queue, compactor| queue.offer(delivery, compactor))
+}
+
+/// `None` if the receiver does not get this publisher's messages.
+#[inline]
+fn delivery(
+    receiver: &Receiver,
+    published: Published<'_>,
+    partition: PartitionId,
+) -> Option<Delivery> {
+    let grant = receiver.grant(published.publisher)?;
+    Some(Delivery {
         message: Arc::clone(published.message),
         // [MQTT-3.8.4-8], [MQTT-4.8.2-3], [MQTT-3.8.4-6 v3.1.1]
         qos: published.qos.min(grant.qos),
@@ -216,9 +235,7 @@ fn push(
             None => Origin::Nowhere.into(),
         },
         expires_at: published.expires_at,
-    };
-    let mailbox = &receiver.handle.mailbox;
-    mailbox.offer(wakes, |queue, compactor| queue.offer(delivery, compactor))
+    })
 }
 
 #[cfg(test)]

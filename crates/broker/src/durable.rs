@@ -10,6 +10,7 @@ use magpie_state::{Binding, ClientId, Epoch, PartitionId, Record};
 
 use crate::handle::Handle;
 use crate::mailbox::{Post, Stored};
+use crate::task;
 
 /// The session of an attached connection, as far as it outlives it.
 #[derive(Debug)]
@@ -19,6 +20,8 @@ pub(crate) struct Durable {
     /// Epoch of the attach that began the session.
     pub(crate) incarnation: Epoch,
     pub(crate) keeping: Keeping,
+    /// The Session Expiry Interval of the CONNECT, while the stored one is longer.
+    pub(crate) lower_expiry_s: Option<u32>,
 }
 
 /// What is to be made safe at the end of the burst.
@@ -37,7 +40,24 @@ impl Durable {
             epoch,
             incarnation,
             keeping: Keeping::default(),
+            lower_expiry_s: None,
         }
+    }
+
+    /// The CONNECT is accepted, so its Session Expiry Interval now applies. If this commit fails, the detach sets it.
+    pub(crate) fn accept(&mut self, cluster: &Cluster) {
+        let Some(session_expiry_s) = self.lower_expiry_s.take() else {
+            return;
+        };
+        let (cluster, client) = (cluster.clone(), self.client.clone());
+        let record = Record::SetExpiry {
+            client: client.clone(),
+            epoch: self.epoch,
+            session_expiry_s,
+        };
+        task::spawn(async move {
+            let _ = cluster.commit(&client, record).await;
+        });
     }
 
     /// Ends a burst: what was collected is to be committed. The future, if any, must be driven to its end before the next burst ends.

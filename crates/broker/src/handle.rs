@@ -1,6 +1,7 @@
 //! What the rest of the node knows of a connection.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime};
@@ -43,6 +44,7 @@ pub(crate) struct Greeting {
     pub(crate) version: ProtocolVersion,
     pub(crate) keep_alive_s: u16,
     pub(crate) session_expiry_s: u32,
+    pub(crate) packet_bytes_max: Option<NonZeroU32>,
 }
 
 /// Application Messages of one connection; only its task adds.
@@ -154,9 +156,17 @@ impl Handle {
 
     /// Whether its session outlives its connection, as CONNECT said.
     pub(crate) fn is_durable(&self) -> bool {
-        self.greeting
-            .get()
-            .is_some_and(|greeting| greeting.session_expiry_s > 0)
+        self.session_expiry_s() > 0
+    }
+
+    /// The Session Expiry Interval of its CONNECT.
+    pub(crate) fn session_expiry_s(&self) -> u32 {
+        self.greeting.get().map_or(0, |it| it.session_expiry_s)
+    }
+
+    /// The Maximum Packet Size of its CONNECT.
+    pub(crate) fn packet_bytes_max(&self) -> Option<NonZeroU32> {
+        self.greeting.get()?.packet_bytes_max
     }
 
     /// Something of the client was read.

@@ -57,6 +57,8 @@ pub(crate) struct Publisher {
     retained_by: Vec<PartitionId>,
     /// Packet ids of QoS 2 messages that the client has not released, of a session that outlives its connection, and where they are.
     unreleased: Vec<(PacketId, PartitionId)>,
+    /// The packet ids that earlier connections left unreleased. Read at the first release.
+    abandoned: Option<Vec<(PacketId, PartitionId)>>,
     /// Tickets that are answered twice, and whether one success has come.
     twice: Vec<(Ticket, bool)>,
     /// User name that the client has shown to be its own.
@@ -139,6 +141,7 @@ impl Publisher {
             retained: Vec::new(),
             retained_by: Vec::new(),
             unreleased: Vec::new(),
+            abandoned: (session == Some(epoch)).then(Vec::new),
             twice: Vec::new(),
             owner: None,
             tells_more: false,
@@ -169,6 +172,21 @@ impl Publisher {
             .iter()
             .position(|(id, _)| *id == packet_id)?;
         Some(self.unreleased.swap_remove(at).1)
+    }
+
+    /// Whether an earlier connection left `packet_id` unreleased in a partition other than `partition`. That one must release it too, or it
+    /// would drop a later message with the same content as a duplicate.
+    pub(crate) fn is_held_elsewhere(
+        &mut self,
+        cluster: &Cluster,
+        packet_id: PacketId,
+        partition: PartitionId,
+    ) -> bool {
+        let abandoned = self
+            .abandoned
+            .get_or_insert_with(|| cluster.unreleased_known(&self.client));
+        let holders = abandoned.extract_if(.., |(id, _)| *id == packet_id);
+        holders.filter(|(_, holder)| *holder != partition).count() > 0
     }
 
     /// What is to be passed on of an answer: of two successes, the second one.

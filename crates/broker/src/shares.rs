@@ -20,6 +20,7 @@ use tracing::debug;
 use crate::clock;
 use crate::handle::Handle;
 use crate::mailbox::Wakes;
+use crate::metrics::{DropCause, Metrics};
 use crate::subscribers::Subscribers;
 use crate::task;
 
@@ -85,7 +86,11 @@ impl fmt::Debug for Shares {
 
 impl Shares {
     /// Starts to deliver and to report.
-    pub(crate) fn start(cluster: &Cluster, subscribers: &Arc<Subscribers>) -> Arc<Self> {
+    pub(crate) fn start(
+        cluster: &Cluster,
+        subscribers: &Arc<Subscribers>,
+        metrics: &Arc<Metrics>,
+    ) -> Arc<Self> {
         let partitions = (0..cluster.partitions()).map(PartitionId);
         let report = |_| Report {
             unsent: Mutex::default(),
@@ -101,7 +106,7 @@ impl Shares {
         for partition in partitions {
             let (ours, subscribers) = (Arc::clone(&shares), Arc::clone(subscribers));
             task::spawn(ours.deliver(partition, subscribers));
-            task::spawn(Arc::clone(&shares).report(partition));
+            task::spawn(Arc::clone(&shares).report(partition, Arc::clone(metrics)));
         }
         shares
     }
@@ -228,6 +233,17 @@ impl Shares {
         self.done(deal);
     }
 
+    /// Returns a message to its group because it exceeds the connection's Maximum Packet Size. Needs data format 4.
+    pub(crate) fn too_large(&self, handle: &Handle, deal: Deal, packet_bytes_max: u32) {
+        let (partition, membership, position) = deal;
+        self.of(partition).push(Record::ShareTooLarge {
+            member: handle.number,
+            membership,
+            position,
+            packet_bytes_max,
+        });
+    }
+
     fn of(&self, partition: PartitionId) -> &Report {
         &self.reports[usize::from(partition.0)]
     }
@@ -285,7 +301,7 @@ impl Shares {
     }
 
     /// Tells a partition what connections are done with, until the node stops.
-    async fn report(self: Arc<Self>, partition: PartitionId) {
+    async fn report(self: Arc<Self>, partition: PartitionId, metrics: Arc<Metrics>) {
         let report = self.of(partition);
         loop {
             report.wake.notified().await;
@@ -306,9 +322,10 @@ impl Shares {
                 )
             };
             for part in in_parts(done, records) {
-                if self.cluster.commit_shares(partition, &part).await.is_err() {
+                let Ok(discarded) = self.cluster.commit_shares(partition, &part).await else {
                     return;
-                }
+                };
+                metrics.dropped.count(DropCause::TooLarge, discarded as u64);
             }
             report.committed.send_replace(queued);
             if !bound.is_empty() {

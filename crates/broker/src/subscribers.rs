@@ -251,12 +251,25 @@ impl Subscribers {
         grant(std::iter::once(table.subscription(filter, number)?))
     }
 
-    /// A member of the share group `filter` on this node, each in turn.
-    pub(crate) fn pick_member(&self, filter: &TopicFilter) -> Option<Receiver> {
+    /// A member of the share group `filter` on this node, each in turn. One for which the message `is_too_large` is returned only if that holds
+    /// for all.
+    pub(crate) fn pick_member(
+        &self,
+        filter: &TopicFilter,
+        is_too_large: impl Fn(&Receiver) -> bool,
+    ) -> Option<Receiver> {
         let table = self.table.read();
-        let (_, member) = table.share_group(filter)?.pick()?;
+        let group = table.share_group(filter)?;
+        let in_turn = (0..group.len()).filter_map(|_| Some(group.pick()?.1));
+        // Other tasks take turns too, so a round may miss a member.
+        let members = in_turn.chain(group.members().iter().map(|(_, member)| member));
         // A member was chosen by whoever knows the group: it does not matter since when.
-        Receiver::merge(&[member], PartitionId(0))
+        let mut receivers = members.filter_map(|member| Receiver::merge(&[member], PartitionId(0)));
+        let first = receivers.next()?;
+        if !is_too_large(&first) {
+            return Some(first);
+        }
+        receivers.find(|it| !is_too_large(it)).or(Some(first))
     }
 
     /// Whether the connection has exactly this subscription.

@@ -42,7 +42,7 @@ pub struct Detach {
     pub epoch: Epoch,
     /// What it means for the will.
     pub departure: Departure,
-    /// Session Expiry Interval of the DISCONNECT, seconds.
+    /// The connection's final Session Expiry Interval, seconds.
     pub session_expiry_s: Option<u32>,
     /// How far the session has got, if the connection knows it whole.
     pub last: Option<Box<SessionProgress>>,
@@ -58,8 +58,8 @@ pub struct Handover {
 }
 
 impl Attached {
-    /// Takes back an attachment that no connection has used: its will is discarded, a delayed one that it interrupted goes on, and what the
-    /// previous node handed over is kept.
+    /// Takes back an attachment that no connection has used: see [`Departure::Unused`]. The progress that the previous node handed over
+    /// is kept.
     #[must_use]
     pub fn undo(self, client: ClientId) -> Detach {
         let last = self.session.map(|session| {

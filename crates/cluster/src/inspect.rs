@@ -9,7 +9,7 @@ use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
 use magpie_state::partition::{PartitionState, SessionSummary, StoredSession};
 use magpie_state::{
     ClientId, Epoch, Incarnation, LogMessage, NodeId, NodeLife, PartitionId, Position, Publish,
-    Record,
+    Record, Version,
 };
 use tonic::{Request, Status};
 
@@ -147,9 +147,7 @@ impl Cluster {
         waiting: &mut WaitingMessages,
     ) -> Result<(), Error> {
         let since: Vec<(&TopicFilter, Position)> = session
-            .subscriptions
-            .iter()
-            .filter(|it| it.options.qos > QoS::AtMostOnce && !it.filter.is_shared())
+            .queueing()
             .filter(|it| self.partitions_of(&it.filter).contains(&partition))
             .map(|it| {
                 let here = it.since.iter().find(|(of, _)| *of == partition);
@@ -194,13 +192,18 @@ impl Cluster {
     }
 
     /// Ends the session of a client, and its connection, if there is one: as a connection with Clean Start would that goes at once. It is gone
-    /// when this returns. False if there was none.
+    /// when this returns. False if there was none, or if `owner` names a user and the session is not that user's.
     ///
     /// # Errors
     /// As [`attach`](Self::attach).
-    pub fn end_session<'a>(&'a self, client: &'a ClientId) -> BoxFuture<'a, Result<bool, Error>> {
+    pub fn end_session<'a>(
+        &'a self,
+        client: &'a ClientId,
+        owner: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
-            let Some(session) = self.session(client).await? else {
+            let is_meant = |it: &StoredSession| owner.is_none() || it.owner.as_deref() == owner;
+            let Some(session) = self.session(client).await?.filter(|it| is_meant(it)) else {
                 return Ok(false);
             };
             let attach = Attach {
@@ -303,14 +306,44 @@ impl Cluster {
                 // So that none of them comes back.
                 self.settle_retained(&[filter]).await;
             }
-            let stream = self.stream(self.partition_of(topic));
-            let done = stream.commit(&[Record::Publish(publish)]).await;
-            match done.map_err(|_| Error::Stopping)? {
-                Done::Taken { .. } => Ok(()),
-                Done::NotProposed => Err(Error::NotProposed("the topic's partition has no leader")),
-                Done::Unknown => Err(Error::Unknown("the topic's partition did not answer")),
-            }
+            self.commit_removal(topic, Record::Publish(publish)).await?;
+            Ok(())
         })
+    }
+
+    /// Removes the retained message of a topic if `owner` published it, and returns whether it did. Before data format 4, the partition cannot
+    /// check the owner, and removes whichever message it has.
+    ///
+    /// # Errors
+    /// As [`clear_retained`](Self::clear_retained).
+    pub fn erase_retained<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        owner: &'a Text,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            if !self.allows(Version::FOURTH) {
+                return self.clear_retained(topic).await.map(|()| true);
+            }
+            let record = Record::EraseRetained {
+                topic: topic.clone(),
+                owner: owner.clone(),
+            };
+            self.commit_removal(topic, record).await
+        })
+    }
+
+    /// Returns false if the partition refused the record.
+    async fn commit_removal(&self, topic: &TopicName, record: Record) -> Result<bool, Error> {
+        let done = self
+            .stream(self.partition_of(topic))
+            .commit(&[record])
+            .await;
+        match done.map_err(|_| Error::Stopping)? {
+            Done::Taken { committed, .. } => Ok(committed.is_whole()),
+            Done::NotProposed => Err(Error::NotProposed("the topic's partition has no leader")),
+            Done::Unknown => Err(Error::Unknown("the topic's partition did not answer")),
+        }
     }
 }
 

@@ -24,6 +24,7 @@ mod proto;
 mod readiness;
 mod replicas;
 mod retention_duty;
+mod retention_expiry;
 mod retention_rules;
 mod service;
 mod session_bytes_duty;

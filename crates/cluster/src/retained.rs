@@ -197,9 +197,7 @@ impl Page {
 
 /// Whether the Message Expiry Interval has passed [MQTT-3.3.2-5].
 fn has_expired(publish: &Publish, now_ms: u64) -> bool {
-    let properties = publish.message.properties.as_ref();
-    let expiry_s = properties.and_then(|properties| properties.expiry_interval_s);
-    expiry_s.is_some_and(|seconds| publish.published_ms + u64::from(seconds) * 1000 <= now_ms)
+    publish.expires_ms().is_some_and(|at| at <= now_ms)
 }
 
 #[cfg(test)]

@@ -150,6 +150,19 @@ impl Cluster {
         })
     }
 
+    /// The packet identifiers of the client's QoS 2 publishes that are not released, as far as the replicas of this node know them.
+    #[must_use]
+    pub fn unreleased_known(&self, client: &ClientId) -> Vec<(PacketId, PartitionId)> {
+        let known = (0..self.partitions())
+            .map(PartitionId)
+            .filter_map(|partition| {
+                let group = self.inner.groups.partition(partition)?;
+                let ids = group.with_state(|state| state.unreleased(client));
+                Some(ids.into_iter().map(move |id| (id, partition)))
+            });
+        known.flatten().collect()
+    }
+
     /// Commits that a packet identifier of the client's QoS 2 publishes (`None`: each of that incarnation and older ones) may be used anew,
     /// in the partition that holds it, or in all of them if that is not known.
     ///

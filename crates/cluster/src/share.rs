@@ -113,8 +113,9 @@ impl Cluster {
         })
     }
 
-    /// Commits records about share groups in `partition` ([`Record::LeaveShare`], [`Record::PartShare`], [`Record::ShareDone`]), however
-    /// long it takes. Repeating them is harmless.
+    /// Commits records about share groups in `partition` ([`Record::LeaveShare`], [`Record::PartShare`], [`Record::ShareDone`],
+    /// [`Record::ShareTooLarge`]), however long it takes. Repeating them is harmless. Returns how many messages were discarded because they
+    /// are too large for every member.
     ///
     /// # Errors
     /// [`Error::Stopping`].
@@ -122,12 +123,12 @@ impl Cluster {
         &'a self,
         partition: PartitionId,
         records: &'a [Record],
-    ) -> BoxFuture<'a, Result<(), Error>> {
+    ) -> BoxFuture<'a, Result<usize, Error>> {
         Box::pin(async move {
             loop {
                 let done = self.stream(partition).commit(records).await;
-                if let Done::Taken { .. } = done.map_err(|_| Error::Stopping)? {
-                    return Ok(());
+                if let Done::Taken { committed, .. } = done.map_err(|_| Error::Stopping)? {
+                    return Ok(committed.exceptions.len());
                 }
                 tokio::select! {
                     () = self.inner.stop.cancelled() => return Err(Error::Stopping),

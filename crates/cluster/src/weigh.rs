@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use magpie_codec::{QoS, TopicFilter};
+use magpie_codec::TopicFilter;
 use magpie_state::partition::StoredSession;
 use magpie_state::{PartitionId, Position, partition_of};
 use tonic::Status;
@@ -79,10 +79,8 @@ impl Scales<'_> {
 
     /// What waits for a session in a partition; `None`: it has no subscription there.
     fn question(&self, session: &StoredSession, partition: PartitionId) -> Option<WaitingFor> {
-        let concerned = session.subscriptions.iter().filter(|it| {
-            let is_here = !it.filter.is_exact()
-                || partition_of(it.filter.filter(), self.partitions) == partition;
-            is_here && it.options.qos > QoS::AtMostOnce && !it.filter.is_shared()
+        let concerned = session.queueing().filter(|it| {
+            !it.filter.is_exact() || partition_of(it.filter.filter(), self.partitions) == partition
         });
         let filters: Vec<_> = concerned
             .map(|it| {

@@ -1,7 +1,7 @@
 //! What the subscriptions of a session were, as far back as it still reads the log.
 //!
-//! A message that is read late comes as it would have come live: under the subscriptions of its time. Only the connection remembers changes.
-//! The next one knows where each subscription began, and its newest options.
+//! A message that is read late comes as it would have come live: under the subscriptions of its time. Since data format 4, the stored session
+//! has the changes too. Before, the next connection knows only where each subscription began, and its newest options.
 
 use std::collections::HashMap;
 

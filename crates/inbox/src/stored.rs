@@ -7,13 +7,12 @@ use magpie_session::{Published, Restored, RestoredStage, Session, Token, Unackno
 use magpie_state::partition::StoredSession;
 use magpie_state::{
     Binding, ClientId, Inflight, LogMessage, PartitionId, Position, SessionProgress, Stage,
-    StoredSubscription, partitions_of,
+    partitions_of,
 };
 
 use crate::copies::{Copies, owed_in};
 use crate::deals::Deals;
 use crate::grant::{Grant, Now, state_of};
-use crate::history::has_lanes;
 use crate::inbox::Inbox;
 use crate::lanes::Lanes;
 use crate::origin::{Origin, position_in};
@@ -78,7 +77,11 @@ impl Inbox {
         for it in &stored.subscriptions {
             self.history.begin(&it.filter, it.since.clone());
         }
-        let since = beginnings(&stored.subscriptions, partitions);
+        for it in &stored.earlier {
+            self.history
+                .change(&it.filter, state_of(it), it.since.clone());
+        }
+        let since = beginnings(stored, partitions);
         // The state may have a cursor for copies too, which names no log.
         let cursors = (stored.cursors.iter())
             .filter(|it| matches!(Origin::at(it.partition, it.floor), Origin::Log(..)));
@@ -190,12 +193,9 @@ impl Resends {
 }
 
 /// Where the oldest subscription begins in each log. Nothing before is for the session.
-fn beginnings(
-    subscriptions: &[StoredSubscription],
-    partitions: u16,
-) -> BTreeMap<PartitionId, Position> {
+fn beginnings(stored: &StoredSession, partitions: u16) -> BTreeMap<PartitionId, Position> {
     let mut beginnings = BTreeMap::new();
-    for it in (subscriptions.iter()).filter(|it| has_lanes(&it.filter, it.options.qos)) {
+    for it in stored.queueing() {
         for partition in partitions_of(&it.filter, partitions) {
             let since = position_in(&it.since, partition);
             let first = beginnings.entry(partition).or_insert(since);

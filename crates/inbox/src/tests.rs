@@ -340,6 +340,7 @@ impl World {
             attached: None,
             session_expiry_s: 60,
             subscriptions: self.subscriptions.clone(),
+            earlier: Vec::new(),
             cursors: progress.cursors,
             inflight: progress.inflight,
             lost: 0,

@@ -341,7 +341,6 @@ impl Connection {
             session: None,
         };
         let mut session_expiry_s = 0;
-        let mut session_expiry_changed = false;
         let mut will_discarded = will::is_discarded_by(cause);
         // [MQTT-3.14.4-1], [MQTT-3.14.4-2], [MQTT-4.13.2-1], [MQTT-3.2.2-7], [MQTT-3.2.2-5 v3.1.1]: after the goodbye
         // of this nothing is sent, and the last output is the close.
@@ -354,13 +353,10 @@ impl Connection {
                 } else {
                     self.push_disconnect(cause, established.terms.problem_information);
                 }
-                let Established {
-                    mut session, terms, ..
-                } = *established;
+                let mut session = established.session;
                 // It was never sent: who resumes the session begins anew with it.
                 session.inflight.remove_unbound();
                 session_expiry_s = session.expiry_s;
-                session_expiry_changed = session_expiry_s != terms.session_expiry_s;
                 Some(Box::new(session))
             }
             State::Connecting(_) => {
@@ -382,7 +378,6 @@ impl Connection {
             cause,
             will_discarded,
             session_expiry_s,
-            session_expiry_changed,
         });
     }
 

@@ -148,8 +148,6 @@ pub enum Output {
         /// How long the session is to be kept from now on, in seconds, cut to
         /// [`Limits::session_expiry_s_max`](crate::Limits::session_expiry_s_max). 0 if the client was never attached.
         session_expiry_s: u32,
-        /// Whether DISCONNECT made `session_expiry_s` another than `Attach` said.
-        session_expiry_changed: bool,
     },
 }
 

@@ -43,7 +43,7 @@ pub use streams::ANSWERS_KEPT;
 pub use waiting::{Carried, Waiting, waiting};
 
 use crate::wire::{finish, read_u8, read_u32};
-use magpie_codec::{TopicFilter, TopicName};
+use magpie_codec::{PacketId, TopicFilter, TopicName};
 
 use crate::{
     ClientId, DecodeError, Epoch, NodeLife, PartitionId, Position, Row, RowValue, ShareGroupId,
@@ -84,6 +84,7 @@ mod table {
     pub(super) const LIMITS: u8 = b'l';
     pub(super) const RECEIVED: u8 = b'q';
     pub(super) const RECEIVED_PLACES: u8 = b'p';
+    pub(super) const RECEIVED_DIGESTS: u8 = b'd';
     pub(super) const KEY: u8 = b'i';
     pub(super) const KEY_CLOCK: u8 = b'j';
     /// Without a client: whether there are any.
@@ -259,6 +260,12 @@ impl PartitionState {
         self.retained.owned(owner, after, limit)
     }
 
+    /// The Packet Identifiers of the client's QoS 2 messages in this partition that it has not released.
+    #[must_use]
+    pub fn unreleased(&self, client: &ClientId) -> Vec<PacketId> {
+        self.received.unreleased(client)
+    }
+
     /// How many publishers' keys are remembered to detect repeats.
     #[must_use]
     pub fn key_count(&self) -> usize {
@@ -269,6 +276,12 @@ impl PartitionState {
     #[must_use]
     pub fn retained_count(&self) -> usize {
         self.retained.len()
+    }
+
+    /// When the first retained message expires or has expired, in milliseconds since 1970.
+    #[must_use]
+    pub fn next_retained_expiry_ms(&self) -> Option<u64> {
+        self.retained.next_expiry_ms()
     }
 
     /// Bytes of the records of all retained messages.
@@ -353,7 +366,8 @@ impl StateMachine for PartitionState {
         let room = room.saturating_sub(self.outbox.bytes());
         let partitions = self.configured.map_or(1, |(_, partitions)| partitions);
         let makes_events = self.events.is_on();
-        self.sessions.make_room(room, partitions, makes_events);
+        self.sessions
+            .prepare(room, partitions, makes_events, self.version);
         let command = match PartitionCommand::decode(command) {
             Ok(command) => command,
             Err(error) => return PartitionAnswer::Unreadable(error),
@@ -423,6 +437,7 @@ impl StateMachine for PartitionState {
                 }
             }
             PartitionCommand::Tell => self.tell(),
+            PartitionCommand::ExpireRetained { now_ms } => self.retained.expire(now_ms, changed),
             PartitionCommand::Compare { part, parts } => {
                 let value = self.digest_of(part, parts);
                 self.digest = Some(Digest { index, part, value });
@@ -490,8 +505,9 @@ impl StateMachine for PartitionState {
             table::CONFIGURED => self.load_configured(value),
             table::LIMITS => self.load_limits(value),
             table::VERSION => self.load_version(value),
-            table::RECEIVED => self.received.load(key, value, false),
-            table::RECEIVED_PLACES => self.received.load(key, value, true),
+            table::RECEIVED | table::RECEIVED_PLACES | table::RECEIVED_DIGESTS => {
+                self.received.load(table, key, value)
+            }
             table::EVENTS => self.events.load(key, value),
             table::WAITING => self.events.load_waiting(key, value),
             table::KEY => self.keys.load(key, value),
@@ -549,8 +565,9 @@ impl PartitionState {
             table::CONFIGURED => self.configured_value(),
             table::LIMITS => self.limits_value(),
             table::VERSION => self.version_value(),
-            table::RECEIVED => self.received.value(key, false),
-            table::RECEIVED_PLACES => self.received.value(key, true),
+            table::RECEIVED | table::RECEIVED_PLACES | table::RECEIVED_DIGESTS => {
+                self.received.value(*table, key)
+            }
             table::EVENTS => self.events.value(key),
             table::WAITING => self.events.waiting_value(key),
             table::KEY => self.keys.value(key),

@@ -9,8 +9,8 @@ mod share;
 mod subscription;
 mod will;
 
-use bytes::{Bytes, BytesMut};
-use magpie_codec::{PacketId, QoS, Text, TopicFilter};
+use bytes::{BufMut, Bytes, BytesMut};
+use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
 
 pub use key::PublishKey;
 pub use lost::LostTopic;
@@ -27,7 +27,7 @@ pub use subscription::StoredSubscription;
 pub(crate) use subscription::put_subscription;
 pub use will::StoredWill;
 
-use crate::wire::read_u8;
+use crate::wire::{put_text, read_text, read_topic, read_u8};
 use crate::{ClientId, DecodeError, Epoch, MembershipId, NodeLife, PartitionId, Position, Version};
 
 /// The most records in one batch; part of the stored format, since an [`Epoch`] and a [`Position`] hold a record's ordinal in 16 bits.
@@ -41,8 +41,8 @@ pub enum Departure {
     Unclean = 0,
     /// By DISCONNECT with reason code 0x00: it is discarded [MQTT-3.1.2-10].
     Clean = 1,
-    /// Nobody ever used the attachment, since the CONNECT was given up before its CONNACK: its Will Message is discarded, and the one whose
-    /// delay it interrupted goes on.
+    /// The CONNECT was refused, or abandoned before its CONNACK. Its Will Message is discarded, and the one whose delay it interrupted
+    /// continues. Since version 4, the Session gets its previous expiry back, or ends if this attachment created it.
     Unused = 8,
 }
 
@@ -77,10 +77,20 @@ pub enum Record {
         epoch: Epoch,
         /// What it means for the Will Message.
         departure: Departure,
-        /// Session Expiry Interval of the DISCONNECT, seconds.
+        /// The connection's final Session Expiry Interval, seconds.
         session_expiry_s: Option<u32>,
         /// How far the Session has got, if the connection ended in order.
         last: Option<Box<SessionProgress>>,
+    },
+    /// Lower the Session Expiry Interval to that of an accepted CONNECT. The attach itself only raises it, because its CONNECT may still be
+    /// refused. Since version 4.
+    SetExpiry {
+        /// Client Identifier of the session.
+        client: ClientId,
+        /// The epoch of the accepted connection; a superseded one changes nothing.
+        epoch: Epoch,
+        /// Session Expiry Interval, seconds.
+        session_expiry_s: u32,
     },
     /// Add subscriptions to a Session.
     Subscribe {
@@ -89,7 +99,7 @@ pub enum Record {
         /// The epoch of the connection that asks; a superseded one changes nothing.
         epoch: Epoch,
         /// Subscribing again to a filter replaces the options and the identifier, and keeps the old `since`, unless the QoS was 0 and now
-        /// is not.
+        /// is not. Since version 4, the old options still apply up to the new `since`.
         subscriptions: Vec<StoredSubscription>,
     },
     /// Take subscriptions from a Session.
@@ -229,6 +239,27 @@ pub enum Record {
         /// By the membership that had them.
         done: Vec<(MembershipId, Vec<Position>)>,
     },
+    /// A message of a share group exceeds the Maximum Packet Size of a connection of the sending node, and was not sent. The group assigns it
+    /// to another member. If none can take it, it is discarded, and the record counts as [refused](crate::partition::Outcome::refused).
+    /// Since version 4.
+    ShareTooLarge {
+        /// Number of the connection.
+        member: u64,
+        /// The membership that has the message.
+        membership: MembershipId,
+        /// The message's position in this partition's log.
+        position: Position,
+        /// The connection's Maximum Packet Size.
+        packet_bytes_max: u32,
+    },
+    /// Remove the retained message of a topic if this user published it. Otherwise the record is
+    /// [refused](crate::partition::Outcome::refused). Since version 4.
+    EraseRetained {
+        /// Topic of the message.
+        topic: TopicName,
+        /// The user whose data is erased.
+        owner: Text,
+    },
 }
 
 /// First byte of a record. Part of the stored format.
@@ -253,6 +284,9 @@ mod kind {
     pub(super) const LOST: u8 = 20;
     pub(super) const JOIN_SHARE_IN_ORDER: u8 = 21;
     pub(super) const SUBSCRIBE_AWAY: u8 = 22;
+    pub(super) const SET_EXPIRY: u8 = 23;
+    pub(super) const SHARE_TOO_LARGE: u8 = 24;
+    pub(super) const ERASE_RETAINED: u8 = 25;
 }
 
 impl Record {
@@ -268,6 +302,9 @@ impl Record {
                 if subscriptions.iter().any(|it| it.options.in_order) =>
             {
                 Version::THIRD
+            }
+            Self::SetExpiry { .. } | Self::ShareTooLarge { .. } | Self::EraseRetained { .. } => {
+                Version::FOURTH
             }
             _ => Version::FIRST,
         }
@@ -291,7 +328,13 @@ impl Record {
             Self::JoinShare { .. }
             | Self::LeaveShare { .. }
             | Self::PartShare { .. }
-            | Self::ShareDone { .. } => share::encode(self, out),
+            | Self::ShareDone { .. }
+            | Self::ShareTooLarge { .. } => share::encode(self, out),
+            Self::EraseRetained { topic, owner } => {
+                out.put_u8(kind::ERASE_RETAINED);
+                put_text(out, topic.as_str());
+                put_text(out, owner);
+            }
             _ => session::encode(self, out),
         }
     }
@@ -307,7 +350,12 @@ impl Record {
             | kind::JOIN_SHARE_IN_ORDER
             | kind::LEAVE_SHARE
             | kind::PART_SHARE
-            | kind::SHARE_DONE) => share::decode(kind, buf),
+            | kind::SHARE_DONE
+            | kind::SHARE_TOO_LARGE) => share::decode(kind, buf),
+            kind::ERASE_RETAINED => Ok(Self::EraseRetained {
+                topic: read_topic(buf, "topic name")?,
+                owner: read_text(buf, "owner")?,
+            }),
             kind::LOST => {
                 lost::decode(buf).map(|(partition, topics)| Self::Lost { partition, topics })
             }

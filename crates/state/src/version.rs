@@ -39,7 +39,9 @@ impl Version {
     /// brokers, and replicas are compared.
     pub const THIRD: Self = Self(3);
 
-    /// Of release 0.3.0.
+    /// Release 0.3.0. Expired retained messages are removed, and a user's are erased only while they are that user's. A QoS 2 duplicate is
+    /// recognized by its content. A refused CONNECT leaves its Session unchanged. A Session stores the earlier options of a changed
+    /// subscription. A share group reassigns a message that is too large for a member.
     pub const FOURTH: Self = Self(4);
 
     /// The newest that this binary reads and writes.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use futures::stream::{self, StreamExt as _};
-use magpie_codec::{TopicFilter, TopicName};
+use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_state::PartitionId;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -23,7 +23,7 @@ use crate::state::{self, SharedState};
 const ENDING: usize = 16;
 /// Sessions that are looked for at once.
 const PAGE: usize = 1000;
-/// Retained messages, of each partition. They are removed soon after they were looked at: somebody else may publish to the same topic.
+/// Retained messages that are looked for at once, in each partition.
 const RETAINED: usize = 64;
 /// A will that became due with the last connection is retained by then.
 const WILLS_WITHIN: Duration = Duration::from_secs(1);
@@ -104,10 +104,11 @@ async fn erase_all(state: SharedState, user: String) -> Result<Erased, ApiError>
     }
     let all = clients.len();
     let ending = clients.into_iter().map(|client| {
-        let state = Arc::clone(&state);
+        let (state, user) = (Arc::clone(&state), user.clone());
         async move {
+            // Another user may have taken the client id since.
             formed(&state)?
-                .end_session(&client_id(&client)?)
+                .end_session(&client_id(&client)?, Some(&user))
                 .await
                 .map_err(ApiError::from)
         }
@@ -135,6 +136,10 @@ async fn erase_all(state: SharedState, user: String) -> Result<Erased, ApiError>
 /// Removes the retained messages that a user has published, and counts them.
 async fn clear_retained(state: &SharedState, user: &str) -> Result<usize, ApiError> {
     let cluster = formed(state)?;
+    let Ok(owner) = Text::try_from(user) else {
+        // No client can have this name.
+        return Ok(0);
+    };
     // Those of QoS 0 may be on their way.
     cluster
         .settle_retained(&[TopicFilter::from_static("#")])
@@ -164,11 +169,14 @@ async fn clear_retained(state: &SharedState, user: &str) -> Result<usize, ApiErr
             tokio::time::sleep(WILLS_WITHIN).await;
             continue;
         }
-        cleared += topics.len();
-        let clearing = topics.iter().map(|topic| cluster.clear_retained(topic));
+        let clearing = topics
+            .iter()
+            .map(|topic| cluster.erase_retained(topic, &owner));
         let clearing = stream::iter(clearing.collect::<Vec<_>>()).buffer_unordered(ENDING);
         let done: Vec<_> = clearing.collect().await;
-        done.into_iter().collect::<Result<(), _>>()?;
+        for is_erased in done {
+            cleared += usize::from(is_erased?);
+        }
     }
 }
 

@@ -96,7 +96,7 @@ pub(crate) async fn show(
     }))
 }
 
-/// Removes the retained message; also one that has expired, since it still takes room.
+/// Removes the retained message; also one that has expired and is still stored, as before data format 4.
 pub(crate) async fn clear(
     State(state): State<SharedState>,
     Path(topic): Path<String>,

@@ -121,7 +121,7 @@ pub(crate) async fn end(
     Path(id): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     let cluster = formed(&state)?;
-    match cluster.end_session(&client_id(&id)?).await? {
+    match cluster.end_session(&client_id(&id)?, None).await? {
         true => Ok(StatusCode::NO_CONTENT),
         false => Err(absent(&id)),
     }

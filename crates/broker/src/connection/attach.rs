@@ -1,5 +1,6 @@
 //! From a client that was let in to its session, begun or gone on with.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -60,6 +61,7 @@ impl Driver {
             version: self.session.version(),
             keep_alive_s: self.keep_alive_s,
             session_expiry_s: wanted.session_expiry_s,
+            packet_bytes_max: self.session.packet_bytes_max().and_then(NonZeroU32::new),
         });
         let older = self.node.registry.enter(&client, &self.handle);
         let attach = Attach {
@@ -157,11 +159,12 @@ impl Driver {
             session: attached.incarnation,
             epoch: attached.epoch,
         });
-        self.durable = Some(Box::new(Durable::new(
-            client.clone(),
-            attached.epoch,
-            attached.incarnation,
-        )));
+        let mut durable = Durable::new(client.clone(), attached.epoch, attached.incarnation);
+        // Only a partition of version 4 stores another expiry than the attach had, so the cluster allows the record that lowers it.
+        let stored_s = attached.session.as_ref().map(|it| it.session_expiry_s);
+        let asked_s = self.handle.session_expiry_s();
+        durable.lower_expiry_s = (stored_s > Some(asked_s)).then_some(asked_s);
+        self.durable = Some(Box::new(durable));
         let (node, mailbox, inbox) = (&self.node, &*self.handle.mailbox, &mut self.inbox);
         let partitions = node.cluster.partitions();
         inbox.make_lasting(mailbox, node.config.session.ahead_max(partitions));

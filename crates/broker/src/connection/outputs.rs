@@ -31,7 +31,12 @@ impl Driver {
         match output {
             Output::Send(packet) => {
                 fail_point!("send", self.handle.about());
-                self.is_let_in |= matches!(&packet, Packet::ConnAck(it) if !it.reason.is_error());
+                if matches!(&packet, Packet::ConnAck(it) if !it.reason.is_error()) {
+                    self.is_let_in = true;
+                    if let Some(durable) = &mut self.durable {
+                        durable.accept(&self.node.cluster);
+                    }
+                }
                 self.send(&packet);
             }
             Output::Deliver { header, message } => {
@@ -133,7 +138,6 @@ impl Driver {
                 cause,
                 will_discarded,
                 session_expiry_s,
-                session_expiry_changed,
             } => {
                 for outgoing in self.subscribing.take_held() {
                     self.publish(outgoing);
@@ -149,7 +153,7 @@ impl Driver {
                         true => Departure::Clean,
                         false => Departure::Unclean,
                     },
-                    session_expiry_s: session_expiry_changed.then_some(session_expiry_s),
+                    session_expiry_s: self.is_let_in.then_some(session_expiry_s),
                 });
             }
         }
@@ -219,6 +223,8 @@ impl Driver {
             None if known => self.session.handle_answer(ticket, Answer::Released, now),
             partition => {
                 let (cluster, handle) = (&self.node.cluster, &self.handle);
+                let partition =
+                    partition.filter(|it| !publisher.is_held_elsewhere(cluster, packet_id, *it));
                 task::spawn(durable.release(cluster, handle, ticket, packet_id, partition));
             }
         }

@@ -34,6 +34,7 @@ impl World {
             version: ProtocolVersion::V5,
             keep_alive_s: 0,
             session_expiry_s: 0,
+            packet_bytes_max: None,
         });
         Arc::new(handle)
     }

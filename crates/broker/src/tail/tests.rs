@@ -50,6 +50,7 @@ impl World {
             version: ProtocolVersion::V5,
             keep_alive_s: 0,
             session_expiry_s: if lasts { 60 } else { 0 },
+            packet_bytes_max: None,
         });
         self.registry.enter(&client, &handle);
         let filter = TopicFilter::from_static(TOPIC);

@@ -474,7 +474,7 @@ async fn a_session_is_its_users() {
     let (_ann, connack) = TestClient::greet(node.address, "phone", durable("ann")).await;
     assert!(connack.session_present);
     let client = magpie_state::ClientId(Text::from_static("phone"));
-    assert!(node.cluster.end_session(&client).await.unwrap());
+    assert!(node.cluster.end_session(&client, None).await.unwrap());
     node.gone("phone").await;
     connect(&node, "phone", "bob").await;
 }

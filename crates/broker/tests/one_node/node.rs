@@ -6,6 +6,8 @@ use std::time::Duration;
 use magpie_audit::Audit;
 use magpie_broker::{Config, Node};
 use magpie_cluster::{Cluster, Events, Readiness};
+use magpie_codec::Text;
+use magpie_state::{ClientId, Epoch, PartitionId, Record};
 use tempfile::TempDir;
 
 /// Long enough for a busy machine.
@@ -70,6 +72,21 @@ impl TestNode {
             self.cluster.status().groups.iter().all(knows)
         })
         .await;
+    }
+
+    /// Brings all partitions to data format 4 now. Their leaders would do so a moment after the start.
+    pub(crate) async fn raised(&self) {
+        let nothing = [Record::SetExpiry {
+            client: ClientId(Text::from_static("")),
+            epoch: Epoch::default(),
+            session_expiry_s: 0,
+        }];
+        for partition in (0..self.cluster.partitions()).map(PartitionId) {
+            self.cluster
+                .commit_shares(partition, &nothing)
+                .await
+                .unwrap();
+        }
     }
 
     /// Waits until the client has no connection any more.

@@ -166,3 +166,47 @@ async fn ids_are_used_anew_on_the_last_connection_of_a_session() {
         assert_eq!(text(&reader.next().await), payload);
     }
 }
+
+/// A client without a store of its own starts at packet id 1 after each crash.
+#[tokio::test]
+async fn another_message_under_an_unreleased_id_is_delivered() {
+    let node = TestNode::start().await;
+    node.raised().await;
+    let mut reader = TestClient::connect(node.address, "reader").await;
+    reader.subscribe("a", QOS2).await;
+    let mut phone = TestClient::begin(node.address, "phone").await;
+    for payload in ["one", "two", "two", "three"] {
+        let id = phone.send_publish("a", QOS2, payload).await.unwrap();
+        assert_eq!(
+            (phone.receive().await, id.number()),
+            (Packet::PubRec(ack(id)), 1)
+        );
+        phone = again(&node, phone).await;
+    }
+    phone.publish("a", QOS2, "last").await;
+    for payload in ["one", "two", "three", "last"] {
+        assert_eq!(text(&reader.next().await), payload);
+    }
+}
+
+/// [MQTT-4.3.3-12]
+#[tokio::test]
+async fn a_reused_id_is_released_in_the_partition_of_the_abandoned_message_too() {
+    let node = TestNode::start().await;
+    let partition = |topic: &str| node.cluster.partition_of(&topic.try_into().unwrap());
+    let other = ["b", "c", "d", "e"]
+        .into_iter()
+        .find(|it| partition(it) != partition("a"));
+    let mut reader = TestClient::connect(node.address, "reader").await;
+    reader.subscribe("a", QOS2).await;
+    let mut phone = TestClient::begin(node.address, "phone").await;
+    let id = phone.send_publish("a", QOS2, "on").await.unwrap();
+    assert_eq!(phone.receive().await, Packet::PubRec(ack(id)));
+    for (topic, payload) in [(other.unwrap(), "x"), ("a", "on"), ("a", "last")] {
+        phone = again(&node, phone).await;
+        phone.publish(topic, QOS2, payload).await;
+    }
+    for payload in ["on", "on", "last"] {
+        assert_eq!(text(&reader.next().await), payload);
+    }
+}

@@ -1,6 +1,6 @@
 //! Share groups: what members leave, and what waits for them.
 
-use std::num::NonZeroU16;
+use std::num::{NonZeroU16, NonZeroU32};
 
 use magpie_codec::{Ack, Packet, PacketId, Publish, QoS, ReasonCode};
 
@@ -283,4 +283,34 @@ async fn a_share_name_behind_a_share_name_is_none() {
     worker.hears_nothing().await;
     writer.publish("$share/h/x", QOS1, "theirs").await;
     assert_eq!(worker.next_payloads(2).await, ["theirs", "theirs"]);
+}
+
+#[tokio::test]
+async fn a_message_too_large_for_one_member_goes_to_another() {
+    let node = TestNode::start().await;
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    let small = Greeting {
+        change: |connect| {
+            connect.properties.as_mut().unwrap().maximum_packet_size = NonZeroU32::new(200)
+        },
+        ..Greeting::durable()
+    };
+    let (mut small, _) = TestClient::greet(node.address, "small", small).await;
+    let mut large = TestClient::connect(node.address, "large").await;
+    let all: Vec<_> = (0..6).map(|number| format!("{number:0300}")).collect();
+    let qos0 = QoS::AtMostOnce;
+    for (published, granted) in [(QOS1, QOS1), (QOS2, QOS2), (QOS1, qos0), (qos0, qos0)] {
+        small.subscribe(JOBS, granted).await;
+        large.subscribe(JOBS, granted).await;
+        for payload in &all {
+            writer.publish("jobs/1", published, payload.clone()).await;
+        }
+        let mut came = large.next_payloads(all.len()).await;
+        came.sort_unstable();
+        assert_eq!(came, all, "{published:?} {granted:?}");
+    }
+    // The member still has its turns for messages that fit.
+    publish(&mut writer, QOS1, 0..2).await;
+    let both = [small.next().await, large.next().await];
+    assert_eq!(numbers(both.iter().map(text).collect()), [0, 1]);
 }

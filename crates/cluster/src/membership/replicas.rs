@@ -71,6 +71,7 @@ impl Membership {
             &group,
             this.clone().retain_what_is_needed(partition, group.clone()),
         );
+        self.begin_duty(&group, this.clone().expire_retained(group.clone()));
         self.begin_duty(&group, this.tend(partition, group.clone()));
         tracing::debug!(%partition, "replica started");
         Ok(())

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use magpie_codec::{QoS, TopicName};
 use magpie_state::partition::{
-    GroupDeals, OrderedDeals, PartitionCommand, PartitionState, ShareGroup,
+    GroupDeals, OrderedDeals, PartitionCommand, PartitionState, ShareGroup, ShareMember,
 };
 use magpie_state::{PartitionId, Position, ShareGroupId};
 use tokio::time::Instant;
@@ -61,6 +61,19 @@ pub(super) async fn tend(parts: Arc<ShareParts>, partition: PartitionId, group: 
 
 fn has_groups(group: &Partition) -> bool {
     group.with_state(|state| state.share_generation() > 0 && state.share_groups().next().is_some())
+}
+
+/// The members that can be assigned messages, each with how many.
+fn with_room(group: &ShareGroup, window: usize) -> impl Iterator<Item = (&ShareMember, usize)> {
+    // A declined message is reassigned regardless of the window. To bound that, members that decline get nothing while a connected one has
+    // twice its window.
+    let is_overloaded = |it: &ShareMember| it.at().is_some() && it.open_count() / 2 >= window;
+    let holds_back = group.members().any(is_overloaded);
+    let members = group
+        .members()
+        .filter(move |it| !(holds_back && it.has_declined()));
+    let rooms = members.map(move |it| (it, window.saturating_sub(it.open_count())));
+    rooms.filter(|(_, room)| *room > 0)
 }
 
 /// What a leader knows of its partition's groups.
@@ -228,9 +241,8 @@ impl Dealer {
                 if group.members().all(|member| member.at().is_none()) {
                     deserted.push((group.id(), group.next()));
                 }
-                let taking = group.members().filter_map(|member| {
-                    let room = window.saturating_sub(member.open_count());
-                    let at = member.at().filter(|_| room > 0)?;
+                let taking = with_room(group, window).filter_map(|(member, room)| {
+                    let at = member.at()?;
                     membership.is_reachable(at.life).then_some(Taker {
                         member: member.id(),
                         room,

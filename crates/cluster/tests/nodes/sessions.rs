@@ -156,7 +156,7 @@ async fn sessions_and_retained_messages_are_read_from_nodes_without_a_replica() 
     assert!(
         nodes[1]
             .cluster
-            .end_session(&client("phone-4"))
+            .end_session(&client("phone-4"), None)
             .await
             .unwrap()
     );
@@ -165,7 +165,7 @@ async fn sessions_and_retained_messages_are_read_from_nodes_without_a_replica() 
         while cluster.session(&phone).await.unwrap().is_some() {
             sleep(Duration::from_millis(20)).await;
         }
-        assert!(!cluster.end_session(&phone).await.unwrap());
+        assert!(!cluster.end_session(&phone, None).await.unwrap());
     };
     timeout(PATIENCE, gone).await.expect("ended in time");
     stop(&nodes).await;

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use magpie_codec::{
-    Ack, EncodeError, Message, Packet, PacketId, PublishHeader, QoS, ReasonCode, publish_bytes,
+    Ack, EncodeError, Message, Packet, PacketId, ProtocolVersion, PublishHeader, QoS, ReasonCode,
+    publish_bytes,
 };
 
 use super::Established;
@@ -269,6 +270,23 @@ impl Established {
                 outcome,
             });
         }
+    }
+}
+
+impl Delivery {
+    /// Whether its smallest PUBLISH, without topic alias and message id, exceeds a client's Maximum Packet Size.
+    #[must_use]
+    pub fn exceeds(&self, packet_bytes_max: u32) -> bool {
+        let header = PublishHeader {
+            qos: self.qos,
+            packet_id: (self.qos > QoS::AtMostOnce).then_some(PacketId::MIN),
+            subscription_ids: self.subscription_ids.clone(),
+            expiry_interval_s: self.expires_at.map(|_| 0),
+            ..PublishHeader::default()
+        };
+        // Only MQTT 5 has such a limit.
+        let bytes = publish_bytes(ProtocolVersion::V5, &header, &self.message);
+        !bytes.is_ok_and(|bytes| bytes <= packet_bytes_max as usize)
     }
 }
 

@@ -60,7 +60,6 @@ fn a_normal_disconnection_discards_the_will() {
             cause,
             will_discarded: true,
             session_expiry_s: 0,
-            session_expiry_changed: false,
         };
         assert_eq!(outputs, [close]);
     }
@@ -194,7 +193,6 @@ fn disconnect_cannot_raise_a_session_expiry_of_0() {
             cause: CloseCause::ByClient(reason),
             will_discarded: false,
             session_expiry_s: expiry_s,
-            session_expiry_changed: expiry_s != 10,
         };
         assert_eq!(driver.packet(disconnect(reason, said)), [close]);
         let session = driver.connection.into_session().unwrap();

@@ -559,7 +559,6 @@ fn closed(cause: CloseCause) -> Output {
         cause,
         will_discarded: cause == CloseCause::ByClient(ReasonCode::Success),
         session_expiry_s: 600,
-        session_expiry_changed: false,
     }
 }
 

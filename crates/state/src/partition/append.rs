@@ -9,7 +9,7 @@ use super::keys::Known;
 use super::received::Taking;
 use super::retained::Retaining;
 use super::sessions::{Ending, NewConnection, Superseded, Unattached};
-use super::share_groups::{Joining, ShareMemberId};
+use super::share_groups::{Joining, ShareMemberId, TooLarge};
 use super::streams::Turn;
 
 use crate::record::skim;
@@ -204,6 +204,13 @@ impl PartitionState {
                 self.sessions
                     .detach(&client, epoch, &ending, last.as_deref(), changed);
             }
+            Record::SetExpiry {
+                client,
+                epoch,
+                session_expiry_s,
+            } => self
+                .sessions
+                .set_expiry(&client, epoch, session_expiry_s, changed),
             Record::Subscribe {
                 client,
                 epoch,
@@ -336,6 +343,30 @@ impl PartitionState {
                     self.share_groups.done(membership, &positions, changed);
                 }
             }
+            Record::ShareTooLarge {
+                member,
+                membership,
+                position,
+                packet_bytes_max,
+            } => {
+                let at = ShareMemberId {
+                    life: stream,
+                    member,
+                };
+                let too_large = TooLarge {
+                    at,
+                    membership,
+                    position,
+                    packet_bytes_max,
+                };
+                let is_discarded = self.share_groups.reassign(index, &too_large, changed);
+                outcome.refused.extend(is_discarded.then_some(ordinal));
+            }
+            Record::EraseRetained { topic, owner } => {
+                if !self.retained.erase(topic.as_str(), &owner, changed) {
+                    outcome.refused.push(ordinal);
+                }
+            }
         }
     }
 
@@ -347,14 +378,16 @@ impl PartitionState {
         outcome: &mut Outcome,
     ) {
         let ordinal = position.ordinal();
-        let told = self.tells_places().then_some(position);
         let changed = &mut self.changed;
         // Fences stop connections, not outboxes: the will of a fenced connection must get through.
         if !stream.is_outbox() && self.fences.refuses(&publish.client, publish.epoch) {
             return outcome.refused.push(ordinal);
         }
         if let Some(dedup) = publish.dedup {
-            match self.received.take(&publish.client, dedup, told, changed) {
+            match self
+                .received
+                .take(publish, dedup, position, self.version, changed)
+            {
                 Taking::New => {}
                 Taking::Repeat(first) => {
                     outcome.first.extend(first.map(|first| (ordinal, first)));

@@ -133,6 +133,12 @@ pub enum PartitionCommand {
         /// Each with the epoch under which it was joined last.
         memberships: Vec<(MembershipId, Epoch)>,
     },
+    /// Removes a bounded number of expired retained messages. A leader repeats it while the
+    /// [next expiry](super::PartitionState::next_retained_expiry_ms) has passed. Since version 4.
+    ExpireRetained {
+        /// The leader's wall clock, milliseconds since 1970.
+        now_ms: u64,
+    },
 }
 
 /// Messages of one share group that are dealt.
@@ -204,6 +210,7 @@ const TELL: u8 = 25;
 const AWAIT: u8 = 26;
 const COMPARE: u8 = 27;
 const DEAL_IN_ORDER: u8 = 28;
+const EXPIRE_RETAINED: u8 = 29;
 
 impl PartitionCommand {
     /// The version that brought this command.
@@ -215,6 +222,7 @@ impl PartitionCommand {
             Self::MakeEvents { .. } | Self::Tell | Self::Await { .. } => Version::SECOND,
             Self::Limit(limits) if limits.keys_max < u64::MAX => Version::SECOND,
             Self::Compare { .. } | Self::DealInOrder { .. } => Version::THIRD,
+            Self::ExpireRetained { .. } => Version::FOURTH,
             _ => Version::FIRST,
         }
     }
@@ -305,6 +313,10 @@ impl PartitionCommand {
                 out.put_u8(u8::from(*is_on));
             }
             Self::Tell => out.put_u8(TELL),
+            Self::ExpireRetained { now_ms } => {
+                out.put_u8(EXPIRE_RETAINED);
+                out.put_u64_le(*now_ms);
+            }
             Self::Await {
                 partition,
                 late,
@@ -396,6 +408,9 @@ impl PartitionCommand {
                 is_on: read_bool(buf, "events")?,
             },
             TELL => Self::Tell,
+            EXPIRE_RETAINED => Self::ExpireRetained {
+                now_ms: read_u64(buf, "wall clock")?,
+            },
             AWAIT => Self::Await {
                 partition: PartitionId(read_u16(buf, "partition")?),
                 late: read_bool(buf, "awaited messages")?,

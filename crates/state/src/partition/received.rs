@@ -1,30 +1,48 @@
 //! Inbound QoS 2: Packet Identifiers whose message is in the log, and which their publisher has not released yet.
 //!
-//! From version 2 on each of them knows the place of its message, so that a repeat can be told it. A client's row is of the first version until
-//! one is taken in the second; then it moves to a table of its own.
+//! Since version 2, each is stored with the position of its message, to answer a duplicate. Since version 4, it also has a digest of topic
+//! and payload. A client that has lost its own state reuses identifiers without releasing them, and its new messages must not be dropped.
+//!
+//! Each layout has a table of its own. A client's row moves to a newer one when an identifier is taken in that version.
 
 use std::collections::HashMap;
 
 use bytes::{BufMut, Bytes};
-use magpie_codec::PacketId;
+use magpie_codec::{Message, PacketId};
 
 use super::{Changed, table};
 use crate::wire::{read_epoch, read_u16, read_u64};
-use crate::{ClientId, DecodeError, Dedup, Epoch, Position};
+use crate::{ClientId, DecodeError, Dedup, Epoch, Position, Publish, Version};
 
 #[derive(Debug, Default)]
 pub(super) struct Received {
     by_client: HashMap<ClientId, Identifiers, foldhash::fast::FixedState>,
 }
 
-/// Of the newest incarnation of the client's Session that was seen here; it ended all older ones.
+/// The identifiers of the newest incarnation of the client's Session that was seen here; it ended all older ones.
 #[derive(Debug)]
 struct Identifiers {
     session: Epoch,
-    /// Ascending. No more than there are numbers. [`Position::START`] is the place of a message that was taken in the first version.
-    taken: Vec<(u16, Position)>,
-    /// Whether the row has places.
-    has_places: bool,
+    /// Ascending by number, so there are at most 65,535.
+    taken: Vec<Taken>,
+    layout: Layout,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Taken {
+    number: u16,
+    /// [`Position::START`] if version 1 stored it.
+    position: Position,
+    /// [`NO_DIGEST`] if a version before 4 stored it.
+    digest: u64,
+}
+
+/// The fields that a row has for each identifier, oldest layout first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Layout {
+    Numbers,
+    Places,
+    Digests,
 }
 
 /// What a publish is, by its Packet Identifier.
@@ -39,43 +57,58 @@ pub(super) enum Taking {
 }
 
 impl Received {
-    /// `position`: where the message is, in a state that may say so.
+    /// Takes the identifier of the publish at `position`, in a state of `version`.
     pub(super) fn take(
         &mut self,
-        client: &ClientId,
+        publish: &Publish,
         dedup: Dedup,
-        position: Option<Position>,
+        position: Position,
+        version: Version,
         changed: &mut Changed,
     ) -> Taking {
+        let (client, layout) = (&publish.client, Layout::of_version(version));
         let Dedup { session, packet_id } = dedup;
-        let number = packet_id.number();
-        let taken = (number, position.unwrap_or(Position::START));
-        let new = |has_places| Identifiers {
-            session,
-            taken: vec![taken],
-            has_places,
-        };
-        match self.by_client.get_mut(client) {
-            None => {
-                let client = ClientId(client.0.compact());
-                self.by_client.insert(client, new(position.is_some()));
-            }
-            Some(known) if known.session < session => {
-                *known = new(known.has_places || position.is_some())
-            }
-            Some(known) if known.session > session => return Taking::Ended,
-            Some(known) => match known.find(number) {
-                Ok(at) => {
-                    let place = known.taken[at].1;
-                    return Taking::Repeat((place > Position::START).then_some(place));
-                }
-                Err(at) => {
-                    known.taken.insert(at, taken);
-                    known.has_places |= position.is_some();
-                }
+        let new = Taken {
+            number: packet_id.number(),
+            position: match layout {
+                Layout::Numbers => Position::START,
+                Layout::Places | Layout::Digests => position,
             },
+            digest: match layout {
+                Layout::Numbers | Layout::Places => NO_DIGEST,
+                Layout::Digests => digest(&publish.message),
+            },
+        };
+        let Some(known) = self.by_client.get_mut(client) else {
+            let known = Identifiers {
+                session,
+                taken: vec![new],
+                layout,
+            };
+            self.by_client.insert(ClientId(client.0.compact()), known);
+            changed.insert(layout.key(client));
+            return Taking::New;
+        };
+        if known.session > session {
+            return Taking::Ended;
         }
-        self.changed(client, changed);
+        if known.session < session {
+            (known.session, known.taken) = (session, Vec::new());
+        }
+        match known.find(new.number).map(|at| &mut known.taken[at]) {
+            // [MQTT-4.3.3-10]
+            Ok(first) if first.digest == NO_DIGEST || first.digest == new.digest => {
+                return Taking::Repeat(Some(first.position).filter(|it| *it > Position::START));
+            }
+            // The standard counts this as a duplicate too, but then an acknowledged message would be lost.
+            Ok(abandoned) => *abandoned = new,
+            Err(at) => known.taken.insert(at, new),
+        }
+        changed.insert(known.layout.key(client));
+        if known.layout < layout {
+            known.layout = layout;
+            changed.insert(layout.key(client));
+        }
         Taking::New
     }
 
@@ -84,7 +117,7 @@ impl Received {
         if let Some(known) = self.by_client.get_mut(client)
             && let Ok(at) = known.find(packet_id.number())
         {
-            known.taken[at].1 = position;
+            known.taken[at].position = position;
         }
     }
 
@@ -109,43 +142,42 @@ impl Received {
             None if known.session <= session => known.taken.clear(),
             _ => return,
         }
+        changed.insert(known.layout.key(client));
         if known.taken.is_empty() {
             self.by_client.remove(client);
         }
-        self.changed(client, changed);
     }
 
-    /// Of the two rows that a client can have, one is there at most.
-    fn changed(&self, client: &ClientId, changed: &mut Changed) {
-        changed.insert(key(table::RECEIVED, client));
-        if self.by_client.get(client).is_none_or(|it| it.has_places) {
-            changed.insert(key(table::RECEIVED_PLACES, client));
-        }
+    pub(super) fn unreleased(&self, client: &ClientId) -> Vec<PacketId> {
+        let taken = self
+            .by_client
+            .get(client)
+            .into_iter()
+            .flat_map(|it| &it.taken);
+        taken.filter_map(|it| PacketId::new(it.number)).collect()
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
-        self.by_client.iter().map(|(client, known)| {
-            let table = match known.has_places {
-                true => table::RECEIVED_PLACES,
-                false => table::RECEIVED,
-            };
-            key(table, client)
-        })
+        let all = self.by_client.iter();
+        all.map(|(client, known)| known.layout.key(client))
     }
 
-    /// Of the table with places, or of the one without.
-    pub(super) fn value(&self, key: &[u8], has_places: bool) -> Option<Vec<u8>> {
+    /// A client has a row in one of the tables at most.
+    pub(super) fn value(&self, table: u8, key: &[u8]) -> Option<Vec<u8>> {
         let client = ClientId(std::str::from_utf8(key).ok()?.try_into().ok()?);
         let known = self.by_client.get(&client)?;
-        if known.has_places != has_places {
+        if known.layout != Layout::of_table(table) {
             return None;
         }
-        let mut out = Vec::with_capacity(8 + 10 * known.taken.len());
+        let mut out = Vec::with_capacity(8 + 18 * known.taken.len());
         out.put_u64_le(known.session.0);
-        for (number, position) in &known.taken {
-            out.put_u16_le(*number);
-            if has_places {
-                out.put_u64_le(position.0);
+        for taken in &known.taken {
+            out.put_u16_le(taken.number);
+            if known.layout >= Layout::Places {
+                out.put_u64_le(taken.position.0);
+            }
+            if known.layout >= Layout::Digests {
+                out.put_u64_le(taken.digest);
             }
         }
         Some(out)
@@ -153,27 +185,33 @@ impl Received {
 
     pub(super) fn load(
         &mut self,
+        table: u8,
         key: Bytes,
         mut value: Bytes,
-        has_places: bool,
     ) -> Result<(), DecodeError> {
         let client = key
             .try_into()
             .map_err(|_| DecodeError::new("client id", "not an MQTT string"))?;
+        let layout = Layout::of_table(table);
         let session = read_epoch(&mut value)?;
         let mut taken = Vec::new();
         while !value.is_empty() {
-            let number = read_u16(&mut value, "packet id")?;
-            let position = match has_places {
-                true => Position(read_u64(&mut value, "position")?),
-                false => Position::START,
-            };
-            taken.push((number, position));
+            taken.push(Taken {
+                number: read_u16(&mut value, "packet id")?,
+                position: match layout {
+                    Layout::Numbers => Position::START,
+                    Layout::Places | Layout::Digests => Position(read_u64(&mut value, "position")?),
+                },
+                digest: match layout {
+                    Layout::Numbers | Layout::Places => NO_DIGEST,
+                    Layout::Digests => read_u64(&mut value, "digest of a message")?,
+                },
+            });
         }
         let known = Identifiers {
             session,
             taken,
-            has_places,
+            layout,
         };
         self.by_client.insert(ClientId(client), known);
         Ok(())
@@ -182,12 +220,49 @@ impl Received {
 
 impl Identifiers {
     fn find(&self, number: u16) -> Result<usize, usize> {
-        self.taken.binary_search_by_key(&number, |(of, _)| *of)
+        self.taken.binary_search_by_key(&number, |it| it.number)
     }
 }
 
-fn key(table: u8, client: &ClientId) -> Vec<u8> {
-    let mut key = vec![table];
-    key.put_slice(client.0.as_bytes());
-    key
+impl Layout {
+    fn of_version(version: Version) -> Self {
+        if version >= Version::FOURTH {
+            Self::Digests
+        } else if version >= Version::SECOND {
+            Self::Places
+        } else {
+            Self::Numbers
+        }
+    }
+
+    const fn of_table(table: u8) -> Self {
+        match table {
+            table::RECEIVED => Self::Numbers,
+            table::RECEIVED_PLACES => Self::Places,
+            _ => Self::Digests,
+        }
+    }
+
+    fn key(self, client: &ClientId) -> Vec<u8> {
+        let table = match self {
+            Self::Numbers => table::RECEIVED,
+            Self::Places => table::RECEIVED_PLACES,
+            Self::Digests => table::RECEIVED_DIGESTS,
+        };
+        [&[table][..], client.0.as_bytes()].concat()
+    }
 }
+
+/// Length and CRC-32 of topic and payload; part of the stored format. Every replica computes it for every QoS 2 message, so it must be cheap.
+/// It need not resist forgery: a client can only collide with its own message.
+fn digest(message: &Message) -> u64 {
+    let mut crc = crc32fast::Hasher::new();
+    // A topic name has no null character.
+    let parts = [message.topic.as_str().as_bytes(), &[0], &message.payload];
+    parts.iter().for_each(|part| crc.update(part));
+    let bytes: usize = parts.iter().map(|part| part.len()).sum();
+    (bytes as u64) << 32 | u64::from(crc.finalize())
+}
+
+/// No message has this digest, because its length is never 0.
+const NO_DIGEST: u64 = 0;

@@ -1,6 +1,6 @@
 //! Retained messages: the newest of each topic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -9,6 +9,9 @@ use magpie_codec::{TopicFilter, TopicName};
 use super::{Changed, PartitionLimits, table};
 use crate::wire::read_u64;
 use crate::{DecodeError, Position, Publish, PublishHead, Record, encode_publish};
+
+/// The most expired messages that one command removes, to keep `apply` short. Replicas agree on it.
+const EXPIRED_AT_ONCE_MAX: usize = 4096;
 
 /// The retained message of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +28,8 @@ pub struct Retained {
 pub(super) struct RetainedMessages {
     // [MQTT-3.1.2-7 v3.1.1]: of no session.
     by_topic: BTreeMap<TopicName, Entry>,
+    /// The topics whose message expires, by that time. Derived from `by_topic`.
+    by_expiry: BTreeSet<(u64, TopicName)>,
     /// Of the records.
     bytes: u64,
     /// Messages that were not kept for want of room. This replica's own count.
@@ -43,6 +48,8 @@ pub(super) enum Retaining {
 #[derive(Debug)]
 struct Entry {
     position: Position,
+    /// Milliseconds since 1970, as in [`Publish::expires_ms`].
+    expires_ms: Option<u64>,
     /// The record's bytes, in an allocation of their own: the log entry they come from is not kept for them.
     record: Box<[u8]>,
 }
@@ -60,8 +67,7 @@ impl RetainedMessages {
         // [MQTT-3.3.1-6], [MQTT-3.3.1-7], [MQTT-3.3.1-10 v3.1.1], [MQTT-3.3.1-11 v3.1.1]: an empty payload removes the
         // retained message.
         if publish.message.payload.is_empty() {
-            if let Some(gone) = self.by_topic.remove(topic) {
-                self.bytes -= gone.record.len() as u64;
+            if self.remove(topic) {
                 changed.insert(key(topic));
             }
             return Retaining::Done;
@@ -75,6 +81,7 @@ impl RetainedMessages {
         encode_publish(&head, &publish.message, &mut record);
         let entry = Entry {
             position,
+            expires_ms: publish.expires_ms(),
             record: record[..].into(),
         };
         let bytes = entry.record.len() as u64;
@@ -93,13 +100,56 @@ impl RetainedMessages {
             return Retaining::Full;
         }
         // [MQTT-3.3.1-5], [MQTT-3.3.1-5 v3.1.1], [MQTT-3.3.1-7 v3.1.1]
-        match self.by_topic.get_mut(topic) {
-            Some(known) => *known = entry,
-            None => drop(self.by_topic.insert(publish.message.topic.compact(), entry)),
-        }
-        self.bytes = self.bytes - room_before + bytes;
+        self.insert(&publish.message.topic, entry);
         changed.insert(key(topic));
         Retaining::Done
+    }
+
+    /// Removes the message of a topic if `owner` published it. Returns whether it did.
+    pub(super) fn erase(&mut self, topic: &str, owner: &str, changed: &mut Changed) -> bool {
+        let is_owned = self.by_topic.get(topic).is_some_and(|it| it.is_of(owner));
+        if is_owned {
+            self.remove(topic);
+            changed.insert(key(topic));
+        }
+        is_owned
+    }
+
+    /// Removes the messages that have expired by `now_ms`, the oldest first [MQTT-3.3.2-5].
+    pub(super) fn expire(&mut self, now_ms: u64, changed: &mut Changed) {
+        for _ in 0..EXPIRED_AT_ONCE_MAX {
+            let expired = self.by_expiry.first().filter(|(at, _)| *at <= now_ms);
+            let Some((_, topic)) = expired.cloned() else {
+                return;
+            };
+            self.remove(topic.as_str());
+            changed.insert(key(topic.as_str()));
+        }
+    }
+
+    pub(super) fn next_expiry_ms(&self) -> Option<u64> {
+        self.by_expiry.first().map(|(at, _)| *at)
+    }
+
+    fn insert(&mut self, topic: &TopicName, entry: Entry) {
+        self.remove(topic.as_str());
+        let topic = topic.compact();
+        self.bytes += entry.record.len() as u64;
+        self.by_expiry
+            .extend(entry.expires_ms.map(|at| (at, topic.clone())));
+        self.by_topic.insert(topic, entry);
+    }
+
+    /// Returns whether the topic had a message.
+    fn remove(&mut self, topic: &str) -> bool {
+        let Some((topic, gone)) = self.by_topic.remove_entry(topic) else {
+            return false;
+        };
+        self.bytes -= gone.record.len() as u64;
+        if let Some(at) = gone.expires_ms {
+            self.by_expiry.remove(&(at, topic));
+        }
+        true
     }
 
     pub(super) const fn bytes(&self) -> u64 {
@@ -168,8 +218,7 @@ impl RetainedMessages {
         let next = self.by_topic.range::<str, _>((from, Bound::Unbounded));
         let (mut topics, mut last) = (Vec::new(), None);
         for (number, (topic, entry)) in (1..=limit).zip(next) {
-            let retained = entry.read();
-            if retained.is_some_and(|it| it.publish.owner.as_deref() == Some(owner)) {
+            if entry.is_of(owner) {
                 topics.push(topic.clone());
             }
             last = (number == limit).then_some(topic);
@@ -190,20 +239,26 @@ impl RetainedMessages {
     }
 
     pub(super) fn load(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
-        let entry = Entry {
+        let mut entry = Entry {
             position: Position(read_u64(&mut value, "position")?),
+            expires_ms: None,
             record: value[..].into(),
         };
         let retained = entry
             .read()
             .ok_or(DecodeError::new("retained message", "not a publish"))?;
-        self.bytes += entry.record.len() as u64;
-        self.by_topic.insert(retained.topic.compact(), entry);
+        entry.expires_ms = retained.publish.expires_ms();
+        self.insert(&retained.topic, entry);
         Ok(())
     }
 }
 
 impl Entry {
+    fn is_of(&self, owner: &str) -> bool {
+        self.read()
+            .is_some_and(|it| it.publish.owner.as_deref() == Some(owner))
+    }
+
     fn read(&self) -> Option<Retained> {
         match Record::decode(&mut Bytes::copy_from_slice(&self.record)) {
             Ok(Record::Publish(publish)) => Some(Retained {

@@ -13,6 +13,7 @@ mod announced;
 mod cohorts;
 mod cursors;
 mod deliveries;
+mod earlier;
 pub(super) mod interest;
 mod lifecycle;
 mod losses;
@@ -39,7 +40,9 @@ use super::events::{Event, Happening};
 use super::stored_session::{SessionSummary, StoredSession};
 use super::table as tables;
 use crate::wire::read_u64;
-use crate::{ClientId, Cursor, DecodeError, Epoch, NodeLife, PartitionId, Position, Stage};
+use crate::{
+    ClientId, Cursor, DecodeError, Epoch, NodeLife, PartitionId, Position, Stage, Version,
+};
 
 /// All Sessions of a partition. Numbers of Sessions, and what is derived from them, are this replica's own; nothing that is answered or
 /// stored depends on them.
@@ -52,6 +55,8 @@ pub(super) struct Sessions {
     /// Those with something in flight.
     inflight: BTreeSet<u32>,
     effects: Vec<Effect>,
+    /// The version of the partition's state when the current command began.
+    version: Version,
     /// Whether what happens to them is told.
     makes_events: bool,
     /// Bytes of the outbox that those take, about.
@@ -127,7 +132,14 @@ impl Sessions {
     }
 
     /// A command is to be applied while the outbox has room for so many bytes.
-    pub(super) const fn make_room(&mut self, bytes: u64, partitions: u16, makes_events: bool) {
+    pub(super) const fn prepare(
+        &mut self,
+        bytes: u64,
+        partitions: u16,
+        makes_events: bool,
+        version: Version,
+    ) {
+        self.version = version;
         self.room = (bytes, partitions as u64);
         self.makes_events = makes_events;
     }
@@ -165,6 +177,7 @@ impl Sessions {
             attached: session.attached(),
             session_expiry_s: session.expiry_s,
             subscriptions: session.subscriptions.iter().map(|it| it.stored()).collect(),
+            earlier: session.earlier_subscriptions(),
             cursors,
             inflight,
             lost: session.lost(),

@@ -18,6 +18,7 @@ mod derived;
 mod group;
 mod order;
 mod row;
+mod too_large;
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -28,6 +29,7 @@ pub use self::derived::Dealt;
 use self::derived::Derived;
 use self::group::Fate;
 pub use self::group::{ShareGroup, ShareMember};
+pub(super) use self::too_large::TooLarge;
 use super::{Changed, GroupDeals, OrderedDeals};
 use crate::record::ShareSession;
 use crate::{ClientId, DecodeError, Epoch, MembershipId, NodeLife, Position, ShareGroupId};
@@ -219,6 +221,7 @@ impl ShareGroups {
             return;
         }
         self.derived.move_member(member, known.at, Some(joining.at));
+        known.packet_bytes_max = None;
         let was_at = known.at.replace(joining.at);
         group.let_go(
             member,

@@ -1,7 +1,9 @@
 //! What the partition of a client tells about its Session.
 
+use std::collections::HashSet;
+
 use bytes::{BufMut, Bytes, BytesMut};
-use magpie_codec::Text;
+use magpie_codec::{QoS, Text};
 
 use crate::record::{put_cursors, put_inflight, read_cursors, read_inflight};
 use crate::wire::{
@@ -21,6 +23,9 @@ pub struct StoredSession {
     pub session_expiry_s: u32,
     /// Ordered by filter.
     pub subscriptions: Vec<StoredSubscription>,
+    /// The options that changed subscriptions had before, oldest first for each filter. Here `since` holds the positions *up to* which they
+    /// applied. Since version 4.
+    pub earlier: Vec<StoredSubscription>,
     /// How far it has got, the progress of its node's cohort included. By partition, ascending; a partition that is missing was not begun.
     pub cursors: Vec<Cursor>,
     /// What is on its way and not done, in the order of the first sending.
@@ -49,6 +54,15 @@ pub struct SessionSummary {
 }
 
 impl StoredSession {
+    /// The subscriptions for which the Session itself queues messages: the unshared ones that have or [had](Self::earlier) QoS 1 or 2.
+    pub fn queueing(&self) -> impl Iterator<Item = &StoredSubscription> {
+        let changed: HashSet<_> = self.earlier.iter().map(|it| &it.filter).collect();
+        self.subscriptions.iter().filter(move |it| {
+            !it.filter.is_shared()
+                && (it.options.qos > QoS::AtMostOnce || changed.contains(&it.filter))
+        })
+    }
+
     /// The bytes, for the way to another node.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -68,6 +82,10 @@ impl StoredSession {
         put_inflight(&mut out, &self.inflight);
         out.put_u64_le(self.lost);
         put_text(&mut out, self.owner.as_deref().unwrap_or_default());
+        if !self.earlier.is_empty() {
+            put_count(&mut out, self.earlier.len());
+            self.earlier.iter().for_each(|it| it.encode(&mut out));
+        }
         out.freeze()
     }
 
@@ -89,6 +107,10 @@ impl StoredSession {
             inflight: read_inflight(buf)?,
             lost: read_u64(buf, "lost messages")?,
             owner: Some(read_text(buf, "owner")?).filter(|owner| !owner.is_empty()),
+            earlier: match buf.is_empty() {
+                true => Vec::new(),
+                false => read_list(buf, "earlier options", StoredSubscription::decode)?,
+            },
         })
     }
 }

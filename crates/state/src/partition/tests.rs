@@ -3,6 +3,7 @@
 mod cohorts;
 mod deliveries;
 mod digest;
+mod earlier;
 mod events;
 mod kept;
 mod keys;
@@ -10,6 +11,7 @@ mod lifecycle;
 mod limits;
 mod model;
 mod received;
+mod refused;
 mod retained;
 mod shares;
 mod streams;
@@ -141,6 +143,13 @@ impl Replica {
             partition: HERE,
             partitions: PARTITIONS,
         });
+        replica
+    }
+
+    /// One that is configured, and of this version.
+    fn of_version(to: Version) -> Self {
+        let mut replica = Self::configured();
+        replica.apply(&PartitionCommand::Raise { to });
         replica
     }
 

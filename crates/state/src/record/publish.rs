@@ -106,6 +106,13 @@ impl Publish {
         encode_publish(&self.head(), &self.message, out);
     }
 
+    /// When the Message Expiry Interval ends, in milliseconds since 1970; `None` if the message has none.
+    #[must_use]
+    pub fn expires_ms(&self) -> Option<u64> {
+        let seconds = self.message.properties.as_ref()?.expiry_interval_s?;
+        Some(self.published_ms.saturating_add(u64::from(seconds) * 1000))
+    }
+
     /// Everything but the message.
     #[must_use]
     pub const fn head(&self) -> PublishHead<'_> {

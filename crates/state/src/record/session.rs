@@ -59,6 +59,14 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
                 last.encode(out);
             }
         }
+        Record::SetExpiry {
+            client,
+            epoch,
+            session_expiry_s,
+        } => {
+            put_head(kind::SET_EXPIRY, client, *epoch, out);
+            out.put_u32_le(*session_expiry_s);
+        }
         Record::Subscribe {
             client,
             epoch,
@@ -160,7 +168,9 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
         | Record::JoinShare { .. }
         | Record::LeaveShare { .. }
         | Record::PartShare { .. }
-        | Record::ShareDone { .. } => unreachable!("encoded elsewhere"),
+        | Record::ShareDone { .. }
+        | Record::ShareTooLarge { .. }
+        | Record::EraseRetained { .. } => unreachable!("encoded elsewhere"),
     }
 }
 
@@ -176,7 +186,8 @@ pub(super) fn decode(kind: u8, buf: &mut Bytes) -> Result<Record, DecodeError> {
         kind::REFUSE => Ok(Record::Refuse {
             life: read_life(buf, "refused stream")?,
         }),
-        kind::SUBSCRIBE
+        kind::SET_EXPIRY
+        | kind::SUBSCRIBE
         | kind::UNSUBSCRIBE
         | kind::SUBSCRIBE_AWAY
         | kind::BIND
@@ -199,6 +210,11 @@ fn decode_of(
     buf: &mut Bytes,
 ) -> Result<Record, DecodeError> {
     Ok(match kind {
+        kind::SET_EXPIRY => Record::SetExpiry {
+            client,
+            epoch,
+            session_expiry_s: read_u32(buf, "session expiry")?,
+        },
         kind::SUBSCRIBE => Record::Subscribe {
             client,
             epoch,

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{Record, kind};
 use crate::wire::{
     put_count, put_text, read_bool, read_client, read_epoch, read_filter, read_list, read_qos,
-    read_u64,
+    read_u32, read_u64,
 };
 use crate::{ClientId, DecodeError, Epoch, MembershipId, Position};
 
@@ -64,6 +64,18 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
                 put_positions(out, positions);
             }
         }
+        Record::ShareTooLarge {
+            member,
+            membership,
+            position,
+            packet_bytes_max,
+        } => {
+            out.put_u8(kind::SHARE_TOO_LARGE);
+            out.put_u64_le(*member);
+            out.put_u64_le(membership.0.0);
+            out.put_u64_le(position.0);
+            out.put_u32_le(*packet_bytes_max);
+        }
         _ => unreachable!("encoded elsewhere"),
     }
 }
@@ -91,6 +103,12 @@ pub(super) fn decode(kind: u8, buf: &mut Bytes) -> Result<Record, DecodeError> {
             done: read_list(buf, "done", |buf| {
                 Ok((read_membership(buf)?, read_positions(buf)?))
             })?,
+        },
+        kind::SHARE_TOO_LARGE => Record::ShareTooLarge {
+            member: read_u64(buf, "share member")?,
+            membership: read_membership(buf)?,
+            position: read_position(buf)?,
+            packet_bytes_max: read_u32(buf, "maximum packet size")?,
         },
         _ => return Err(DecodeError::new("record kind", "unknown")),
     })

@@ -22,6 +22,7 @@ use crate::{
     StoredWill, Version,
 };
 
+mod fourth;
 mod order;
 mod second;
 mod third;
@@ -470,7 +471,7 @@ fn is_unreadable(command: &Bytes) -> bool {
 #[test]
 fn a_record_of_the_next_version_stops_the_replica_whatever_is_around_it() {
     let known = of_record(&records()[2]);
-    for kind in (0..=u8::MAX).filter(|kind| !matches!(kind, 1..=17 | 20..=22)) {
+    for kind in (0..=u8::MAX).filter(|kind| !matches!(kind, 1..=17 | 20..=25)) {
         let mut records = BytesMut::from(&known[..]);
         records.extend_from_slice(&[kind, 0, 0]);
         records.extend_from_slice(&known);
@@ -542,7 +543,7 @@ proptest! {
     /// Whatever a later version puts behind what is known, or makes a kind of.
     #[test]
     fn commands_of_the_next_version_are_told_from_known_ones(
-        kind in prop_oneof![12..=19_u8, 29..=u8::MAX],
+        kind in prop_oneof![12..=19_u8, 30..=u8::MAX],
         more in prop::collection::vec(any::<u8>(), 1..40),
     ) {
         let command = Bytes::from([&[kind], &more[..]].concat());

@@ -47,13 +47,13 @@ impl Sessions {
     }
 
     /// A connection is gone: the next message that waits for its client is told of again, and so is what the client was sent and has not
-    /// acknowledged. Of a node that is lost, nobody knows what that was: whoever came because a message waited may not have it.
-    pub(in super::super) fn wait_anew(&mut self, number: u32, is_node_lost: bool) {
+    /// acknowledged. `may_have_nothing`: the connection's node is lost, or its CONNECT was not accepted. A client that was woken is then woken again.
+    pub(in super::super) fn wait_anew(&mut self, number: u32, may_have_nothing: bool) {
         let makes_events = self.makes_events;
         let session = self.table.at_mut(number);
         let mut inflight = session.inflight().iter();
         let waits = inflight.any(|it| it.stage == Stage::Published && it.share.is_none());
-        let waits = waits || is_node_lost && session.is_announced;
+        let waits = waits || may_have_nothing && session.is_announced;
         session.is_announced = makes_events && waits && session.expiry_s > 0;
         if session.is_announced {
             let (client, user) = (session.client_id(), session.owner());

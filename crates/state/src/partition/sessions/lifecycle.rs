@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use super::super::Changed;
 use super::super::{PartitionLimits, answer};
-use super::session::{Attachment, DelayedWill, NEVER, Session, Will};
+use super::session::{Attachment, DelayedWill, Expiry, NEVER, Session, Will};
 use super::{Effect, Sessions, cursors, key, tables};
 use crate::partition::events::Happening;
-use crate::{ClientId, Departure, Epoch, Inflight, NodeLife, Publish, SessionProgress, StoredWill};
+use crate::{
+    ClientId, Departure, Epoch, Inflight, NodeLife, Publish, SessionProgress, StoredWill, Version,
+};
 
 /// The most Sessions that one tick is about: more wait for the next, so that none takes long. Replicas agree on it.
 const DUE_PER_TICK_MAX: usize = 4096;
@@ -87,6 +89,12 @@ impl Sessions {
             return Err(Unattached::Full);
         }
         changed.insert(key(&new.client.0));
+        let previous = resumed.map(|number| self.table.at(number));
+        let previous = Expiry {
+            interval_s: previous.map_or(0, |it| it.expiry_s),
+            ends_at: previous.map_or(NEVER, |it| it.ends_at),
+        };
+        let previous = (self.version >= Version::FOURTH).then_some(previous);
         let mut displaced = None;
         let number = match (resumed, known) {
             (Some(number), _) => {
@@ -105,7 +113,11 @@ impl Sessions {
             }
         };
         let session = self.table.at_mut(number);
-        session.expiry_s = new.session_expiry_s;
+        // The CONNECT may still be refused, and the client's next attempt may commit before the detach does. So only an accepted connection
+        // lowers the expiry.
+        session.expiry_s = new
+            .session_expiry_s
+            .max(previous.map_or(0, |it| it.interval_s));
         // What nobody owned is the first one's who has a name.
         if session.owner.is_none() {
             let owner = new.owner.filter(|owner| !owner.is_empty());
@@ -121,6 +133,7 @@ impl Sessions {
             is_joined: false,
             will: new.will.map(|will| last_words(new, will)),
             displaced,
+            previous,
         }));
         self.cohorts.count_in(new.holder);
         self.happened(number, Happening::Connected);
@@ -129,6 +142,21 @@ impl Sessions {
             superseded,
             owned,
         })
+    }
+
+    /// An accepted connection sets the Session Expiry Interval of its CONNECT.
+    pub(in super::super) fn set_expiry(
+        &mut self,
+        client: &ClientId,
+        epoch: Epoch,
+        expiry_s: u32,
+        changed: &mut Changed,
+    ) {
+        if let Ok(number) = self.acting(client, epoch) {
+            let session = self.table.at_mut(number);
+            session.expiry_s = session.expiry_s.min(expiry_s);
+            changed.insert(key(&client.0));
+        }
     }
 
     /// Whether other partitions must be told at once when a newer connection comes.
@@ -280,8 +308,14 @@ impl Sessions {
         changed: &mut Changed,
     ) {
         self.happened(number, happening);
-        let attachment = self.table.at_mut(number).attachment.as_mut();
-        let displaced = attachment.and_then(|attachment| attachment.displaced.take());
+        let session = self.table.at_mut(number);
+        let attachment = session.attachment.as_mut();
+        let (displaced, previous) =
+            attachment.map_or((None, None), |it| (it.displaced.take(), it.previous));
+        let restored = previous.filter(|_| departure == Departure::Unused);
+        if let Some(restored) = restored {
+            session.expiry_s = restored.interval_s;
+        }
         // [MQTT-3.1.2-10]: DISCONNECT with reason code 0x00 removes the Will Message.
         let will = self
             .leave(number)
@@ -299,7 +333,10 @@ impl Sessions {
             }),
             (_, will) => will.map(|will| self.delay(will)),
         };
-        self.wait_anew(number, happening == Happening::NodeLost);
+        self.wait_anew(
+            number,
+            happening == Happening::NodeLost || restored.is_some(),
+        );
         let session = self.table.at_mut(number);
         if let Some(delayed) = delayed {
             session.rare.get_or_insert_default().will = Some(delayed);
@@ -316,7 +353,8 @@ impl Sessions {
             return self.timers.set(session, number);
         }
         // [MQTT-3.1.2-23], [MQTT-4.1.0-2], [MQTT-4.1.0-1 v3.1.1], [MQTT-3.1.2-5 v3.1.1]
-        session.ends_at = self.timers.after_s(session.expiry_s);
+        let ends_at = self.timers.after_s(session.expiry_s);
+        session.ends_at = restored.map_or(ends_at, |it| it.ends_at.min(ends_at));
         self.timers.set(session, number);
     }
 
@@ -329,6 +367,7 @@ impl Sessions {
         session.cursors = cursors.into();
         session.prune();
         let Attachment { holder, will, .. } = *session.attachment.take()?;
+        self.forget_earlier(number);
         self.note_inflight(number);
         self.cohorts.count_out(holder);
         will

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::session::{Attachment, DelayedWill, Rare, Session, Subscription, Will};
+use super::session::{Attachment, DelayedWill, Expiry, Rare, Session, Subscription, Will};
 use crate::record::{
     StoredSubscription, put_cursors, put_inflight, put_subscription, read_cursors, read_inflight,
 };
@@ -23,6 +23,9 @@ const OWNED: u8 = 128;
 
 /// Flags behind the last field, if there are any: since version 2.
 const ANNOUNCED: u8 = 1;
+/// Since version 4. The fields of these two follow the flags.
+const PREVIOUS_EXPIRY: u8 = 2;
+const EARLIER_OPTIONS: u8 = 4;
 
 pub(super) fn encode(session: &Session) -> Vec<u8> {
     let mut out = Vec::with_capacity(128);
@@ -68,8 +71,21 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     }
     put_cursors(&mut out, &session.cursors);
     put_inflight(&mut out, session.inflight());
-    if session.is_announced {
-        out.put_u8(ANNOUNCED);
+    let previous = attachment.and_then(|attachment| attachment.previous);
+    let earlier = session.earlier_subscriptions();
+    let more = flag(session.is_announced, ANNOUNCED)
+        | flag(previous.is_some(), PREVIOUS_EXPIRY)
+        | flag(!earlier.is_empty(), EARLIER_OPTIONS);
+    if more != 0 {
+        out.put_u8(more);
+    }
+    if let Some(previous) = previous {
+        out.put_u32_le(previous.interval_s);
+        out.put_u64_le(previous.ends_at);
+    }
+    if !earlier.is_empty() {
+        put_count(&mut out, earlier.len());
+        earlier.iter().for_each(|it| it.encode(&mut out));
     }
     out
 }
@@ -94,6 +110,7 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
                 }),
             },
             displaced: read_delayed(buf, flags & DISPLACED_WILL != 0)?,
+            previous: None,
         }));
     }
     let delayed = read_delayed(buf, flags & DELAYED_WILL != 0)?;
@@ -112,8 +129,7 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
     let mut inflight = read_inflight(buf)?;
     inflight.shrink_to_fit();
     if !buf.is_empty() {
-        session.is_announced = read_flags(buf, "more session flags", ANNOUNCED)? != 0;
-        finish(buf, "session")?;
+        decode_more(&mut session, buf)?;
     }
     if delayed.is_some() || !inflight.is_empty() || lost > 0 {
         session.rare = Some(Box::new(Rare {
@@ -123,6 +139,29 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
         }));
     }
     Ok(session)
+}
+
+/// Reads the fields that versions after the first have added.
+fn decode_more(session: &mut Session, buf: &mut Bytes) -> Result<(), DecodeError> {
+    let known = ANNOUNCED | PREVIOUS_EXPIRY | EARLIER_OPTIONS;
+    let flags = read_flags(buf, "more session flags", known)?;
+    session.is_announced = flags & ANNOUNCED != 0;
+    if flags & PREVIOUS_EXPIRY != 0 {
+        let attachment = session.attachment.as_mut();
+        let attachment = attachment.ok_or(DecodeError::new("previous expiry", "no attachment"))?;
+        attachment.previous = Some(Expiry {
+            interval_s: read_u32(buf, "previous expiry")?,
+            ends_at: read_u64(buf, "previous expiry")?,
+        });
+    }
+    if flags & EARLIER_OPTIONS != 0 {
+        for earlier in read_list(buf, "earlier options", StoredSubscription::decode)? {
+            let at = session.position_of(earlier.filter.as_str());
+            let at = at.map_err(|_| DecodeError::new("earlier options", "no subscription"))?;
+            session.subscriptions[at].earlier.push(&earlier);
+        }
+    }
+    finish(buf, "session")
 }
 
 fn read_delayed(buf: &mut Bytes, is_there: bool) -> Result<Option<DelayedWill>, DecodeError> {

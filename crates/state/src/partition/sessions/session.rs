@@ -5,6 +5,7 @@ use std::sync::Arc;
 use magpie_codec::{SubscriptionOptions, Text, TopicFilter};
 
 use super::cursors;
+use super::earlier::Earlier;
 use crate::record::StoredSubscription;
 use crate::{ClientId, Cursor, Epoch, Inflight, NodeLife, PartitionId, Position};
 
@@ -43,6 +44,17 @@ pub(super) struct Attachment {
     pub(super) will: Option<Will>,
     /// The one before, whose delay ran when this connection came. It is due again if nobody ever used this one.
     pub(super) displaced: Option<DelayedWill>,
+    /// The Session's expiry before this attachment, restored if the CONNECT is refused. Since version 4.
+    pub(super) previous: Option<Expiry>,
+}
+
+/// When a Session ends.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Expiry {
+    /// Session Expiry Interval, seconds. 0 stands for a Session that did not exist.
+    pub(super) interval_s: u32,
+    /// Milliseconds of the partition's clock; [`NEVER`] if the interval was not running.
+    pub(super) ends_at: u64,
 }
 
 /// A Will Message of a connection.
@@ -77,6 +89,7 @@ pub(super) struct Subscription {
     pub(super) options: SubscriptionOptions,
     pub(super) id: Option<u32>,
     pub(super) since: Box<[(PartitionId, Position)]>,
+    pub(super) earlier: Earlier,
 }
 
 impl Session {
@@ -195,6 +208,7 @@ impl Subscription {
             options: stored.options,
             id: stored.id,
             since: stored.since.as_slice().into(),
+            earlier: Earlier::default(),
         }
     }
 
@@ -235,8 +249,11 @@ impl Subscription {
         self.since = all.into();
     }
 
-    /// Whether messages wait for it while nobody is connected: at QoS 0 none does, and those of a share group wait for the group.
+    /// Whether messages are queued for it while its client is offline. At QoS 0 they are only under earlier options, and a share group queues
+    /// its own.
     pub(super) fn holds_messages(&self) -> bool {
-        self.options.qos > magpie_codec::QoS::AtMostOnce && !self.filter.starts_with("$share/")
+        let is_queued =
+            self.options.qos > magpie_codec::QoS::AtMostOnce || !self.earlier.is_empty();
+        is_queued && !self.filter.starts_with("$share/")
     }
 }

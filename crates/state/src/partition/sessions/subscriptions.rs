@@ -5,7 +5,7 @@ use magpie_codec::TopicFilter;
 use super::super::Changed;
 use super::session::Subscription;
 use super::{Sessions, Superseded, key};
-use crate::{ClientId, Epoch, Inflight, StoredSubscription};
+use crate::{ClientId, Epoch, Inflight, StoredSubscription, Version};
 
 impl Sessions {
     pub(in super::super) fn subscribe(
@@ -50,12 +50,20 @@ impl Sessions {
             return;
         }
         changed.insert(key(&session.client));
+        let mut room = match self.version >= Version::FOURTH {
+            true => session.room_for_earlier(),
+            false => 0,
+        };
         let mut all = std::mem::take(&mut session.subscriptions).into_vec();
         for stored in subscriptions {
             let mut new = Subscription::new(stored);
             let at = all.binary_search_by(|it| it.filter.cmp(&new.filter));
+            if let Ok(at) = at {
+                new.earlier = all[at].take_earlier(stored, &mut room);
+            }
             if let Ok(at) = at
                 && (all[at].options.qos > magpie_codec::QoS::AtMostOnce
+                    || !new.earlier.is_empty()
                     || new.options.qos == magpie_codec::QoS::AtMostOnce)
             {
                 // [MQTT-3.8.4-4], [MQTT-3.8.4-3 v3.1.1]: nothing is lost by a replacement. At QoS 0 nothing was waiting.

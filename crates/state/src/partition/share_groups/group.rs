@@ -40,6 +40,8 @@ pub struct ShareMember {
     pub(super) at: Option<ShareMemberId>,
     /// What it has and is not done. Follows from the group's `open`.
     pub(super) has: BTreeSet<Position>,
+    /// The Maximum Packet Size of its latest connection, once that has declined a message. Since version 4.
+    pub(super) packet_bytes_max: Option<u32>,
 }
 
 /// A message that was dealt.
@@ -298,6 +300,7 @@ impl ShareMember {
             session,
             at,
             has: BTreeSet::new(),
+            packet_bytes_max: None,
         }
     }
 
@@ -323,6 +326,12 @@ impl ShareMember {
     #[must_use]
     pub const fn at(&self) -> Option<ShareMemberId> {
         self.at
+    }
+
+    /// Whether its connection has declined a message as too large.
+    #[must_use]
+    pub const fn has_declined(&self) -> bool {
+        self.packet_bytes_max.is_some()
     }
 
     /// How many messages it has that are not done.

@@ -2,6 +2,7 @@
 //! that is behind.
 //!
 //! Since version 3, of a group that keeps order: its round stands behind its filter, and the topic of an open message behind its owner.
+//! Since version 4, a member's row may end with its Maximum Packet Size.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use super::group::{Open, ShareGroup, ShareMember};
 use crate::partition::table;
 use crate::record::{put_session, read_membership, read_position, read_session};
 use crate::wire::{
-    put_life, put_text, read_filter, read_life, read_qos, read_topic, read_u8, read_u64,
+    put_life, put_text, read_filter, read_life, read_qos, read_topic, read_u8, read_u32, read_u64,
 };
 use crate::{DecodeError, MembershipId, Position, ShareGroupId};
 
@@ -95,6 +96,9 @@ pub(super) fn value(groups: &Groups, key: &[u8]) -> Option<Vec<u8>> {
                 put_life(&mut out, at.life);
                 out.put_u64_le(at.member);
             }
+            if let Some(max) = member.packet_bytes_max {
+                out.put_u32_le(max);
+            }
         }
         BEHIND => {
             let order = group.order.as_ref()?;
@@ -149,6 +153,9 @@ pub(super) fn load(
                 }),
             };
             let mut loaded = ShareMember::new(member, qos, session, at);
+            if !value.is_empty() {
+                loaded.packet_bytes_max = Some(read_u32(&mut value, "share member")?);
+            }
             derived.add_member(id, &loaded);
             for (position, open) in &group.open {
                 if open.owner == Some(member) {

@@ -272,3 +272,26 @@ fn what_was_sent_and_not_acknowledged_waits_anew() {
     );
     assert_eq!(told(&mut replica)[1], r#"{"clients":{"phone":null}}"#);
 }
+
+#[test]
+fn a_woken_client_whose_connect_is_not_accepted_is_woken_again() {
+    let mut replica = replica();
+    replica.apply(&PartitionCommand::Raise {
+        to: Version::FOURTH,
+    });
+    let epoch = replica.connect(A1, "phone", false, 60, None).epoch;
+    let chat = subscription("chat/#", QoS::AtLeastOnce, &[(THERE, Position(10))]);
+    replica.send(
+        A1,
+        &[
+            subscribe("phone", epoch, chat),
+            detach("phone", epoch, true),
+        ],
+    );
+    told(&mut replica);
+    let woken = committed(&mut replica, Position(11), false);
+    assert_eq!(woken.len(), 1);
+    let epoch = replica.connect(A1, "phone", false, 60, None).epoch;
+    replica.send(A1, &[refused::unused(epoch)]);
+    assert!(told(&mut replica).contains(&woken[0]));
+}

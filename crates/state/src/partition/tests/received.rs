@@ -126,3 +126,41 @@ fn every_identifier_can_be_in_use() {
     assert!(replica.send(A1, &all).is_plain());
     assert_eq!(replica.send(A1, &all).repeated.len(), 65_535);
 }
+
+fn saying(to: &'static str, payload: &'static [u8]) -> Record {
+    let Record::Publish(mut publish) = exactly_once(Epoch(5), SESSION, 1) else {
+        unreachable!("it is a publish");
+    };
+    let message = Arc::make_mut(&mut publish.message);
+    (message.topic, message.payload) = (topic(to), Bytes::from_static(payload));
+    Record::Publish(publish)
+}
+
+#[test]
+fn another_message_under_an_unreleased_identifier_is_new() {
+    let mut replica = Replica::of_version(Version::FOURTH);
+    for (to, payload) in [("a", b"1"), ("a", b"2"), ("b", b"2"), ("a", b"1")] {
+        assert!(replica.send(A1, &[saying(to, payload)]).is_plain());
+        let first = Position::at(replica.index, 0);
+        let again = replica.send(B1, &[saying(to, payload)]);
+        assert_eq!((again.repeated, again.first), (vec![0], vec![(0, first)]));
+    }
+    replica.send(A1, &[release(SESSION, Some(1))]);
+    let mut tables = replica.checkpoint.keys().map(|key| key[0]);
+    assert!(!tables.any(|it| it == table::RECEIVED_DIGESTS));
+}
+
+#[test]
+fn an_identifier_stored_by_an_older_version_stands_for_any_message() {
+    for older in [Version::FIRST, Version::THIRD] {
+        let mut replica = Replica::of_version(older);
+        replica.send(A1, &[saying("a", b"1")]);
+        assert_eq!(replica.send(A1, &[saying("a", b"2")]).repeated, [0]);
+        replica.apply(&PartitionCommand::Raise {
+            to: Version::FOURTH,
+        });
+        // This moves the row to the newest table.
+        replica.send(A1, &[exactly_once(Epoch(5), SESSION, 2)]);
+        assert_eq!(replica.send(A1, &[saying("a", b"3")]).repeated, [0]);
+    }
+}

@@ -150,3 +150,72 @@ fn the_messages_of_a_user_are_found_piece_by_piece() {
         assert_eq!(all, ["$b", "a", "d"].map(topic), "{limit}");
     }
 }
+
+/// Published at millisecond 1.
+fn expiring(to: &str, seconds: u32) -> Record {
+    let mut publish = retain("-", b"x");
+    let message = Arc::make_mut(&mut publish.message);
+    message.topic = TopicName::try_from(to).unwrap();
+    message.properties.get_or_insert_default().expiry_interval_s = Some(seconds);
+    Record::Publish(publish)
+}
+
+#[test]
+fn expired_messages_leave_state_rows_and_counts() {
+    let mut replica = Replica::of_version(Version::FOURTH);
+    replica.send(A1, &[Record::Publish(retain("stays", b"x"))]);
+    let bytes = replica.state.retained_bytes();
+    replica.send(A1, &["a", "b", "c", "d"].map(|to| expiring(to, 2)));
+    let replaced = [retain("c", b"for ever"), retain("d", b"")].map(Record::Publish);
+    replica.send(A1, &replaced);
+    replica.send(A1, &[expiring("b", 9)]);
+    for (now_ms, left, next_ms) in [
+        (2000, &["a", "b", "c", "stays"][..], Some(2001)),
+        (2001, &["b", "c", "stays"], Some(9001)),
+        (u64::MAX, &["c", "stays"], None),
+    ] {
+        replica.apply(&PartitionCommand::ExpireRetained { now_ms });
+        assert_eq!(matching(&replica, "#"), left);
+        assert_eq!(replica.state.next_retained_expiry_ms(), next_ms);
+        let rows = replica
+            .checkpoint
+            .keys()
+            .filter(|key| key[0] == table::RETAINED);
+        assert_eq!(rows.count(), left.len());
+    }
+    replica.send(A1, &[Record::Publish(retain("c", b""))]);
+    assert_eq!(replica.state.retained_bytes(), bytes);
+}
+
+#[test]
+fn many_expired_messages_are_removed_in_steps() {
+    let mut replica = Replica::of_version(Version::FOURTH);
+    let all = (0..5000).map(|number| expiring(&format!("t/{number}"), 1));
+    replica.send(A1, &all.collect::<Vec<_>>());
+    for left in [5000 - 4096, 0] {
+        replica.apply(&PartitionCommand::ExpireRetained { now_ms: 1001 });
+        assert_eq!(replica.state.retained_count(), left);
+    }
+}
+
+#[test]
+fn erasing_spares_the_newer_message_of_another_user() {
+    let mut replica = Replica::of_version(Version::FOURTH);
+    let of = |to, owner: Option<&'static str>| {
+        Record::Publish(Publish {
+            owner: owner.map(Text::from_static),
+            ..retain(to, b"x")
+        })
+    };
+    replica.send(A1, &["a", "b", "c"].map(|to| of(to, Some("ann"))));
+    replica.send(A1, &[of("b", Some("ben")), of("c", None)]);
+    let erase = |to| Record::EraseRetained {
+        topic: topic(to),
+        owner: Text::from_static("ann"),
+    };
+    assert_eq!(
+        replica.send(B1, &["a", "b", "c"].map(erase)).refused,
+        [1, 2]
+    );
+    assert_eq!(matching(&replica, "#"), ["b", "c"]);
+}

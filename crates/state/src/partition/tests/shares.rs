@@ -2,6 +2,7 @@
 
 mod in_order;
 mod model;
+mod too_large;
 
 use super::*;
 use crate::record::ShareSession;

@@ -1,0 +1,126 @@
+//! The options that a subscription had before it was replaced. Since version 4.
+//!
+//! A queued message is delivered under the options of its time. Without them, a client that lowers a subscription to QoS 0 or sets No Local
+//! and then disconnects would lose the messages that were still queued.
+
+use magpie_codec::{RetainHandling, SubscriptionOptions};
+
+use super::session::{Session, Subscription};
+use super::{Sessions, cursors};
+use crate::{PartitionId, Position, StoredSubscription};
+
+/// The most bytes of earlier options in one Session's row. Further changes apply to queued messages too. Replicas agree on it.
+const BYTES_MAX: usize = 1 << 20;
+
+/// The earlier options of one subscription, oldest first. Almost every subscription has none, so this takes a single pointer.
+#[derive(Debug, Default)]
+#[expect(clippy::box_collection, reason = "a thin pointer")]
+pub(super) struct Earlier(Option<Box<Vec<Period>>>);
+
+#[derive(Debug)]
+struct Period {
+    options: SubscriptionOptions,
+    id: Option<u32>,
+    /// The options applied to messages up to these positions.
+    upto: Box<[(PartitionId, Position)]>,
+}
+
+impl Earlier {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Appends a period in the form of [`StoredSession::earlier`](crate::partition::StoredSession::earlier).
+    pub(super) fn push(&mut self, stored: &StoredSubscription) {
+        self.0.get_or_insert_default().push(Period {
+            options: stored.options,
+            id: stored.id,
+            upto: stored.since.as_slice().into(),
+        });
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Period> {
+        self.0.iter().flat_map(|periods| periods.iter())
+    }
+}
+
+impl Subscription {
+    /// Takes the earlier options for the subscription `new` that replaces this one, with the current ones added if they differ. `room` is what
+    /// the Session has left of [`BYTES_MAX`].
+    pub(super) fn take_earlier(&mut self, new: &StoredSubscription, room: &mut usize) -> Earlier {
+        // Messages queued for a suspended subscription are given up.
+        if !self.holds_messages() || new.qos_at_rest().is_some() {
+            return Earlier::default();
+        }
+        let mut earlier = std::mem::take(&mut self.earlier);
+        // Stored Retain Handling does not affect messages from the log.
+        let plain = |options| SubscriptionOptions {
+            retain_handling: RetainHandling::DoNotSend,
+            ..options
+        };
+        let was = StoredSubscription {
+            options: plain(self.options),
+            id: self.id,
+            ..new.clone()
+        };
+        if (was.options, was.id) != (plain(new.options), new.id)
+            && let Some(left) = room.checked_sub(bytes(&self.filter, &was.since))
+        {
+            *room = left;
+            earlier.push(&was);
+        }
+        earlier
+    }
+}
+
+impl Session {
+    /// The bytes that are left for earlier options.
+    pub(super) fn room_for_earlier(&self) -> usize {
+        let of = |it: &Subscription| -> usize {
+            it.earlier
+                .iter()
+                .map(|period| bytes(&it.filter, &period.upto))
+                .sum()
+        };
+        BYTES_MAX.saturating_sub(self.subscriptions.iter().map(of).sum())
+    }
+
+    /// All earlier options, in the form of [`StoredSession::earlier`](crate::partition::StoredSession::earlier).
+    pub(super) fn earlier_subscriptions(&self) -> Vec<StoredSubscription> {
+        let all = self.subscriptions.iter().flat_map(|it| {
+            it.earlier.iter().map(|period| StoredSubscription {
+                filter: it.topic_filter(),
+                options: period.options,
+                id: period.id,
+                since: period.upto.to_vec(),
+            })
+        });
+        all.collect()
+    }
+}
+
+impl Sessions {
+    /// Forgets the earlier options that no queued message needs, by the Session's own cursors.
+    pub(super) fn forget_earlier(&mut self, number: u32) {
+        let session = self.table.at_mut(number);
+        for subscription in &mut session.subscriptions {
+            let Some(mut periods) = subscription.earlier.0.take() else {
+                continue;
+            };
+            let is_unread = |(partition, upto): &(PartitionId, Position)| {
+                let since = subscription.since(*partition).unwrap_or(*upto);
+                *upto > since.max(cursors::floor(&session.cursors, *partition))
+            };
+            periods.retain(|period| period.upto.iter().any(is_unread));
+            subscription.earlier.0 = Some(periods).filter(|it| !it.is_empty());
+            if !subscription.holds_messages() {
+                self.interest.remove(&subscription.topic_filter(), number);
+            }
+        }
+    }
+}
+
+/// An upper bound of what a period takes in a row.
+const fn bytes(filter: &str, upto: &[(PartitionId, Position)]) -> usize {
+    64 + filter.len() + 10 * upto.len()
+}

@@ -1,0 +1,137 @@
+//! What version 4 has added.
+
+use super::*;
+
+/// As [`FIRST`], followed by the rows that have a new layout.
+const FOURTH: &str = include_str!("../4.txt");
+
+fn commands() -> Vec<PartitionCommand> {
+    let records = [
+        Record::SetExpiry {
+            client: phone(),
+            epoch: EPOCH,
+            session_expiry_s: 60,
+        },
+        Record::ShareTooLarge {
+            member: 5,
+            membership: MEMBERSHIP,
+            position: PLACE.1,
+            packet_bytes_max: 200,
+        },
+        Record::EraseRetained {
+            topic: TopicName::from_static("chat/g/42"),
+            owner: Text::from_static("ann"),
+        },
+    ];
+    let batches = records.map(|record| PartitionCommand::Append(batch(&[record])));
+    let expire = PartitionCommand::ExpireRetained {
+        now_ms: 1_700_000_000_123,
+    };
+    batches.into_iter().chain([expire]).collect()
+}
+
+/// A state with an unreleased QoS 2 message, an attached Session with a changed subscription, and a member that has declined a message.
+fn state() -> PartitionState {
+    let mut state = PartitionState::default();
+    state.apply(
+        1,
+        &PartitionCommand::Raise {
+            to: Version::FOURTH,
+        }
+        .encode(),
+    );
+    let subscribe = |qos, since| Record::Subscribe {
+        client: phone(),
+        epoch: Epoch::at(2, 1),
+        subscriptions: vec![StoredSubscription {
+            filter: TopicFilter::from_static("chat/g/42"),
+            options: SubscriptionOptions {
+                qos,
+                retain_handling: RetainHandling::DoNotSend,
+                ..SubscriptionOptions::default()
+            },
+            id: None,
+            since: vec![(PLACE.0, Position(since))],
+        }],
+    };
+    let first = [
+        Record::JoinShare {
+            filter: TopicFilter::from_static("$share/g/#"),
+            member: 5,
+            qos: QoS::AtLeastOnce,
+            session: None,
+            in_order: false,
+        },
+        Record::Attach {
+            client: phone(),
+            clean_start: false,
+            session_expiry_s: 60,
+            will: None,
+            owner: None,
+        },
+        subscribe(QoS::AtLeastOnce, 1),
+        subscribe(QoS::AtMostOnce, 2),
+        publish(QoS::ExactlyOnce, true),
+    ];
+    let append = |seq, records: &[Record]| {
+        PartitionCommand::Append(Append {
+            seq,
+            ..batch(records)
+        })
+        .encode()
+    };
+    state.apply(2, &append(1, &first));
+    let (joined, position) = (Position::at(2, 0), Position::at(2, 4));
+    let deals = vec![GroupDeals {
+        group: ShareGroupId(joined),
+        upto: position,
+        deals: vec![Deal {
+            position,
+            member: MembershipId(joined),
+            qos: QoS::AtLeastOnce,
+        }],
+    }];
+    state.apply(3, &PartitionCommand::Deal { deals }.encode());
+    let declined = Record::ShareTooLarge {
+        member: 5,
+        membership: MembershipId(joined),
+        position,
+        packet_bytes_max: 200,
+    };
+    state.apply(4, &append(2, &[declined]));
+    state
+}
+
+/// To print the file: `MAGPIE_PRINT=1 cargo test -p magpie-state what_version_4`.
+#[test]
+fn what_version_4_writes_is_read_and_written_as_ever() {
+    let mut lines = Vec::new();
+    for command in commands() {
+        let bytes = command.encode();
+        assert_eq!(PartitionCommand::decode(&bytes), Ok(command));
+        lines.push(hex("partition", &bytes));
+    }
+    let mut rows = state().rows();
+    rows.retain(|row| b"adg".contains(&row.key[0]));
+    rows.sort_by(|a, b| a.key.cmp(&b.key));
+    for row in rows {
+        let value = row
+            .value
+            .and_then(|value| value.bytes())
+            .expect("not a message");
+        lines.extend([hex("key", &row.key), hex("value", &value)]);
+    }
+    if std::env::var_os("MAGPIE_PRINT").is_some() {
+        lines.iter().for_each(|line| println!("{line}"));
+    }
+    assert_eq!(lines, FOURTH.lines().collect::<Vec<_>>());
+}
+
+#[test]
+fn each_of_them_brings_a_state_to_version_4() {
+    for command in commands() {
+        let mut state = PartitionState::default();
+        state.apply(1, &command.encode());
+        assert_eq!(state.version(), Version::FOURTH, "{command:?}");
+    }
+}
