@@ -285,17 +285,21 @@ async fn a_share_name_behind_a_share_name_is_none() {
     assert_eq!(worker.next_payloads(2).await, ["theirs", "theirs"]);
 }
 
-#[tokio::test]
-async fn a_message_too_large_for_one_member_goes_to_another() {
-    let node = TestNode::start().await;
-    let mut writer = TestClient::connect(node.address, "writer").await;
+async fn taking_200_bytes(node: &TestNode) -> TestClient {
     let small = Greeting {
         change: |connect| {
             connect.properties.as_mut().unwrap().maximum_packet_size = NonZeroU32::new(200)
         },
         ..Greeting::durable()
     };
-    let (mut small, _) = TestClient::greet(node.address, "small", small).await;
+    TestClient::greet(node.address, "small", small).await.0
+}
+
+#[tokio::test]
+async fn a_message_too_large_for_one_member_goes_to_another() {
+    let node = TestNode::start().await;
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    let mut small = taking_200_bytes(&node).await;
     let mut large = TestClient::connect(node.address, "large").await;
     let all: Vec<_> = (0..6).map(|number| format!("{number:0300}")).collect();
     let qos0 = QoS::AtMostOnce;
@@ -313,4 +317,33 @@ async fn a_message_too_large_for_one_member_goes_to_another() {
     publish(&mut writer, QOS1, 0..2).await;
     let both = [small.next().await, large.next().await];
     assert_eq!(numbers(both.iter().map(text).collect()), [0, 1]);
+}
+
+#[tokio::test]
+async fn declined_messages_do_not_pile_up_at_a_slow_member() {
+    let node = TestNode::start_limited(|cluster| cluster.share_window = 2, |_| {}).await;
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    let mut small = taking_200_bytes(&node).await;
+    small.subscribe(JOBS, QOS1).await;
+    let mut slow = TestClient::connect(node.address, "slow").await;
+    slow.subscribe(JOBS, QOS1).await;
+    for number in 0..20 {
+        writer
+            .publish("jobs/1", QOS1, format!("{number:0300}"))
+            .await;
+    }
+    let mut open = Vec::new();
+    let pause = std::time::Duration::from_secs(1);
+    while let Ok(publish) = tokio::time::timeout(pause, slow.next_unacknowledged()).await {
+        open.push(publish);
+    }
+    // Twice its window, and what the other member had when it reached that.
+    assert!(open.len() <= 6, "{}", open.len());
+    for publish in &open {
+        slow.send(&Packet::PubAck(ack(publish.packet_id.unwrap())))
+            .await;
+    }
+    let mut came = slow.next_payloads(20 - open.len()).await;
+    came.extend(open.iter().map(text));
+    assert_eq!(numbers(came), (0..20).collect::<Vec<_>>());
 }
