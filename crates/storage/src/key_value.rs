@@ -132,6 +132,14 @@ impl Batch {
         })
     }
 
+    /// The bytes of its keys and values.
+    fn bytes(&self) -> usize {
+        let bytes = |(key, value): &(Bytes, Option<Bytes>)| {
+            key.len() + value.as_ref().map_or(0, Bytes::len)
+        };
+        self.changes.iter().map(bytes).sum()
+    }
+
     fn check(&self) -> Result<(), Error> {
         let longest = self.changes.iter().filter_map(|(_, v)| v.as_ref());
         let longest = longest.map(Bytes::len).max().unwrap_or(0);

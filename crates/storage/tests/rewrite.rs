@@ -143,6 +143,31 @@ fn changes_during_rewrites_are_kept() {
 }
 
 #[test]
+fn a_rewrite_ends_although_a_writer_appends_without_pause() {
+    let home = tempfile::tempdir().unwrap();
+    let store = open(home.path());
+    let tree = store.tree("rows").unwrap();
+    let append = |number: u64| {
+        let mut batch = Batch::default();
+        for key in number * 100..(number + 1) * 100 {
+            batch.put(key.to_be_bytes().to_vec(), vec![7; 10_000]);
+        }
+        tree.apply(batch).unwrap();
+    };
+    (0..8).for_each(append);
+    let mut count = 8;
+    thread::scope(|scope| {
+        let rewrite = scope.spawn(|| store.rewrite().unwrap());
+        while !rewrite.is_finished() && count < 200 {
+            append(count);
+            count += 1;
+        }
+    });
+    assert!(count < 200, "the rewrite ended only after the writer");
+    assert_eq!(rows(&store, "rows").len() as u64, count * 100);
+}
+
+#[test]
 fn a_crash_at_any_step_of_the_swap_leaves_the_data() {
     // The directory that has the data, and one that must not be opened.
     for (whole, damaged) in [("db", "db.new"), ("db.old", "db.new"), ("db", "db.old")] {

@@ -56,6 +56,13 @@ enum Change {
 }
 
 impl Change {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Apply(_, batch) => batch.bytes(),
+            Self::Drop(_) => 0,
+        }
+    }
+
     fn make(&self, database: &Database) -> Result<(), Error> {
         match self {
             Self::Apply(name, batch) => database.apply(name, batch),
@@ -74,6 +81,7 @@ impl SledStore {
         let directories = Directories::of(dir.as_ref())?;
         directories.recover()?;
         let database = Database::open(&directories.current, cache_bytes)?;
+        directories.clean_up()?;
         let shared = Arc::new(Shared {
             directories,
             cache_bytes,

@@ -4,7 +4,7 @@
 //! crash, or a release that does not count, makes it inexact until the next rewrite.
 
 use std::collections::BTreeMap;
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 use std::thread;
@@ -61,6 +61,10 @@ impl Database {
         let trees = counted_trees(&db).map_err(|error| failed(error, &path))?;
         let file = OpenOptions::new().read(true).write(true).open(&path);
         let file = file.map_err(Error::io("open", &path))?;
+        // sled never syncs this file.
+        let conf = dir.join("conf");
+        let synced = File::open(&conf).and_then(|conf| conf.sync_all());
+        synced.map_err(Error::io("sync", &conf))?;
         for dir in [Some(dir), dir.parent()].into_iter().flatten() {
             RealDisk.sync_dir(dir).map_err(Error::io("sync", dir))?;
         }

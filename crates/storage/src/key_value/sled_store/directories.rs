@@ -11,6 +11,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::disk::{Disk as _, RealDisk};
@@ -35,14 +36,32 @@ impl Directories {
         })
     }
 
-    /// Leaves only the current directory, with all data, whatever step a rewrite has ended in.
+    /// Undoes a swap that ended between its renames. Fails if a release that knows no rewrites has put a new store there since.
     pub(super) fn recover(&self) -> Result<(), Error> {
         if exists(&self.old)? && exists(&self.new)? {
-            self.remove(&self.current)?;
             self.rename(&self.old, &self.current)?;
         }
+        Ok(())
+    }
+
+    /// Removes the other two directories. Call it only while the current one is open.
+    pub(super) fn clean_up(&self) -> Result<(), Error> {
         self.remove(&self.old)?;
         self.remove(&self.new)
+    }
+
+    /// Fails if the current directory is a mount point, which cannot be renamed.
+    pub(super) fn check_movable(&self) -> Result<(), Error> {
+        let device = |dir| {
+            fs::metadata(dir)
+                .map(|it| it.dev())
+                .map_err(Error::io("look at", dir))
+        };
+        if device(self.current.as_path())? == device(self.parent())? {
+            return Ok(());
+        }
+        let why = "it is a mount point; mount the disk elsewhere, and link to a directory on it";
+        Err(Error::io("rewrite", &self.current)(io::Error::other(why)))
     }
 
     /// Puts the copy in the place of the original.
@@ -56,10 +75,7 @@ impl Directories {
         if !exists(&self.new)? {
             self.rename(&self.current, &self.new)?;
         }
-        if exists(&self.old)? {
-            self.rename(&self.old, &self.current)?;
-        }
-        Ok(())
+        self.recover()
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), Error> {
@@ -76,8 +92,12 @@ impl Directories {
     }
 
     fn sync(&self) -> Result<(), Error> {
-        let parent = self.current.parent().unwrap_or(&self.current);
-        RealDisk.sync_dir(parent).map_err(Error::io("sync", parent))
+        let synced = RealDisk.sync_dir(self.parent());
+        synced.map_err(Error::io("sync", self.parent()))
+    }
+
+    fn parent(&self) -> &Path {
+        self.current.parent().unwrap_or(&self.current)
     }
 }
 

@@ -1,11 +1,12 @@
 //! Reclaims disk space: copies the live rows into a new database, which then replaces the old one.
 //!
 //! The original serves all reads and takes all changes until the end. Each change is also queued for the copy, and replayed there after any
-//! rows that were read before it. So the copy ends up with the last value of every key. Changes wait only while that queue is full, and
+//! rows that were read before it. So the copy ends up with the last value of every key. Changes wait while that queue is full, and
 //! during the swap; reads wait only during the swap.
 
 use std::io;
 use std::ops::Bound;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -31,7 +32,10 @@ const LEFT_BYTES: u64 = 96 << 20;
 /// Rows are copied in batches of about this size.
 const BATCH_BYTES: usize = 1 << 20;
 /// Changes that wait for the copy.
-const QUEUED_MAX: usize = 64;
+const QUEUED_MAX: usize = 4;
+/// The copying gets this many bytes ahead for each byte that is replayed. That slows busy writers down, who would otherwise fill the copy with
+/// garbage, or keep it from ever being complete.
+const COPIED_PER_REPLAYED: usize = 4;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// After a failure, the next attempt waits this long, and ten times as long as the failed one took.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
@@ -40,14 +44,16 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 pub(super) fn whenever_due(shared: &Shared) {
     // The bytes by which the last copy was larger than expected. Without this, such a copy would be due again at once.
     let mut excess = 0;
-    let mut not_before = Instant::now();
+    // After a failure, which may have left a directory behind.
+    let mut retry_at = None;
     while !shared.is_closing.load(Ordering::Acquire) {
         let (file_bytes, live_bytes) = measure(shared);
         let began = Instant::now();
         let limit = SLACK_BYTES + LIVE_FACTOR * live_bytes + excess.min(LIVE_FACTOR * live_bytes);
-        if file_bytes > limit && began >= not_before {
+        if retry_at.map_or(file_bytes > limit, |at| began >= at) {
             match run(shared) {
                 Ok(()) => {
+                    retry_at = None;
                     let (now_bytes, live_bytes) = measure(shared);
                     excess = now_bytes.saturating_sub(COPY_FACTOR * live_bytes);
                     let took_ms = began.elapsed().as_millis();
@@ -57,7 +63,7 @@ pub(super) fn whenever_due(shared: &Shared) {
                 Err(error) => {
                     tracing::warn!(%error, file_bytes, live_bytes, "the store could not be rewritten, and keeps its size until a later attempt");
                     shared.usage.lock().rewrites_failed += 1;
-                    not_before = Instant::now() + RETRY_AFTER + began.elapsed() * 10;
+                    retry_at = Some(Instant::now() + RETRY_AFTER + began.elapsed() * 10);
                 }
             }
         }
@@ -78,15 +84,21 @@ fn measure(shared: &Shared) -> (u64, u64) {
 /// Rewrites the store once.
 pub(super) fn run(shared: &Shared) -> Result<(), Error> {
     let _rewriting = shared.rewriting.lock();
-    shared.directories.recover()?;
+    clean_up(shared)?;
+    shared.directories.check_movable()?;
     check_space(shared, COPY_FACTOR * shared.database().live_bytes())?;
     let (to_copy, changes) = sync_channel(QUEUED_MAX);
     let rewritten = Rewrite { shared, changes }.run(to_copy);
-    // This removes the original, or the copy after a failure.
-    let removed = shared.directories.recover();
-    rewritten.and(removed)?;
+    rewritten.and(clean_up(shared))?;
     shared.usage.lock().rewrites += 1;
     Ok(())
+}
+
+/// Removes the original, or the copy after a failure.
+fn clean_up(shared: &Shared) -> Result<(), Error> {
+    // This fails after a swap that could not be undone. The original must stay then.
+    shared.database().room.sync()?;
+    shared.directories.clean_up()
 }
 
 /// Fails unless the disk can take `bytes` more.
@@ -117,34 +129,23 @@ impl<'a> Rewrite<'a> {
             ..
         } = self.shared;
         // The copy is written and hardly read.
-        let open_copy = || Database::open(&directories.new, cache_bytes / 8);
-        let copy = open_copy()?;
+        let copy_cache_bytes = cache_bytes / 8;
+        let copy = Database::open(&directories.new, copy_cache_bytes)?;
         *self.hold_changes(&copy)? = Some(to_copy);
         let original = self.shared.database();
         for name in original.tree_names() {
             self.copy_tree(&original, &name, &copy)?;
         }
-        copy.flush()?;
-        drop(copy);
         // sled reads the whole file when it opens one for the first time. Reads continue during this opening, and not during the next.
-        let copy = open_copy()?;
+        let copy = Closed::new(copy)?.open(&directories.new, copy_cache_bytes)?;
         let mut changing = self.hold_changes(&copy)?;
         *changing = None;
-        copy.flush()?;
-        let content = (copy.tree_names(), copy.live_bytes());
         // sled keeps the path that it was opened with.
-        drop(copy);
+        let copy = Closed::new(copy)?;
 
         let mut current = self.shared.database.write();
-        let swapped = directories.swap().and_then(|()| {
-            let copy = Database::open(&directories.current, *cache_bytes)?;
-            if (copy.tree_names(), copy.live_bytes()) != content {
-                let reason = "the copy opens with other content than was written".into();
-                return Err(Error::KeyValue { reason });
-            }
-            Ok(copy)
-        });
-        match swapped {
+        let swapped = directories.swap();
+        match swapped.and_then(|()| copy.open(&directories.current, *cache_bytes)) {
             Ok(copy) => *current = Arc::new(copy),
             Err(error) => {
                 if let Err(error) = directories.swap_back() {
@@ -157,42 +158,46 @@ impl<'a> Rewrite<'a> {
         Ok(())
     }
 
+    /// If the tree is dropped meanwhile, the drop is in the queue. So is every row behind the one that is last now.
     fn copy_tree(&self, original: &Database, name: &str, copy: &Database) -> Result<(), Error> {
+        let Some(tree) = original.tree(name) else {
+            return Ok(());
+        };
+        let read = |row: sled::Result<Option<(sled::IVec, sled::IVec)>>| match row {
+            Err(sled::Error::CollectionNotFound(_)) => Ok(None),
+            row => row.map_err(|error| original.failed(error)),
+        };
+        copy.apply(name, &Batch::default())?;
+        let Some((last, _)) = read(tree.last())? else {
+            return Ok(());
+        };
         let mut after = Bound::Unbounded;
-        // A tree that is dropped meanwhile has its drop in the queue. If it is created again, so are all its rows.
-        while let Some(tree) = original.tree(name) {
-            let mut batch = Batch::default();
-            let mut bytes = 0;
-            for row in tree.range((after.clone(), Bound::Unbounded)) {
-                let (key, value) = match row {
-                    Ok(row) => row,
-                    Err(sled::Error::CollectionNotFound(_)) => return Ok(()),
-                    Err(error) => return Err(original.failed(error)),
-                };
+        // The bytes that the copying is ahead of the replay.
+        let mut ahead = 0_isize;
+        loop {
+            let mut rows = tree.range((after.clone(), Bound::Included(last.clone())));
+            let (mut batch, mut bytes) = (Batch::default(), 0);
+            while bytes < BATCH_BYTES
+                && batch.len() < Batch::KEYS_MAX
+                && let Some((key, value)) = read(rows.next().transpose())?
+            {
                 bytes += key.len() + value.len();
                 after = Bound::Excluded(key.clone());
                 batch.put(Bytes::from_owner(key), Bytes::from_owner(value));
-                if bytes >= BATCH_BYTES || batch.len() == Batch::KEYS_MAX {
-                    break;
-                }
             }
-            check_space(self.shared, 0)?;
-            copy.apply(name, &batch)?;
-            self.replay(copy)?;
             if batch.is_empty() {
-                break;
+                return Ok(());
+            }
+            self.check()?;
+            copy.apply(name, &batch)?;
+            ahead = ahead.saturating_add_unsigned(bytes);
+            while ahead > 0
+                && let Ok(change) = self.changes.try_recv()
+            {
+                ahead = ahead.saturating_sub_unsigned(COPIED_PER_REPLAYED * change.bytes());
+                change.make(copy)?;
             }
         }
-        Ok(())
-    }
-
-    /// Makes the queued changes in the copy: at most one queue's worth, so that busy writers cannot stall the copying.
-    fn replay(&self, copy: &Database) -> Result<(), Error> {
-        if self.shared.is_closing.load(Ordering::Acquire) {
-            return Err(Error::Closed);
-        }
-        let mut queued = self.changes.try_iter().take(QUEUED_MAX);
-        queued.try_for_each(|change| change.make(copy))
     }
 
     /// Takes the lock that changes need, and leaves none in the queue. Its holder may be waiting for the queue or for disk space.
@@ -201,12 +206,43 @@ impl<'a> Rewrite<'a> {
         copy: &Database,
     ) -> Result<MutexGuard<'a, Option<SyncSender<Change>>>, Error> {
         loop {
-            let held = self.shared.changing.try_lock_for(Duration::from_millis(50));
-            self.replay(copy)?;
-            match held {
-                Some(held) => return Ok(held),
-                None => check_space(self.shared, 0)?,
-            }
+            self.check()?;
+            let Some(held) = self.shared.changing.try_lock_for(Duration::from_millis(50)) else {
+                // One free slot lets the holder finish.
+                self.changes.try_recv().map_or(Ok(()), |it| it.make(copy))?;
+                continue;
+            };
+            self.changes.try_iter().try_for_each(|it| it.make(copy))?;
+            return Ok(held);
         }
+    }
+
+    /// Fails if the rewrite has to end early.
+    fn check(&self) -> Result<(), Error> {
+        if self.shared.is_closing.load(Ordering::Acquire) {
+            return Err(Error::Closed);
+        }
+        check_space(self.shared, 0)
+    }
+}
+
+/// A copy that is durable and closed: its trees and live bytes.
+#[derive(PartialEq)]
+struct Closed(Vec<String>, u64);
+
+impl Closed {
+    fn new(copy: Database) -> Result<Self, Error> {
+        copy.flush()?;
+        Ok(Self(copy.tree_names(), copy.live_bytes()))
+    }
+
+    /// sled takes a part of its file that it cannot read for the end. The counts are written last, so they show that.
+    fn open(self, dir: &Path, cache_bytes: u64) -> Result<Database, Error> {
+        let copy = Database::open(dir, cache_bytes)?;
+        if Self(copy.tree_names(), copy.live_bytes()) != self {
+            let reason = "the copy opens with other content than was written".into();
+            return Err(Error::KeyValue { reason });
+        }
+        Ok(copy)
     }
 }
