@@ -57,8 +57,8 @@ impl Cluster {
 
 /// Events that wait for the broker.
 const EVENTS: usize = 256;
-/// Memory for the store of applied state.
-const STORE_CACHE_BYTES: u64 = 32 << 20;
+/// The page cache of the store of applied state. sled counts a page by its size on disk, and takes two to three times that.
+const STORE_CACHE_BYTES: u64 = 16 << 20;
 
 /// How often the node tries to take back the room for small files, if it was needed.
 const KEEP_RESERVE_EVERY: Duration = Duration::from_secs(60);

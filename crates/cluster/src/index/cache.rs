@@ -1,6 +1,7 @@
 //! Commands that were read from disk lately: sessions that come back at the same time read the same ones.
 
 use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hashbrown::HashMap;
@@ -8,6 +9,8 @@ use parking_lot::Mutex;
 
 /// Commands kept, in bytes.
 const CACHE_BYTES: usize = 8 << 20;
+/// An older command goes when the next one comes.
+const CACHED_FOR: Duration = Duration::from_secs(2);
 
 /// Commands by log index; the oldest to come is the first to go.
 #[derive(Default)]
@@ -18,7 +21,7 @@ pub(super) struct Cache {
 #[derive(Default)]
 struct CachedCommands {
     commands: HashMap<u64, Bytes, foldhash::fast::RandomState>,
-    order: VecDeque<u64>,
+    order: VecDeque<(u64, Instant)>,
     bytes: usize,
 }
 
@@ -34,16 +37,17 @@ impl Cache {
         }
         // A copy: the command is a slice of all that was read at once.
         let command = Bytes::copy_from_slice(command);
+        let now = Instant::now();
         inner.bytes += command.len();
         if let Some(before) = inner.commands.insert(index, command) {
             inner.bytes -= before.len();
         } else {
-            inner.order.push_back(index);
+            inner.order.push_back((index, now));
         }
-        while inner.bytes > CACHE_BYTES {
-            let Some(oldest) = inner.order.pop_front() else {
-                break;
-            };
+        while let Some(&(oldest, since)) = inner.order.front()
+            && (inner.bytes > CACHE_BYTES || now - since > CACHED_FOR)
+        {
+            inner.order.pop_front();
             if let Some(gone) = inner.commands.remove(&oldest) {
                 inner.bytes -= gone.len();
             }

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use magpie_state::partition::{AppendAnswer, PartitionAnswer, PartitionState};
@@ -15,6 +16,9 @@ use crate::raft::Observer;
 
 /// Bytes of commands that a feed keeps; a reader that is further behind reads the log.
 const FEED_BYTES: usize = 8 << 20;
+/// It keeps entries that are older than this only up to [`FEED_BYTES_ALWAYS`], so that its memory follows the load.
+const FED_FOR: Duration = Duration::from_secs(5);
+const FEED_BYTES_ALWAYS: usize = 512 << 10;
 /// An entry counts at least so much.
 const ENTRY_BYTES_MIN: usize = 256;
 
@@ -30,6 +34,8 @@ pub(crate) struct Feed {
 #[derive(Default)]
 struct Ring {
     entries: VecDeque<Entry>,
+    /// When each of them was applied.
+    applied_at: VecDeque<Instant>,
     bytes: usize,
     /// The ring has every applied entry with messages from this index on. 0: nothing was applied since the replica started.
     complete_from: u64,
@@ -190,9 +196,15 @@ impl Feed {
 
 impl Ring {
     fn push(&mut self, entry: Entry) {
+        let now = Instant::now();
         self.bytes += weight(&entry);
         self.entries.push_back(entry);
-        while self.bytes > FEED_BYTES && self.entries.len() > 1 {
+        self.applied_at.push_back(now);
+        while self.entries.len() > 1
+            && (self.bytes > FEED_BYTES
+                || (self.bytes > FEED_BYTES_ALWAYS && now - self.applied_at[0] > FED_FOR))
+        {
+            self.applied_at.pop_front();
             if let Some(oldest) = self.entries.pop_front() {
                 self.bytes -= weight(&oldest);
                 self.complete_from = oldest.index + 1;

@@ -26,6 +26,10 @@ const RESERVE_FRACTION: u32 = 16;
 /// What an entry costs in memory beside its payload: its place in a queue that may be half empty, the head of its allocation, the room
 /// that its maker left in it, and the counter that its readers share.
 pub(super) const CACHED_ENTRY_BYTES: usize = 2 * size_of::<bytes::Bytes>() + 128;
+/// The cache keeps older entries only up to [`CACHED_BYTES_ALWAYS`]. Replicas and tails have read them by then, and a moderate load should not
+/// take the memory that a heavy one needs.
+const CACHED_FOR: Duration = Duration::from_secs(5);
+const CACHED_BYTES_ALWAYS: usize = 4 << 20;
 const WAIT_FOR_ROOM: Duration = Duration::from_millis(50);
 
 pub(super) struct Committer {
@@ -49,6 +53,7 @@ struct Cached {
     group: Arc<GroupCell>,
     upto: u64,
     bytes: usize,
+    since: Instant,
 }
 
 impl Committer {
@@ -456,14 +461,16 @@ impl Committer {
             group: group.clone(),
             upto,
             bytes,
+            since: Instant::now(),
         });
     }
 
     fn forget_oldest(&mut self) {
-        while self.cached_bytes > self.shared.options.cache_bytes {
-            let Some(oldest) = self.cached.pop_front() else {
-                break;
-            };
+        let now = Instant::now();
+        while let Some(oldest) = self.cached.pop_front_if(|oldest| {
+            self.cached_bytes > self.shared.options.cache_bytes
+                || (self.cached_bytes > CACHED_BYTES_ALWAYS && now - oldest.since > CACHED_FOR)
+        }) {
             self.cached_bytes -= oldest.bytes;
             oldest.group.lock().forget_recent(oldest.upto);
         }
