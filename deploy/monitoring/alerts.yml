@@ -41,6 +41,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full: it refuses QoS 1 and 2"
+      - alert: MagpieStoreNotRewritten
+        expr: increase(magpie_store_rewrites_failed_total[1h]) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot rewrite its store, which keeps growing: its log says why"
       - alert: MagpieMessagesLost
         expr: >-
           sum by (job, partition) (increase(magpie_messages_lost_total{limit="room"}[10m])) > 0

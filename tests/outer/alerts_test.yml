@@ -146,3 +146,15 @@ tests:
         exp_alerts:
           - exp_labels: {job: magpie, severity: warning}
             exp_annotations: {summary: "A node of magpie uses outdated users, rules or bans"}
+
+  - name: one rewrite of the store fails on a, and every one on b
+    interval: 1m
+    input_series:
+      - {series: 'magpie_store_rewrites_failed_total{job="magpie",instance="a"}', values: '0x5 1x60'}
+      - {series: 'magpie_store_rewrites_failed_total{job="magpie",instance="b"}', values: '0+1x65'}
+    alert_rule_test:
+      - eval_time: 60m
+        alertname: MagpieStoreNotRewritten
+        exp_alerts:
+          - exp_labels: {job: magpie, instance: b, severity: warning}
+            exp_annotations: {summary: "b cannot rewrite its store, which keeps growing: its log says why"}
