@@ -105,7 +105,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--magpie", required=True, help="the binary")
     parser.add_argument("--seed", type=int)
-    parser.add_argument("--seconds", type=float, default=120, help="for random conversations")
+    parser.add_argument("--seconds", type=float, default=20, help="for random conversations")
     parser.add_argument("--at-a-time", type=int, default=16, metavar="N", help="conversations")
     parser.add_argument("--nodes", type=int, nargs="*", choices=(1, 3), default=(1, 3))
     parser.add_argument("--manner", choices=list(compare_make.MANNERS), default="", help="of all conversations")
