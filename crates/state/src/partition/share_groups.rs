@@ -143,9 +143,13 @@ impl ShareGroups {
         &mut self,
         place: Position,
         filter: &TopicFilter,
-        joining: Joining,
+        mut joining: Joining,
         changed: &mut Changed,
     ) {
+        if let Some(session) = &mut joining.session {
+            // A slice of the command would pin the whole batch.
+            session.client = ClientId(session.client.0.compact());
+        }
         self.generation += 1;
         let founded = ShareGroupId(place);
         let id = *self

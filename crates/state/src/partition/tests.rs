@@ -191,6 +191,10 @@ impl Replica {
             "answers survive the way back"
         );
         assert_eq!(twin.apply(self.index, &command), answer);
+        assert!(
+            command.is_unique(),
+            "the state keeps a slice of the command, which pins its whole buffer"
+        );
         let rows = sorted(self.state.rows());
         assert_eq!(sorted(twin.rows()), rows);
         for partition in [HERE, THERE] {
