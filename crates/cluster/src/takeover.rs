@@ -303,17 +303,24 @@ impl Takeover {
         let mut is_gone = told.as_ref().is_some_and(|told| told.is_gone);
         if !is_gone {
             attaching.is_fencing();
+            let (takeover, fenced) = (self.clone(), client.clone());
+            let mut fencing = Box::pin(async move { takeover.fence(&fenced, epoch, holder).await });
             // Either is enough. A partition without a leader takes no fence, so a late confirmation may still come first.
             tokio::select! {
                 biased;
                 () = self.until_gone(client, epoch, holder, telling, &mut told) => is_gone = true,
-                raised = self.fence(client, epoch, holder) => raised?,
+                raised = &mut fencing => raised?,
             }
             // The previous node lowers the fences when it has ended the connection.
             let (takeover, client) = (self.clone(), client.clone());
-            crate::task::spawn(
-                async move { takeover.tell_until_gone(client, epoch, holder).await },
-            );
+            let unfinished = is_gone.then_some(fencing);
+            crate::task::spawn(async move {
+                if let Some(fencing) = unfinished {
+                    // A queued Fence may commit after this first Unfence, so the fences are lowered again when all are committed.
+                    let _ = tokio::join!(fencing, takeover.tell(&client, epoch, holder, true));
+                }
+                takeover.tell_until_gone(client, epoch, holder).await;
+            });
         }
         let left = told.and_then(|told| told.left);
         // Only the progress of the direct predecessor counts. That of an older connection is out of date.
@@ -446,13 +453,15 @@ impl Takeover {
                 left,
             };
         }
-        if fenced {
-            // Safe, because streams keep their order: each Unfence follows everything that the connection queued.
-            self.lower_fences(client.clone(), epoch).await;
-        }
-        // A submission that timed out may still commit, and only a fence keeps it out.
-        let is_overdue = |stream: &Stream| stream.is_overdue(client);
-        let is_gone = fenced || !self.streams().iter().any(is_overdue);
+        let is_gone = if fenced {
+            // Safe, because streams keep their order: each Unfence follows everything that the connection queued. The new node asks again
+            // while a fence may be left.
+            self.lower_fences(client.clone(), epoch).await
+        } else {
+            // A submission that timed out may still commit, and only a fence keeps it out.
+            let is_overdue = |stream: &Stream| stream.is_overdue(client);
+            !self.streams().iter().any(is_overdue)
+        };
         Told { is_gone, left }
     }
 
@@ -470,10 +479,14 @@ impl Takeover {
         tokio::time::timeout(CLOSE_WITHIN, is_gone).await.ok()?.ok()
     }
 
-    async fn lower_fences(&self, client: ClientId, epoch: Epoch) {
+    /// Returns whether every partition has committed the Unfence.
+    async fn lower_fences(&self, client: ClientId, epoch: Epoch) -> bool {
         let record = [Record::Unfence { client, epoch }];
         let lowered = self.streams().iter().map(|stream| stream.commit(&record));
-        futures::future::join_all(lowered).await;
+        let lowered = futures::future::join_all(lowered).await;
+        lowered
+            .iter()
+            .all(|it| matches!(it, Ok(Done::Taken { .. })))
     }
 
     fn of(&self, client: &ClientId) -> &Stream {

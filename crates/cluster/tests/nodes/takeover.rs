@@ -351,6 +351,57 @@ async fn what_is_handed_over_while_the_fence_is_raised_counts_and_ends_the_wait(
     stop(&nodes).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fences_are_lowered_in_a_partition_that_was_down() {
+    for is_raised_there in [true, false] {
+        let mut nodes = separate_nodes(Duration::from_secs(2)).await;
+        let topic = key_led_by(&nodes[2], "chat/");
+        let id = key_led_by(&nodes[1], "phone-");
+        let first = nodes[0].cluster.attach(attach(&id, 3600)).await.unwrap();
+        if !is_raised_there {
+            nodes[2].cluster.stop().await;
+        }
+        let (cluster, second) = (nodes[1].cluster.clone(), attach(&id, 3600));
+        let attaching = tokio::spawn(async move { cluster.attach(second).await });
+        let asked = timeout(PATIENCE, nodes[0].superseded.recv()).await;
+        let (_, _, gone) = asked.expect("asked in time").unwrap();
+        if is_raised_there {
+            let _ = attaching.await.unwrap();
+            nodes[2].cluster.stop().await;
+        } else {
+            sleep(CONFIRM_WITHIN * 2).await;
+            let _ = gone.send(None);
+        }
+        // The first Unfence cannot commit everywhere, so the previous node is asked again.
+        if is_raised_there {
+            for _ in 0..2 {
+                let asked = timeout(PATIENCE, nodes[0].superseded.recv()).await;
+                let _ = asked.expect("asked again").unwrap().2.send(None);
+            }
+        } else {
+            while_gone(&mut nodes[0], sleep(Duration::from_secs(3))).await;
+        }
+        let restarted = restart(nodes.remove(2)).await;
+        nodes.push(restarted);
+
+        // This probe follows the fences in the new node's stream, and is refused while one is left.
+        let (old, others) = nodes.split_first_mut().unwrap();
+        let probing = async {
+            let phone = client(&id);
+            loop {
+                let probe = submit(&others[0], &topic, "probe", &head(&phone, first.epoch)).await;
+                if matches!(probe.await.unwrap(), Submitted::Committed(it) if it.is_whole()) {
+                    return;
+                }
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        let lowered = timeout(PATIENCE, while_gone(old, probing)).await;
+        lowered.expect("the fence is lowered");
+        stop(&nodes).await;
+    }
+}
+
 /// The client waits for less time than it takes until its node counts as dead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_comes_again_and_again_from_a_dead_node_gets_in_without_the_partition_that_died_too() {
