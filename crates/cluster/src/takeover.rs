@@ -63,6 +63,8 @@ const THROUGH_WITHIN: Duration = Duration::from_millis(300);
 const TELL_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// How long a node may take to close superseded connections. After that, they count as not confirmed.
 const CLOSE_WITHIN: Duration = Duration::from_secs(15);
+/// How often a partition is sent the repeated release of an ended session. This bounds the tasks that wait for a partition without a leader.
+const RELEASE_ATTEMPTS_MAX: usize = 60;
 
 /// Labels of the takeover metric: the previous node handed over its progress, only confirmed the close, or did neither.
 const HANDED_OVER: &str = "handed_over";
@@ -261,7 +263,12 @@ impl Takeover {
         let handed_over = match answer.superseded {
             Some(superseded) => {
                 let ending = self.end_previous(client, epoch, superseded, attaching);
-                ending.await?
+                let told = ending.await?;
+                // A connection that confirms without progress had no persistent session, and so no packet identifiers.
+                if !answer.session_present && (told.left.is_some() || !told.is_gone) {
+                    self.release_again(client, superseded.epoch);
+                }
+                told.left.map(|left| left.progress)
             }
             None => None,
         };
@@ -281,21 +288,22 @@ impl Takeover {
         Ok(())
     }
 
-    /// Returns when the previous connection can append nothing more, with its progress if its node handed that over.
+    /// Returns when the previous connection can append nothing more, with its progress if its node handed that over. Unless its node has
+    /// confirmed the close, the connection is fenced.
     async fn end_previous(
         &self,
         client: &ClientId,
         epoch: Epoch,
         superseded: Superseded,
         attaching: &Attaching,
-    ) -> Result<Option<Box<SessionProgress>>, Error> {
+    ) -> Result<Told, Error> {
         let holder = superseded.holder;
         let ours = self.inner.parts.life;
         if holder.node == ours.node && holder != ours {
             // An earlier life of this node held it, so there is nobody to ask. Its last batches may still commit in a partition that this
             // life has not written to yet.
             self.fence(client, epoch, holder).await?;
-            return Ok(None);
+            return Ok(Told::default());
         }
         let mut telling = pin!(self.tell(client, epoch, holder, false));
         let told = tokio::time::timeout(CONFIRM_WITHIN, &mut telling).await;
@@ -331,7 +339,31 @@ impl Takeover {
             (None, false) => FENCED,
         };
         count(how, 1);
-        Ok(left.map(|left| left.progress))
+        Ok(Told { is_gone, left })
+    }
+
+    /// Releases the QoS 2 packet identifiers of the client's sessions up to `session`, in the background.
+    ///
+    /// The attach that ended the session has released them too. But until the previous connection was shut out, its publishes could commit
+    /// after that release, and store their identifiers again.
+    fn release_again(&self, client: &ClientId, session: Epoch) {
+        let record = [Record::Release {
+            client: client.clone(),
+            session,
+            packet_id: None,
+        }];
+        let takeover = self.clone();
+        crate::task::spawn(async move {
+            let releases = takeover.streams().iter().map(async |stream| {
+                for _ in 0..RELEASE_ATTEMPTS_MAX {
+                    if let Ok(Done::Taken { .. }) | Err(_) = stream.commit(&record).await {
+                        return;
+                    }
+                    tokio::time::sleep(TELL_AGAIN_AFTER).await;
+                }
+            });
+            futures::future::join_all(releases).await;
+        });
     }
 
     /// Repeats the Supersede until the previous node confirms that the connection is gone.

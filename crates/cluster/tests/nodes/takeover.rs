@@ -6,8 +6,8 @@ use bytes::BytesMut;
 use magpie_cluster::{Attach, Detach, Exception, Handover, Submission, Submitted};
 use magpie_codec::{QoS, SubscriptionOptions, TopicFilter};
 use magpie_state::{
-    Binding, Cursor, Laggard, PartitionId, Position, Record, SessionProgress, Stage,
-    StoredSubscription, encode_publish,
+    Binding, Cursor, Dedup, Laggard, PartitionId, Position, PublishHead, Record, SessionProgress,
+    Stage, StoredSubscription, encode_publish,
 };
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -400,6 +400,51 @@ async fn fences_are_lowered_in_a_partition_that_was_down() {
         lowered.expect("the fence is lowered");
         stop(&nodes).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_packet_id_that_commits_after_a_clean_start_is_released() {
+    let mut nodes = nodes(1, &[]).await;
+    let (cluster, phone) = (nodes[0].cluster.clone(), client("phone"));
+    let first = cluster.attach(attach("phone", 3600)).await.unwrap();
+    let exactly_once = PublishHead {
+        qos: QoS::ExactlyOnce,
+        dedup: Some(Dedup {
+            session: first.incarnation,
+            packet_id: packet_id(1),
+        }),
+        ..head(&phone, first.epoch)
+    };
+    let released = async || {
+        while !cluster.unreleased_known(&phone).is_empty() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let early = submit(&nodes[0], "chat/1", "early", &exactly_once).await;
+    assert_committed(&early.await.unwrap());
+
+    let clean_start = Attach {
+        clean_start: true,
+        ..attach("phone", 0)
+    };
+    let other = cluster.clone();
+    let attaching = tokio::spawn(async move { other.attach(clean_start).await });
+    let asked = timeout(PATIENCE, nodes[0].superseded.recv()).await;
+    let (_, _, gone) = asked.expect("asked in time").unwrap();
+    timeout(PATIENCE, released()).await.expect("released");
+    // On a slow machine, a fence refuses this one.
+    let late = submit(&nodes[0], "chat/1", "late", &exactly_once).await;
+    late.await.unwrap();
+    let _ = gone.send(Some(Handover {
+        epoch: first.epoch,
+        progress: Box::new(SessionProgress {
+            cursors: Vec::new(),
+            inflight: Vec::new(),
+        }),
+    }));
+    attaching.await.unwrap().unwrap();
+    timeout(PATIENCE, released()).await.expect("released again");
+    stop(&nodes).await;
 }
 
 /// The client waits for less time than it takes until its node counts as dead.
