@@ -31,6 +31,8 @@ pub(super) struct Sweep {
     looked: Option<Instant>,
     /// Members that were away when it looked last, with the connections that they had.
     away: HashMap<MembershipId, Epoch>,
+    /// The last member that was asked about. The next round continues after it.
+    asked: Option<MembershipId>,
     asking: Option<JoinHandle<()>>,
 }
 
@@ -55,8 +57,7 @@ impl Sweep {
         }
         self.looked = Some(Instant::now());
         let mut away = HashMap::new();
-        let mut absent: HashMap<PartitionId, Vec<Absent>> = HashMap::new();
-        let mut count = 0;
+        let mut due = Vec::new();
         group.with_state(|state: &PartitionState| {
             for known in state.share_groups() {
                 for member in known.members() {
@@ -64,19 +65,30 @@ impl Sweep {
                         continue;
                     };
                     away.insert(it.membership, it.epoch);
-                    if self.away.get(&it.membership) == Some(&it.epoch) && count < MEMBERS_MAX {
-                        count += 1;
+                    if self.away.get(&it.membership) == Some(&it.epoch) {
                         let sessions = partition_of(&client.0, parts.partitions);
-                        absent.entry(sessions).or_default().push(it);
+                        due.push((it.membership, (sessions, it)));
                     }
                 }
             }
         });
         self.away = away;
+        let mut absent: HashMap<PartitionId, Vec<Absent>> = HashMap::new();
+        for (_, (sessions, it)) in self.next_turn(due) {
+            absent.entry(sessions).or_default().push(it);
+        }
         if !absent.is_empty() {
             let asking = ask_all(Arc::clone(parts), partition, group.clone(), absent);
             self.asking = Some(crate::task::spawn(asking));
         }
+    }
+
+    /// Selects the members of this round. They take turns, because most offline members are valid and stay for many rounds.
+    fn next_turn<T>(&mut self, mut due: Vec<(MembershipId, T)>) -> Vec<(MembershipId, T)> {
+        due.sort_unstable_by_key(|(id, _)| (Some(*id) <= self.asked, *id));
+        due.truncate(MEMBERS_MAX);
+        self.asked = due.last().map(|(id, _)| *id);
+        due
     }
 }
 
@@ -151,4 +163,29 @@ pub(crate) async fn serve_subscribed(
         tokio::task::consume_budget().await;
     }
     Ok(proto::SubscribedReply { subscribed })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use magpie_state::Position;
+
+    use super::*;
+
+    #[test]
+    fn every_offline_member_gets_its_turn() {
+        let members = (0..MEMBERS_MAX as u64 * 5 / 2).map(|it| (MembershipId(Position(it)), ()));
+        let members: Vec<_> = members.collect();
+        let mut sweep = Sweep::default();
+        for _pass in 0..2 {
+            let mut asked = HashSet::new();
+            for _round in 0..3 {
+                let turn = sweep.next_turn(members.clone());
+                assert_eq!(turn.len(), MEMBERS_MAX);
+                asked.extend(turn);
+            }
+            assert_eq!(asked.len(), members.len());
+        }
+    }
 }
