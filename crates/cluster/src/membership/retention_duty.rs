@@ -54,10 +54,6 @@ struct Round {
     swept: Position,
     /// The batches of young messages that this round has trimmed.
     batches: usize,
-    /// Indexes that were trimmed, and since when.
-    trims: VecDeque<(u64, Instant)>,
-    /// Up to where [`PartitionCommand::ForgetSkipped`] was proposed.
-    forgotten: u64,
     ages: Ages,
     sizes: LeaderGauges,
 }
@@ -68,11 +64,38 @@ impl Round {
         Self {
             swept: Position::START,
             batches: 0,
-            trims: VecDeque::new(),
-            forgotten: 0,
             ages: Ages::default(),
             sizes: LeaderGauges::new(partition, &SIZES),
         }
+    }
+}
+
+/// When the log was trimmed how far. Followers keep this too, so that a change of leader does not restart [`SKIPPED_KEPT_FOR`].
+#[derive(Default)]
+struct Trims {
+    /// Trimmed indexes, each with the time when this replica first saw it.
+    recent: VecDeque<(u64, Instant)>,
+    /// The highest index that has been trimmed for [`SKIPPED_KEPT_FOR`].
+    old: Option<u64>,
+}
+
+impl Trims {
+    fn note(&mut self, trimmed: u64, now: Instant) {
+        let newest = self.recent.back().map(|(upto, _)| *upto).or(self.old);
+        if trimmed > newest.unwrap_or(0) {
+            self.recent.push_back((trimmed, now));
+        }
+        while let Some((upto, at)) = self.recent.front()
+            && now - *at >= SKIPPED_KEPT_FOR
+        {
+            self.old = Some(*upto);
+            self.recent.pop_front();
+        }
+    }
+
+    /// The index below which skipped records may be forgotten, if the log begins at `first`.
+    fn forgettable_below(&self, first: u64) -> u64 {
+        self.old.map_or(0, |old| first.min(old + 1))
     }
 }
 
@@ -87,8 +110,10 @@ impl Membership {
     pub(super) async fn retain_what_is_needed(self, partition: PartitionId, group: Partition) {
         let every = self.round_every();
         let mut round = None;
+        let mut trims = Trims::default();
         loop {
             tokio::time::sleep(every).await;
+            trims.note(group.with_state(PartitionState::trimmed), Instant::now());
             if !group.is_leader() {
                 round = None;
                 continue;
@@ -96,6 +121,7 @@ impl Membership {
             let round = round.get_or_insert_with(|| Round::new(partition));
             // What is not done is done in a later round, or by another leader.
             let _ = self.tend_messages(partition, &group, round).await;
+            let _ = forget_skipped(&group, &trims).await;
         }
     }
 
@@ -157,9 +183,8 @@ impl Membership {
                 }
             }
             round.batches += 1;
-            round.trims.push_back((young.upto, Instant::now()));
         }
-        forget_skipped(group, round).await
+        Some(())
     }
 }
 
@@ -249,19 +274,10 @@ async fn sweep(
 }
 
 /// What readers pass over need not be remembered for ever. A tail that is still so far behind is told of a gap.
-async fn forget_skipped(group: &Partition, round: &mut Round) -> Option<()> {
-    let purged = group.stored().range().start;
-    let mut below = 0;
-    while let Some((upto, at)) = round.trims.front()
-        && at.elapsed() >= SKIPPED_KEPT_FOR
-        && *upto < purged
-    {
-        below = upto + 1;
-        round.trims.pop_front();
-    }
-    if below > round.forgotten {
+async fn forget_skipped(group: &Partition, trims: &Trims) -> Option<()> {
+    let below = trims.forgettable_below(group.stored().range().start);
+    if below > group.with_state(PartitionState::readable_from) {
         propose(group, &PartitionCommand::ForgetSkipped { below }).await?;
-        round.forgotten = below;
     }
     Some(())
 }
@@ -271,5 +287,24 @@ async fn checkpointed(group: &Partition, index: u64) {
     let deadline = Instant::now() + CHECKPOINT_WITHIN;
     while group.checkpointed() < index && Instant::now() < deadline {
         tokio::time::sleep(ROUND_MIN / 4).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skipped_records_are_forgotten_without_a_later_trim() {
+        let (mut trims, start) = (Trims::default(), Instant::now());
+        trims.note(40, start);
+        trims.note(70, start + SKIPPED_KEPT_FOR / 2);
+        assert_eq!(trims.forgettable_below(100), 0);
+        trims.note(70, start + SKIPPED_KEPT_FOR);
+        assert_eq!(trims.forgettable_below(100), 41);
+        assert_eq!(trims.forgettable_below(30), 30, "the log still has them");
+        trims.note(70, start + SKIPPED_KEPT_FOR * 2);
+        assert_eq!(trims.forgettable_below(100), 71);
+        assert!(trims.recent.is_empty());
     }
 }
