@@ -3,7 +3,7 @@
 //!
 //! Per partition, one task delivers and one reports. What connections report in a few milliseconds is one record.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fmt;
 use std::mem;
 use std::sync::Arc;
@@ -31,6 +31,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// The longest that an UNSUBACK waits for share groups.
 const LEFT_WITHIN: Duration = Duration::from_secs(2);
+/// How many left filters a connection remembers once their groups have committed the leave. Earlier assignments may still be on their way.
+const LEFT_KEPT: usize = 256;
 
 /// Places (16 bytes each) in one submission of a report, and what a record counts beside its own.
 const PART_PLACES_MAX: usize = 16_384;
@@ -49,8 +51,15 @@ struct Member {
     handle: Arc<Handle>,
     /// Where it may have joined.
     partitions: BTreeSet<PartitionId>,
-    /// Filters that it has left and not joined again.
-    left: BTreeSet<TopicFilter>,
+    left: Left,
+}
+
+/// The filters that a connection has recently left and not joined again.
+#[derive(Debug, Default)]
+struct Left {
+    filters: BTreeSet<TopicFilter>,
+    /// Oldest first, each with the number of its record in the [`Report`] of each partition.
+    leaves: VecDeque<(TopicFilter, Vec<(PartitionId, u64)>)>,
 }
 
 /// What is to be told to one partition.
@@ -123,14 +132,14 @@ impl Shares {
             let member = members.entry(handle.number).or_insert_with(|| Member {
                 handle: Arc::clone(handle),
                 partitions: BTreeSet::new(),
-                left: BTreeSet::new(),
+                left: Left::default(),
             });
             for partition in self.cluster.partitions_of(filter) {
                 if member.partitions.insert(partition) {
                     self.of(partition).members.send_modify(|count| *count += 1);
                 }
             }
-            member.left.contains(filter)
+            member.left.filters.contains(filter)
         };
         if has_left {
             // The other way round, the leaving would end what begins here.
@@ -148,19 +157,26 @@ impl Shares {
 
     /// A subscription has ended, or did not come about.
     pub(crate) fn leave(&self, handle: &Handle, filter: &TopicFilter) {
+        let filter = &filter.compact();
         if let Some(member) = self.members.lock().get_mut(&handle.number) {
-            member.left.insert(filter.compact());
+            member.left.insert(filter);
         }
         let sent = handle.mailbox.with_queue(|queue| queue.leave_group(filter));
         // A session of which nothing is known here may have been sent anything.
         let sent = sent.or_else(|| handle.share_session().is_none().then(Vec::new));
+        let mut records = Vec::new();
         for partition in self.cluster.partitions_of(filter) {
-            self.of(partition).push(Record::LeaveShare {
+            let number = self.of(partition).push(Record::LeaveShare {
                 filter: filter.clone(),
                 member: handle.number,
                 session: handle.share_session().cloned(),
                 sent: sent.as_deref().map(|sent| in_partition(sent, partition)),
             });
+            records.push((partition, number));
+        }
+        if let Some(member) = self.members.lock().get_mut(&handle.number) {
+            let committed = |partition| *self.of(partition).committed.borrow();
+            member.left.note_queued(filter, records, committed);
         }
     }
 
@@ -282,7 +298,7 @@ impl Shares {
         let handle = {
             let members = self.members.lock();
             let member = members.get(&dealt.member);
-            let member = member.filter(|member| !member.left.contains(&dealt.filter));
+            let member = member.filter(|member| !member.left.filters.contains(&dealt.filter));
             member.map(|member| Arc::clone(&member.handle))
         };
         // Of a connection that has gone, or has left, the group learns that it does not have this.
@@ -335,13 +351,46 @@ impl Shares {
     }
 }
 
+impl Left {
+    fn insert(&mut self, filter: &TopicFilter) {
+        self.remove(filter);
+        self.filters.insert(filter.clone());
+    }
+
+    fn remove(&mut self, filter: &TopicFilter) {
+        if self.filters.remove(filter) {
+            self.leaves.retain(|(left, _)| left != filter);
+        }
+    }
+
+    /// Notes the records of a leave, and forgets the oldest committed leaves beyond [`LEFT_KEPT`].
+    fn note_queued(
+        &mut self,
+        filter: &TopicFilter,
+        records: Vec<(PartitionId, u64)>,
+        committed: impl Fn(PartitionId) -> u64,
+    ) {
+        self.leaves.push_back((filter.clone(), records));
+        while self.leaves.len() > LEFT_KEPT
+            && let Some((oldest, records)) = self.leaves.front()
+            && records.iter().all(|(of, number)| *number <= committed(*of))
+        {
+            self.filters.remove(oldest);
+            self.leaves.pop_front();
+        }
+    }
+}
+
 impl Report {
-    fn push(&self, record: Record) {
+    /// Queues a record, and returns its number.
+    fn push(&self, record: Record) -> u64 {
         let mut unsent = self.unsent.lock();
         unsent.records.push(record);
         unsent.queued += 1;
+        let number = unsent.queued;
         drop(unsent);
         self.wake.notify_one();
+        number
     }
 }
 
@@ -428,6 +477,26 @@ async fn settle(cluster: &Cluster, client: &ClientId, epoch: Epoch, deliveries: 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn old_leaves_are_forgotten_once_they_are_committed() {
+        let filter = |number| TopicFilter::try_from(format!("$share/g/{number}")).expect("valid");
+        let mut left = Left::default();
+        let mut leave = |number: u64, committed: u64| {
+            left.insert(&filter(number));
+            left.note_queued(&filter(number), vec![(PartitionId(0), number)], |_| {
+                committed
+            });
+            left.filters.len()
+        };
+        for number in 1..=1000 {
+            assert_eq!(leave(number, 0) as u64, number);
+        }
+        assert_eq!(leave(1001, 500), 501);
+        assert_eq!(leave(1001, 1001), LEFT_KEPT);
+        assert!(left.filters.contains(&filter(1001)));
+        assert_eq!(left.leaves.len(), LEFT_KEPT);
+    }
 
     #[test]
     fn a_long_report_goes_in_parts_and_in_order() {
