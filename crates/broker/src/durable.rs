@@ -1,9 +1,10 @@
 //! What a connection keeps safe of a session that outlives it: the packet ids of its QoS 2 deliveries, and those that its client released.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
-use magpie_cluster::{Cluster, Submitted};
+use magpie_cluster::{Cluster, Error, Submitted};
 use magpie_codec::PacketId;
 use magpie_session::{Answer, Eviction, Ticket};
 use magpie_state::{Binding, ClientId, Epoch, PartitionId, Record};
@@ -11,6 +12,9 @@ use magpie_state::{Binding, ClientId, Epoch, PartitionId, Record};
 use crate::handle::Handle;
 use crate::mailbox::{Post, Stored};
 use crate::task;
+
+/// Pause before a Session Expiry Interval that was not committed is sent again.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// The session of an attached connection, as far as it outlives it.
 #[derive(Debug)]
@@ -44,7 +48,8 @@ impl Durable {
         }
     }
 
-    /// The CONNECT is accepted, so its Session Expiry Interval now applies. If this commit fails, the detach sets it.
+    /// The CONNECT is accepted, so its Session Expiry Interval now applies. The commit is retried: if this node fails, no detach sets it,
+    /// and the session would keep the longer interval, which may be unlimited.
     pub(crate) fn accept(&mut self, cluster: &Cluster) {
         let Some(session_expiry_s) = self.lower_expiry_s.take() else {
             return;
@@ -56,7 +61,11 @@ impl Durable {
             session_expiry_s,
         };
         task::spawn(async move {
-            let _ = cluster.commit(&client, record).await;
+            while let Err(Error::NotProposed(_) | Error::Unknown(_)) =
+                cluster.commit(&client, record.clone()).await
+            {
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
         });
     }
 
