@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -143,7 +143,7 @@ fn changes_during_rewrites_are_kept() {
 }
 
 #[test]
-fn a_rewrite_ends_although_a_writer_appends_without_pause() {
+fn a_rewrite_ends_although_writers_append_without_pause() {
     let home = tempfile::tempdir().unwrap();
     let store = open(home.path());
     let tree = store.tree("rows").unwrap();
@@ -155,15 +155,21 @@ fn a_rewrite_ends_although_a_writer_appends_without_pause() {
         tree.apply(batch).unwrap();
     };
     (0..8).for_each(append);
-    let mut count = 8;
+    let (count, is_over) = (AtomicU64::new(8), AtomicBool::new(false));
     thread::scope(|scope| {
-        let rewrite = scope.spawn(|| store.rewrite().unwrap());
-        while !rewrite.is_finished() && count < 200 {
-            append(count);
-            count += 1;
+        for _ in 0..8 {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Acquire) && count.load(Ordering::Relaxed) < 200 {
+                    append(count.fetch_add(1, Ordering::Relaxed));
+                }
+            });
         }
+        let rewritten = store.rewrite();
+        is_over.store(true, Ordering::Release);
+        rewritten.unwrap();
     });
-    assert!(count < 200, "the rewrite ended only after the writer");
+    let count = count.into_inner();
+    assert!(count < 200, "the rewrite ended only after the writers");
     assert_eq!(rows(&store, "rows").len() as u64, count * 100);
 }
 

@@ -41,6 +41,8 @@ struct Shared {
     database: RwLock<Arc<Database>>,
     /// Held by the change that is being made. During a rewrite, it has the queue that takes each change to the copy.
     changing: Mutex<Option<SyncSender<Change>>>,
+    /// Each change passes it first. A rewrite holds it to get its turn at `changing`, for which it cannot simply wait.
+    turnstile: Mutex<()>,
     /// Held by the rewrite that is running.
     rewriting: Mutex<()>,
     usage: Mutex<StoreUsage>,
@@ -87,6 +89,7 @@ impl SledStore {
             cache_bytes,
             database: RwLock::new(Arc::new(database)),
             changing: Mutex::default(),
+            turnstile: Mutex::default(),
             rewriting: Mutex::default(),
             usage: Mutex::default(),
             is_closing: AtomicBool::new(false),
@@ -136,6 +139,7 @@ impl Shared {
         change: Change,
         check: impl FnOnce() -> Result<(), Error>,
     ) -> Result<(), Error> {
+        drop(self.turnstile.lock());
         let changing = self.changing.lock();
         check()?;
         let database = self.database();

@@ -31,6 +31,8 @@ const COPY_FACTOR: u64 = 2;
 const LEFT_BYTES: u64 = 96 << 20;
 /// Rows are copied in batches of about this size.
 const BATCH_BYTES: usize = 1 << 20;
+/// A row is looked up once for each so many of its bytes.
+const BYTES_PER_ACCESS: usize = 512;
 /// Changes that wait for the copy.
 const QUEUED_MAX: usize = 4;
 /// The copying gets this many bytes ahead for each byte that is replayed. That slows busy writers down, who would otherwise fill the copy with
@@ -181,6 +183,10 @@ impl<'a> Rewrite<'a> {
                 && batch.len() < Batch::KEYS_MAX
                 && let Some((key, value)) = read(rows.next().transpose())?
             {
+                // sled evicts pages only after many accesses, and a scan makes one for each page. Without more, it would keep thousands.
+                for _ in 0..value.len().div_ceil(BYTES_PER_ACCESS) {
+                    read(tree.get(&key).map(|_| None))?;
+                }
                 bytes += key.len() + value.len();
                 after = Bound::Excluded(key.clone());
                 batch.put(Bytes::from_owner(key), Bytes::from_owner(value));
@@ -205,6 +211,7 @@ impl<'a> Rewrite<'a> {
         &self,
         copy: &Database,
     ) -> Result<MutexGuard<'a, Option<SyncSender<Change>>>, Error> {
+        let _closed = self.shared.turnstile.lock();
         loop {
             self.check()?;
             let Some(held) = self.shared.changing.try_lock_for(Duration::from_millis(50)) else {
@@ -217,8 +224,9 @@ impl<'a> Rewrite<'a> {
         }
     }
 
-    /// Fails if the rewrite has to end early.
+    /// Keeps the usage current, and fails if the rewrite has to end early.
     fn check(&self) -> Result<(), Error> {
+        measure(self.shared);
         if self.shared.is_closing.load(Ordering::Acquire) {
             return Err(Error::Closed);
         }
