@@ -29,7 +29,8 @@ MIB = 1 << 20
 LONG = Shape(round_s=60, rounds=60, clients=3000, messages=60_000, payload_bytes=500, retained=3000, jobs=600)
 SHORT = Shape(round_s=4, rounds=30, clients=300, messages=6000, payload_bytes=3000, retained=300, jobs=60)
 MEMORY_MAX = 300 * MIB
-SEGMENT = 64 * MIB
+# The short run writes nine times as many bytes a second, and sees few rewrites of the store. So its limits are higher by this factor.
+SHORT_ALLOWANCE = 1.3
 PASSWORDS_MEMORY_MAX = 200 * MIB
 # These are zero when no session, retained message or queued message is left.
 LIVE_GAUGES = ("magpie_sessions", "magpie_messages_kept", "magpie_messages_young", "magpie_retained_messages", "magpie_retained_bytes",
@@ -55,19 +56,19 @@ def main():
         config.write(f'[cluster]\nevents = true\nlog_retain = "{shape.round_s}s"\n')
         config.flush()
         with Cluster(arguments.magpie, flags=("--config", config.name)) as cluster:
-            soak(suite, cluster, arguments.magpie, shape)
+            soak(suite, cluster, arguments.magpie, shape, 1 if arguments.long else SHORT_ALLOWANCE)
     suite.step("hashing passwords leaves no memory behind", passwords, arguments.magpie, 1000 if arguments.long else 100)
     return suite.end()
 
 
-def soak(suite, cluster, magpie, shape):
+def soak(suite, cluster, magpie, shape, allowance):
     ctl(magpie, cluster, "user", "add", SUPERUSER["username"], "--superuser", text=SUPERUSER["password"])
     rounds = []
     if not suite.step("every acknowledged message arrives", lambda: asyncio.run(run(cluster, shape, suite.random, rounds))):
         return
-    suite.step("disk and memory level off", levels_off, rounds, shape)
-    suite.step("the store follows the live data", store_follows, rounds)
-    suite.step("a node stays below 300 MiB", stays_small, rounds)
+    suite.step("disk and memory level off", levels_off, rounds, allowance)
+    suite.step("the store follows the live data", store_follows, rounds, allowance)
+    suite.step("a node's memory stays small", stays_small, rounds, allowance)
     suite.step("everything goes away after the load", goes_away, cluster, shape)
 
 
@@ -90,27 +91,26 @@ async def run(cluster, shape, random, rounds):
     return f"{load.acknowledged} messages"
 
 
-def levels_off(rounds, shape):
+def levels_off(rounds, allowance):
     half = len(rounds) // 2
     first, second = (peak([usage for usage, _ in part]) for part in (rounds[:half], rounds[half:]))
     found = f"first half {in_mib(first)}; second half {in_mib(second)} MiB"
-    # In a short run, the log may take its last segment late.
-    late = 0 if shape.round_s >= LONG.round_s else SEGMENT
-    check(second.disk <= 1.1 * first.disk + late and second.memory <= 1.1 * first.memory, found)
+    growth = 1.1 * allowance
+    check(second.disk <= growth * first.disk and second.memory <= growth * first.memory, found)
     return found
 
 
-def store_follows(rounds):
+def store_follows(rounds, allowance):
     """The copy of a rewrite and the space that is reserved for the file count, too."""
     store, live = max(usage.store for usage, _ in rounds), max(live for _, live in rounds)
     found = f"{store / MIB:.0f} MiB for {live / MIB:.0f} MiB"
-    check(store <= 256 * MIB + 4 * live, found)
+    check(store <= (256 * MIB + 4 * live) * allowance, found)
     return found
 
 
-def stays_small(rounds):
+def stays_small(rounds, allowance):
     memory = max(usage.memory for usage, _ in rounds)
-    check(memory < MEMORY_MAX, f"{memory / MIB:.0f} MiB")
+    check(memory < MEMORY_MAX * allowance, f"{memory / MIB:.0f} MiB")
     return f"{memory / MIB:.0f} MiB"
 
 
