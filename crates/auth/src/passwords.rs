@@ -1,6 +1,6 @@
 //! Checking passwords of users: costly on purpose.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use magpie_access::{HashMemory, PasswordHash, SALT_BYTES, verify_nobody};
@@ -15,8 +15,8 @@ use crate::{AuthConfig, Refusal};
 pub(crate) struct Passwords {
     pool: Pool,
     proven: Proven,
-    /// The memory of the check that ended last, for the next one. Only one is kept, however many checks a burst has run at once.
-    spare: Arc<Mutex<HashMemory>>,
+    /// The memory of the check that ended last, for the next one. It is freed when no check runs or waits.
+    spare: Mutex<Weak<Mutex<HashMemory>>>,
 }
 
 /// The most passwords that are remembered: 64 bytes each.
@@ -27,7 +27,7 @@ impl Passwords {
         Self {
             pool: Pool::new(config),
             proven: Proven::new(config.password_memory, PROVEN_MAX),
-            spare: Arc::default(),
+            spare: Mutex::default(),
         }
     }
 
@@ -73,7 +73,12 @@ impl Passwords {
     }
 
     async fn check(&self, hash: Option<PasswordHash>, password: Bytes) -> Result<bool, Refusal> {
-        let spare = Arc::clone(&self.spare);
+        let spare = {
+            let mut known = self.spare.lock();
+            let spare = known.upgrade().unwrap_or_default();
+            *known = Arc::downgrade(&spare);
+            spare
+        };
         let check = move || {
             let mut memory = std::mem::take(&mut *spare.lock());
             let is_right = match hash {
