@@ -4,6 +4,8 @@ mod anew;
 mod audit_log;
 mod fail_stop;
 mod file_limit;
+#[cfg(target_env = "gnu")]
+mod free_memory;
 mod logging;
 mod reload;
 mod service_manager;
@@ -160,6 +162,8 @@ async fn serve(
     [cluster_reloads, node_reloads]: [Reloads; 2],
     manager: &ServiceManager,
 ) -> End {
+    #[cfg(target_env = "gnu")]
+    free_memory::return_periodically();
     tokio::spawn(audit_log::reopen_on_hangup(audit.clone()));
     // The first that answers: health checks see a node that starts.
     let server = match Server::bind(config.http, metrics, audit.clone()).await {
