@@ -58,7 +58,7 @@ impl Cluster {
 /// Events that wait for the broker.
 const EVENTS: usize = 256;
 /// The page cache of the store of applied state. sled counts a page by its size on disk, and takes two to three times that.
-const STORE_CACHE_BYTES: u64 = 16 << 20;
+const STORE_CACHE_BYTES: u64 = 8 << 20;
 
 /// How often the node tries to take back the room for small files, if it was needed.
 const KEEP_RESERVE_EVERY: Duration = Duration::from_secs(60);

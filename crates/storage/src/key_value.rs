@@ -95,8 +95,10 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// The most keys of a batch: a bigger one holds up readers for too long.
-    pub const KEYS_MAX: usize = 512;
+    /// The most keys of a batch: a bigger one holds up readers for too long. A checkpoint with more keys is written twice.
+    pub const KEYS_MAX: usize = 2048;
+    /// The keys of each part of a [split](Self::split) batch, whose values may all be long.
+    const SPLIT_KEYS: usize = 512;
     /// The longest value in bytes; longer ones are for the caller to split. sled would keep bigger
     /// nodes in files of their own, which it does not make durable.
     pub const VALUE_BYTES_MAX: usize = 64 << 10;
@@ -127,7 +129,7 @@ impl Batch {
     pub fn split(self) -> impl Iterator<Item = Self> {
         let mut left = self.changes.into_iter();
         std::iter::from_fn(move || {
-            let changes: Vec<_> = left.by_ref().take(Self::KEYS_MAX).collect();
+            let changes: Vec<_> = left.by_ref().take(Self::SPLIT_KEYS).collect();
             (!changes.is_empty()).then_some(Self { changes })
         })
     }

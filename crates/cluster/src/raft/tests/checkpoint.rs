@@ -111,9 +111,9 @@ fn content(checkpoint: &Checkpoint) -> Content {
     }
 }
 
-/// 1500 rows, of which one is long.
+/// More rows than fit into a batch, of which one is long.
 fn many(generation: u8) -> Content {
-    let mut rows: Content = (0..1500u32)
+    let mut rows: Content = (0..Batch::KEYS_MAX as u32 * 3 / 2)
         .map(|n| (n.to_be_bytes().to_vec(), vec![generation; 20]))
         .collect();
     rows.insert(

@@ -23,14 +23,15 @@ use crate::error::Error;
 use crate::key_value::Batch;
 
 /// A rewrite is due when the file is longer than this plus [`LIVE_FACTOR`] times the live bytes.
-const SLACK_BYTES: u64 = 64 << 20;
+const SLACK_BYTES: u64 = 48 << 20;
 const LIVE_FACTOR: u64 = 3;
 /// A copy is expected to take this many times the live bytes.
 const COPY_FACTOR: u64 = 2;
 /// A rewrite leaves this much of the disk to the log.
 const LEFT_BYTES: u64 = 96 << 20;
-/// Rows are copied in batches of about this size.
+/// Rows are copied in batches of at most about this size. sled holds up the readers of all databases for each.
 const BATCH_BYTES: usize = 1 << 20;
+const BATCH_KEYS: usize = 512;
 /// A row is looked up once for each so many of its bytes.
 const BYTES_PER_ACCESS: usize = 512;
 /// Changes that wait for the copy.
@@ -44,22 +45,22 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// Updates the store's usage and rewrites it when that is due, until the store closes.
 pub(super) fn whenever_due(shared: &Shared) {
-    // The bytes by which the last copy was larger than expected. Without this, such a copy would be due again at once.
-    let mut excess = 0;
+    // The length of the last copy. That of small rows is so large that it would be due again at once.
+    let mut copy_bytes = 0;
     // After a failure, which may have left a directory behind.
     let mut retry_at = None;
     while !shared.is_closing.load(Ordering::Acquire) {
         let (file_bytes, live_bytes) = measure(shared);
         let began = Instant::now();
-        let limit = SLACK_BYTES + LIVE_FACTOR * live_bytes + excess.min(LIVE_FACTOR * live_bytes);
+        let usual = LIVE_FACTOR * live_bytes;
+        let limit = SLACK_BYTES + (copy_bytes + copy_bytes / 4).clamp(usual, 2 * usual);
         if retry_at.map_or(file_bytes > limit, |at| began >= at) {
             match run(shared) {
                 Ok(()) => {
                     retry_at = None;
-                    let (now_bytes, live_bytes) = measure(shared);
-                    excess = now_bytes.saturating_sub(COPY_FACTOR * live_bytes);
+                    (copy_bytes, _) = measure(shared);
                     let took_ms = began.elapsed().as_millis();
-                    tracing::info!(file_bytes, now_bytes, took_ms, "store rewritten");
+                    tracing::info!(file_bytes, copy_bytes, took_ms, "store rewritten");
                 }
                 Err(Error::Closed) => return,
                 Err(error) => {
@@ -91,7 +92,8 @@ pub(super) fn run(shared: &Shared) -> Result<(), Error> {
     check_space(shared, COPY_FACTOR * shared.database().live_bytes())?;
     let (to_copy, changes) = sync_channel(QUEUED_MAX);
     let rewritten = Rewrite { shared, changes }.run(to_copy);
-    rewritten.and(clean_up(shared))?;
+    let cleaned_up = clean_up(shared);
+    rewritten.and(cleaned_up)?;
     shared.usage.lock().rewrites += 1;
     Ok(())
 }
@@ -180,7 +182,7 @@ impl<'a> Rewrite<'a> {
             let mut rows = tree.range((after.clone(), Bound::Included(last.clone())));
             let (mut batch, mut bytes) = (Batch::default(), 0);
             while bytes < BATCH_BYTES
-                && batch.len() < Batch::KEYS_MAX
+                && batch.len() < BATCH_KEYS
                 && let Some((key, value)) = read(rows.next().transpose())?
             {
                 // sled evicts pages only after many accesses, and a scan makes one for each page. Without more, it would keep thousands.
