@@ -293,11 +293,11 @@ async fn what_has_expired_makes_room_and_what_has_none_is_an_alarm() {
     };
     let short = Some(properties);
     retain("short", QoS::AtLeastOnce, short).await.unwrap();
-    sleep(Duration::from_millis(2100)).await;
-    assert!(retain("long", QoS::AtLeastOnce, None).await.is_err());
-    let (done, text) = node.ctl(&["retained", "clear", "short"], "");
-    assert!(done, "{text}");
-    retain("long", QoS::AtLeastOnce, None).await.unwrap();
+    let deadline = Instant::now() + PATIENCE;
+    while let Err(error) = retain("long", QoS::AtLeastOnce, None).await {
+        assert!(Instant::now() < deadline, "{error}");
+        sleep(Duration::from_millis(100)).await;
+    }
     let (done, text) = node.ctl(&["retained", "clear", "short"], "");
     assert!(!done && text.contains("no retained message"), "{text}");
 
