@@ -62,7 +62,7 @@ async function look() {
   try {
     const [status, { alarms, missing }] = await Promise.all([ask('status'), ask('alarms')]);
     const isCritical = alarms.some((alarm) => alarm.severity === 'critical');
-    const wrongs = alarms.length + missing.length;
+    const wrongs = alarms.length + missing.filter(({ node }) => !alarms.some((alarm) => alarm.node === node)).length;
     health.textContent = wrongs ? some(wrongs, 'problem') : 'All is well';
     health.className = `badge ${isCritical ? 'bad' : wrongs ? 'warn' : 'good'}`;
     where.textContent = `seen from ${status.node_name}, version ${status.version}`;
