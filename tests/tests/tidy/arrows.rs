@@ -26,6 +26,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("client", &["codec", "framing", "tls"]),
     ("state", &["access", "codec", "router"]),
     ("inbox", &["codec", "session", "state"]),
+    ("backup", &["state"]),
     ("task", &[]),
     ("rpc", &["dial", "state", "task", "tls"]),
     ("raft", &["failpoint", "rpc", "state", "storage", "task"]),

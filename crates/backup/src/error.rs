@@ -1,0 +1,52 @@
+//! The reasons why a backup cannot be read.
+
+use std::io;
+
+/// Why a backup cannot be read. Each message continues a sentence that names the file.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The input does not begin like a backup.
+    #[error("it is not a MagpieMQ backup; `magpie ctl backup FILE` writes one")]
+    NotABackup,
+    /// A later release wrote the backup.
+    #[error(
+        "it has {what} {found}, and this release reads up to {newest}; use a newer release of magpie"
+    )]
+    Newer {
+        /// The kind of version.
+        what: &'static str,
+        /// The backup's version.
+        found: u32,
+        /// The newest version that this binary reads.
+        newest: u32,
+    },
+    /// The input ends before the manifest does.
+    #[error("it is truncated at byte {offset}, {place}; use another backup")]
+    Truncated {
+        /// The length of the input.
+        offset: u64,
+        /// The part of the backup, such as "in partition 3".
+        place: String,
+    },
+    /// A checksum or the structure is wrong.
+    #[error("it is damaged in the block at byte {offset}, {place}: {why}; use another backup")]
+    Damaged {
+        /// Where the damaged frame begins.
+        offset: u64,
+        /// The part of the backup, such as "in partition 3".
+        place: String,
+        /// What is wrong.
+        why: String,
+    },
+    /// The node could not take the backup, and sent its reason instead.
+    #[error("the backup failed: {0}")]
+    Failed(String),
+    /// Reading the input failed.
+    #[error("reading failed at byte {offset}: {error}")]
+    Io {
+        /// The number of bytes read before.
+        offset: u64,
+        /// The operating system's error.
+        error: io::Error,
+    },
+}

@@ -1,0 +1,105 @@
+//! The JSON frames that describe a backup. Their field names are part of the stored format.
+
+use std::fmt;
+
+use magpie_state::{ClusterId, PartitionId, Version};
+use serde::{Deserialize, Serialize};
+
+/// Identifies a backup. It precedes the rows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Header {
+    /// The release of the node that wrote the backup.
+    pub release: String,
+    /// The cluster's data format. No row is of a later one.
+    pub data_format: Version,
+    /// The cluster that was backed up.
+    pub cluster: ClusterId,
+    /// The number of partitions. Each has a section.
+    pub partitions: u16,
+    /// When the backup began, in milliseconds since the Unix epoch. It covers everything that was acknowledged before.
+    pub started_ms: u64,
+}
+
+/// A Raft group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Group {
+    /// Its rows load into a [`ControlState`](magpie_state::control::ControlState).
+    Control,
+    /// Its rows load into a [`PartitionState`](magpie_state::partition::PartitionState).
+    Partition(PartitionId),
+}
+
+impl Group {
+    /// The groups of a cluster, in the order of their sections.
+    pub fn all(partitions: u16) -> impl Iterator<Item = Self> {
+        let partitions = (0..partitions).map(|id| Self::Partition(PartitionId(id)));
+        std::iter::once(Self::Control).chain(partitions)
+    }
+}
+
+impl fmt::Display for Group {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Control => f.write_str("the control group"),
+            Self::Partition(id) => write!(f, "partition {id}"),
+        }
+    }
+}
+
+/// Introduces the rows of one group.
+///
+/// They are the rows of a checkpoint, followed by the QoS 1 and 2 messages of the untrimmed log as message rows. Each key occurs once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Section {
+    /// The group that the rows belong to.
+    pub group: Group,
+    /// The index of the last log entry that the rows include.
+    pub index: u64,
+    /// The term of that entry.
+    pub term: u64,
+}
+
+/// Ends a backup, and lists what precedes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// All sections, in order.
+    pub sections: Vec<SectionSize>,
+}
+
+/// A section's entry in the manifest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SectionSize {
+    /// The section that was measured.
+    pub section: Section,
+    /// The number of rows.
+    pub rows: u64,
+    /// The uncompressed size of their keys and values.
+    pub bytes: u64,
+}
+
+impl SectionSize {
+    pub(crate) const fn empty(section: Section) -> Self {
+        Self {
+            section,
+            rows: 0,
+            bytes: 0,
+        }
+    }
+
+    pub(crate) const fn count(&mut self, key: &[u8], value: &[u8]) {
+        self.rows += 1;
+        self.bytes += (key.len() + value.len()) as u64;
+    }
+}
+
+/// How far a node has got with collecting a backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The number of groups whose rows are collected. It returns to 0 if the node has to start again.
+    pub groups_done: u32,
+    /// The number of groups in the cluster.
+    pub groups: u32,
+    /// The compressed size so far. Once all groups are done, this many bytes follow the notes.
+    pub bytes: u64,
+}
