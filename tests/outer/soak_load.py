@@ -6,6 +6,7 @@ take jobs. One client reads the events throughout.
 """
 
 import asyncio
+import contextlib
 import itertools
 import struct
 import time
@@ -43,7 +44,7 @@ class Connection:
     @classmethod
     async def open(cls, node, client_id, on_message=None, expiry_s=0, clean=True, **login):
         self = cls()
-        self.name, self.on_message = client_id, on_message
+        self.name, self.on_message, self.is_leaving = client_id, on_message, False
         self.answers, self.window = {}, asyncio.Semaphore(WINDOW)
         self.packet_ids = itertools.cycle(range(1, 65_536))
         reader, self.writer = await asyncio.open_connection(node.host, node.mqtt)
@@ -61,7 +62,7 @@ class Connection:
             for first, body in packets:
                 if first >> 4 == mqtt.PUBLISH:
                     at = 2 + int.from_bytes(body[:2])
-                    if not self.writer.is_closing():
+                    if not self.is_leaving:
                         self.writer.write(mqtt.packet(mqtt.PUBACK, body[at:at + 2]))
                     # Its properties are shorter than 128 bytes.
                     self.on_message(body[at + 3 + body[at + 2]:])
@@ -93,8 +94,11 @@ class Connection:
     async def close(self, expiry_s=None):
         properties = b"" if expiry_s is None else mqtt.session_expiry(expiry_s)
         self.writer.write(mqtt.packet(mqtt.DISCONNECT, b"\0" + mqtt.with_properties(5, properties)))
+        # The broker closes first. Closing with unread deliveries would reset the connection, and discard a DISCONNECT that is still unsent.
+        self.is_leaving = True
+        with contextlib.suppress(ConnectionError):
+            await asyncio.wait_for(self.reading, PATIENCE_S)
         self.writer.close()
-        self.reading.cancel()
 
 
 class Inbox:
