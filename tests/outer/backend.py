@@ -34,7 +34,7 @@ class Client:
         if user:
             self.client.username_pw_set(*user)
         properties = Properties(PacketTypes.CONNECT)
-        properties.UserProperty = ("magpie-want", "id")
+        properties.UserProperty = [("magpie-want", "id"), ("magpie-want", "sender")]
         if lasting:
             properties.SessionExpiryInterval = 3600
         self.client.connect(node.host, node.mqtt, clean_start=False, properties=properties)
@@ -245,6 +245,32 @@ def prepare(node):
     call("POST", "acl", [everything, {"effect": "allow", "action": "subscribe", "who": "user:backend", "pattern": "$events/#"}])
 
 
+def senders(cluster):
+    """A subscriber on another node gets the publisher's user name at every QoS, and the sender that a backend names."""
+    first, second, third = cluster.nodes
+    reader = Client("sender-reader", second, user=("backend", "backend-secret"))
+    reader.subscribe(["said/#"])
+    writer = Client("sender-writer", first, user=("people", "people-secret"))
+    claim = Properties(PacketTypes.PUBLISH)
+    claim.UserProperty = ("magpie-sender", "ceo")
+    expected = {}
+    for qos in (0, 1, 2):
+        writer.client.publish(f"said/mqtt/{qos}", "x", qos, properties=claim)
+        check(post(third, {"topic": f"said/http/{qos}", "qos": qos, "sender": "zoë"})[0] == 200, "a sender is refused")
+        expected |= {f"said/mqtt/{qos}": ["people"], f"said/http/{qos}": ["zoë"]}
+    post(third, {"topic": "said/claim", "user_properties": {"magpie-sender": "ceo"}})
+    expected["said/claim"] = []
+    wait_until("all arrive", 30, lambda: len(reader.got) >= len(expected))
+    got = {one.topic: [value for name, value in getattr(one.properties, "UserProperty", []) if name == "magpie-sender"] for one in reader.got}
+    check(got == expected, f"{got}")
+    told = [post(third, {"topic": "keyed", "payload": "hi", "key": "1", "sender": name})[1]["id"] for name in ("ann", "ben", "ann")]
+    check(told[0] == told[2] != told[1], f"each sender has its own idempotency keys: {told}")
+    status, answer = post(third, {"topic": "said/empty", "sender": ""})
+    check((status, answer.get("field")) == (400, "sender"), f"{status} {answer}")
+    for client in (reader, writer):
+        client.leave()
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--magpie", required=True, help="the binary")
@@ -260,6 +286,7 @@ def main():
         suite.step("ids of messages are the same for all", ids, cluster)
         suite.step("messages by HTTP, repeated while a node is killed, arrive once", repeats, cluster, suite.random)
         suite.step("users and rules", prepare, cluster.nodes[0])
+        suite.step("deliveries name their verified sender", senders, cluster)
         suite.step("who comes, goes and is to be woken", events, cluster)
         suite.step("events are for those whom a rule names", refusals, cluster)
     finally:

@@ -71,10 +71,12 @@ pub(crate) struct Publisher {
     /// Retained direct messages at QoS 1 and 2, which need two confirmations: the commit, and the other nodes' receipt. The flag is set when the
     /// first has arrived.
     awaiting_both: Vec<(Ticket, bool)>,
-    /// The authenticated user name, stored as the owner of retained messages.
-    owner: Option<Text>,
+    /// The authenticated user name: the sender of the client's messages.
+    user: Option<Text>,
     /// Whether the cluster's data format (2 or later) stores idempotency keys and the owners of retained messages.
     allows_keys: bool,
+    /// Whether the cluster's data format (4 or later) stores senders.
+    allows_senders: bool,
 }
 
 /// The direct messages of one burst at QoS 1 and 2.
@@ -140,17 +142,18 @@ impl Publisher {
             unreleased: Vec::new(),
             inherited_unreleased: (session == Some(epoch)).then(Vec::new),
             awaiting_both: Vec::new(),
-            owner: None,
+            user: None,
             allows_keys: false,
+            allows_senders: false,
         }
     }
 
-    /// Sets the user that owns this client's retained messages.
-    pub(crate) fn owned_by(self, owner: Option<Text>) -> Self {
-        Self { owner, ..self }
+    /// Sets the client's authenticated user name.
+    pub(crate) fn with_user(self, user: Option<Text>) -> Self {
+        Self { user, ..self }
     }
 
-    /// The message's idempotency key (QoS 1 and 2 only) and owner (retained only), if the data format stores them.
+    /// The message's idempotency key (QoS 1 and 2 only) and owner (retained messages without a sender only), if the data format stores them.
     fn key_and_owner(&self, outgoing: &Outgoing) -> (Option<PublishKey>, Option<&Text>) {
         if !self.allows_keys {
             return (None, None);
@@ -159,7 +162,8 @@ impl Publisher {
         let key = outgoing.key.as_deref().or_else(|| key_of(message));
         let key = key.filter(|_| outgoing.qos > QoS::AtMostOnce);
         let key = key.map(|key| PublishKey::new(&self.client, key, outgoing.retain, message));
-        (key, self.owner.as_ref().filter(|_| outgoing.retain))
+        let has_owner = outgoing.retain && message.sender.is_none();
+        (key, self.user.as_ref().filter(|_| has_owner))
     }
 
     /// Returns the answer for the session, or `None` while a retained direct message waits for its second confirmation. A failure is returned at
@@ -184,10 +188,14 @@ impl Publisher {
     }
 
     /// Adds a message to the burst. A direct message is delivered to this node's subscribers at once.
-    pub(crate) fn publish(&mut self, cluster: &Cluster, outgoing: Outgoing) {
+    pub(crate) fn publish(&mut self, cluster: &Cluster, mut outgoing: Outgoing) {
         if self.published_ms == 0 {
             self.published_ms = clock::wall_ms();
             self.allows_keys = cluster.allows(Version::SECOND);
+            self.allows_senders = cluster.allows(Version::FOURTH);
+        }
+        if self.allows_senders && self.user.is_some() {
+            Arc::make_mut(&mut outgoing.message).sender = self.user.clone();
         }
         let is_direct =
             outgoing.qos == QoS::AtMostOnce || cluster.is_direct(&outgoing.message.topic);

@@ -100,6 +100,7 @@ impl Case {
             payload: vec![b'x'; self.payload_bytes].into(),
             properties: self.has_properties.then(|| Box::new(properties)),
             stamp: None,
+            sender: None,
         }
     }
 

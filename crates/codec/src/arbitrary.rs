@@ -106,6 +106,7 @@ pub fn message() -> impl Strategy<Value = Message> {
             payload,
             properties,
             stamp: None,
+            sender: None,
         }
     })
 }

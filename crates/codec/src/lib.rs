@@ -34,7 +34,9 @@ mod tests;
 pub use decoder::{Decoder, Limits};
 pub use encoder::{encode, encode_publish, encode_publish_head, publish_bytes};
 pub use error::{DecodeError, EncodeError};
-pub use message::{Message, MessageProperties, PayloadFormat, PublishHeader};
+pub use message::{
+    Message, MessageProperties, PayloadFormat, PublishHeader, SENDER_PROPERTY, SenderProperty,
+};
 pub use oversized::{Oversized, PassedOver};
 pub use overtaking::Overtaking;
 pub use packet::{

@@ -24,6 +24,8 @@ pub struct Message {
     pub properties: Option<Box<MessageProperties>>,
     /// What identifies it, if it is one that has a place among the messages of the cluster.
     pub stamp: Option<Stamp>,
+    /// The authenticated user name of the publisher. Only the broker sets it.
+    pub sender: Option<Text>,
 }
 
 /// The properties of a PUBLISH or a Will that belong to the message and not to the packet (section 3.3.2.3).
@@ -83,6 +85,23 @@ pub struct PublishHeader {
     pub expiry_interval_s: Option<u32>,
     /// The receiver is told the message's [stamp](Message::stamp), as the first user properties. Version 5 only.
     pub mark: Option<ClusterMark>,
+    /// What the user property [`SENDER_PROPERTY`] holds. MQTT 5 only.
+    pub sender: SenderProperty,
+}
+
+/// Name of the user property with a message's [sender](Message::sender).
+pub const SENDER_PROPERTY: &str = "magpie-sender";
+
+/// How a delivery treats [`SENDER_PROPERTY`]. Publishers may use that name, so a client that relies on it must never see their values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SenderProperty {
+    /// It is an ordinary user property.
+    #[default]
+    AsPublished,
+    /// It holds the message's sender, and is absent if there is none.
+    Verified,
+    /// It is absent.
+    Removed,
 }
 
 impl Message {
@@ -97,6 +116,7 @@ impl Message {
                 .as_ref()
                 .map(|properties| Box::new(properties.compact())),
             stamp: self.stamp,
+            sender: self.sender.as_ref().map(Text::compact),
         }
     }
 
@@ -107,6 +127,7 @@ impl Message {
         let properties = self.properties.as_deref();
         self.topic.as_str().len()
             + self.payload.len()
+            + self.sender.as_ref().map_or(0, |it| it.len())
             + properties.map_or(0, MessageProperties::bytes)
     }
 }
@@ -168,7 +189,7 @@ impl MessageProperties {
     }
 
     /// Writes all but the expiry interval, which a delivery may override.
-    pub(crate) fn put_lasting<S: Sink>(&self, sink: &mut S) {
+    pub(crate) fn put_lasting<S: Sink>(&self, sender: SenderProperty, sink: &mut S) {
         // [MQTT-3.3.2-4], [MQTT-3.3.2-15], [MQTT-3.3.2-16], [MQTT-3.3.2-17], [MQTT-3.3.2-18], [MQTT-3.3.2-20]
         if let Some(format) = self.payload_format {
             let indicator = u8::from(format == PayloadFormat::Utf8);
@@ -180,7 +201,11 @@ impl MessageProperties {
             self.response_topic.as_ref().map(TopicName::as_text),
         );
         sink.property_binary(PropertyId::CorrelationData, self.correlation_data.as_ref());
-        sink.user_properties(&self.user_properties);
+        for (name, value) in &self.user_properties {
+            if sender == SenderProperty::AsPublished || &**name != SENDER_PROPERTY {
+                sink.user_property(name, value);
+            }
+        }
     }
 }
 
@@ -197,7 +222,7 @@ impl Properties for MessageProperties {
         if let Some(seconds) = self.expiry_interval_s {
             sink.property_u32(PropertyId::MessageExpiryInterval, seconds);
         }
-        self.put_lasting(sink);
+        self.put_lasting(SenderProperty::AsPublished, sink);
     }
 }
 

@@ -257,10 +257,14 @@ pub(crate) trait PutProperty: Sink {
 
     fn user_properties(&mut self, properties: &UserProperties) {
         for (name, value) in properties {
-            self.u8(PropertyId::UserProperty as u8);
-            self.text(name);
-            self.text(value);
+            self.user_property(name, value);
         }
+    }
+
+    fn user_property(&mut self, name: &str, value: &str) {
+        self.u8(PropertyId::UserProperty as u8);
+        self.binary(name.as_bytes());
+        self.binary(value.as_bytes());
     }
 
     /// The two properties that an answer may have to do without.

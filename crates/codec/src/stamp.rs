@@ -4,7 +4,7 @@ use std::fmt;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::str::FromStr;
 
-use crate::property::PropertyId;
+use crate::property::PutProperty;
 use crate::sink::Sink;
 
 /// Name of the user property with a message's id. Only a broker may write it.
@@ -71,7 +71,7 @@ impl Stamp {
 
     /// Writes both as user properties.
     pub(crate) fn put<S: Sink>(self, mark: ClusterMark, sink: &mut S) {
-        put_pair(ID_PROPERTY, self.id(mark).text().as_str(), sink);
+        sink.user_property(ID_PROPERTY, self.id(mark).text().as_str());
         // A time in milliseconds has no more than 20 digits.
         let (mut digits, mut at, mut rest) = ([0; 20], 20, self.published_ms());
         while at == 20 || rest > 0 {
@@ -80,14 +80,8 @@ impl Stamp {
             rest /= 10;
         }
         let digits = std::str::from_utf8(&digits[at..]).unwrap_or_default();
-        put_pair(TIME_PROPERTY, digits, sink);
+        sink.user_property(TIME_PROPERTY, digits);
     }
-}
-
-fn put_pair<S: Sink>(name: &str, value: &str, sink: &mut S) {
-    sink.u8(PropertyId::UserProperty as u8);
-    sink.binary(name.as_bytes());
-    sink.binary(value.as_bytes());
 }
 
 impl ClusterMark {

@@ -398,6 +398,7 @@ fn message(topic: &'static str) -> Arc<Message> {
         payload: "12345678".into(),
         properties: None,
         stamp: None,
+        sender: None,
     })
 }
 

@@ -127,6 +127,7 @@ fn outbound(b: &mut Bencher<'_>, qos: QoS, session_expiry_s: u32) {
         payload: Bytes::from_static(&[7; 64]),
         properties: None,
         stamp: None,
+        sender: None,
     });
     let mut sent: Vec<PacketId> = Vec::new();
     b.iter(|| {

@@ -8,7 +8,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use magpie_codec::{
     ClusterMark, ConnAck, ConnAckProperties, Connect, ConnectProperties, Packet, ProtocolVersion,
-    ReasonCode, Text,
+    ReasonCode, SenderProperty, Text,
 };
 
 use crate::auth::{Exchange, fits};
@@ -24,8 +24,12 @@ use crate::{
 /// assigned id.
 const CONNACK_BYTES_MAX: u32 = 128;
 
-/// User property of a CONNECT whose client wants to be told the id and the time of each message, and of its CONNACK if it is.
-const WANTS_IDS: (&str, &str) = ("magpie-want", "id");
+/// The user property by which a CONNECT requests more information with each message. CONNACK repeats the requests that are granted.
+const WANT: &str = "magpie-want";
+/// Requests the id and the time of each message.
+const WANT_ID: &str = "id";
+/// Requests the authenticated user name of each message's publisher.
+const WANT_SENDER: &str = "sender";
 
 /// Messages of QoS 1 and 2 that may be on their way to a bridge before version 5. Mosquitto drops what is more than its
 /// `max_inflight_messages`, 20 by default, and has no Receive Maximum to say so.
@@ -142,10 +146,13 @@ impl Connecting {
 
     /// The cluster tells messages' ids: the client gets them if it wants them.
     pub(crate) fn offer_ids(&mut self, mark: ClusterMark) {
-        let is_wanted = |(name, value): &(Text, Text)| (&**name, &**value) == WANTS_IDS;
-        let asked = properties(&self.connect).map(|it| &it.user_properties);
-        if asked.is_some_and(|asked| asked.iter().any(is_wanted)) {
-            self.terms.mark = Some(mark);
+        self.terms.mark = wants(&self.connect, WANT_ID).then_some(mark);
+    }
+
+    /// The cluster stores senders: the client gets them if it wants them.
+    pub(crate) fn offer_senders(&mut self) {
+        if wants(&self.connect, WANT_SENDER) {
+            self.terms.sender = SenderProperty::Verified;
         }
     }
 
@@ -349,10 +356,14 @@ impl Connecting {
             // [MQTT-4.12.0-5], [MQTT-4.12.0-6]
             authentication_method: self.exchange.as_ref().map(|it| it.method().clone()),
             authentication_data: self.last_data.clone(),
-            user_properties: terms.mark.map_or_else(Vec::new, |_| {
-                let (name, value) = WANTS_IDS;
-                vec![(Text::from_static(name), Text::from_static(value))]
-            }),
+            user_properties: [
+                (WANT_ID, terms.mark.is_some()),
+                (WANT_SENDER, terms.sender == SenderProperty::Verified),
+            ]
+            .into_iter()
+            .filter(|(_, is_granted)| *is_granted)
+            .map(|(what, _)| (Text::from_static(WANT), Text::from_static(what)))
+            .collect(),
             ..ConnAckProperties::default()
         }
     }
@@ -400,6 +411,11 @@ impl Terms {
             packet_bytes_max: properties.maximum_packet_size,
             problem_information: properties.request_problem_information,
             mark: None,
+            // A client that relies on the property must not see a publisher's value, even while the cluster stores no senders.
+            sender: match wants(connect, WANT_SENDER) {
+                true => SenderProperty::Removed,
+                false => SenderProperty::AsPublished,
+            },
         }
     }
 }
@@ -417,6 +433,11 @@ fn assigned_client_id(connect: &Connect, connection_id: u128) -> Result<Text, Re
     }
     Ok(Text::try_from(format!("magpie-{connection_id:032x}"))
         .expect("hexadecimal digits are a text"))
+}
+
+fn wants(connect: &Connect, what: &str) -> bool {
+    let is_request = |(name, value): &(Text, Text)| (&**name, &**value) == (WANT, what);
+    properties(connect).is_some_and(|it| it.user_properties.iter().any(is_request))
 }
 
 fn properties(connect: &Connect) -> Option<&ConnectProperties> {

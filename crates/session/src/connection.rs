@@ -168,6 +168,13 @@ impl Connection {
         }
     }
 
+    /// Enables verified senders for a client that requests them. Call it before answering `Attach`.
+    pub fn offer_senders(&mut self) {
+        if let State::Connecting(connecting) = &mut self.state {
+            connecting.offer_senders();
+        }
+    }
+
     /// Sets the largest packet that this client may send, which CONNACK announces. Call it before answering `Authenticate`.
     pub fn limit_packet_bytes(&mut self, max: u32) {
         if self.limits.packet_bytes_max != max {

@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use magpie_codec::{
-    ClusterMark, Disconnect, MessageId, Packet, PacketId, ProtocolVersion, ReasonCode, TopicFilter,
+    ClusterMark, Disconnect, MessageId, Packet, PacketId, ProtocolVersion, ReasonCode,
+    SenderProperty, TopicFilter,
 };
 
 use self::handshake::Handshakes;
@@ -55,6 +56,8 @@ pub(crate) struct Terms {
     pub(crate) problem_information: bool,
     /// Of a client that is told ids of messages.
     pub(crate) mark: Option<ClusterMark>,
+    /// Whether deliveries name their sender.
+    pub(crate) sender: SenderProperty,
 }
 
 #[derive(Debug)]

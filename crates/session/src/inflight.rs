@@ -304,6 +304,7 @@ mod tests {
             payload: "".into(),
             properties: None,
             stamp: None,
+            sender: None,
         };
         Published {
             message: Arc::new(message),

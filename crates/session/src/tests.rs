@@ -193,6 +193,7 @@ pub(crate) fn message() -> Message {
         payload: Bytes::from_static(b"hello"),
         properties: None,
         stamp: None,
+        sender: None,
     }
 }
 

@@ -36,9 +36,13 @@ impl LogMessage {
             retain,
             retain_only,
             published_ms,
+            owner,
             mut message,
             ..
         } = publish;
+        if owner.is_some() {
+            Arc::make_mut(&mut message).sender = owner;
+        }
         // What was delivered the direct way has no id.
         if qos > QoS::AtMostOnce
             && !retain_only

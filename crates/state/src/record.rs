@@ -306,12 +306,13 @@ mod kind {
 }
 
 impl Record {
-    /// The version that brought this record. A publish with something new in it [must be read](Self::must_read), or nobody would look.
+    /// The version that brought this record.
     #[must_use]
     pub fn version(&self) -> Version {
         let has_copies = |inflight: &[Inflight]| inflight.iter().any(|it| it.copy != 0);
         // A record of a later version is named here.
         match self {
+            Self::Publish(publish) if publish.message.sender.is_some() => Version::FOURTH,
             Self::Publish(publish) if publish.head().has_more() => Version::SECOND,
             Self::SubscribeAway { .. } => Version::THIRD,
             Self::JoinShare { in_order: true, .. } => Version::THIRD,

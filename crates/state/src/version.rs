@@ -45,6 +45,7 @@ impl Version {
     /// that it is a copy for. The digest of an idempotency key leaves out the Message Expiry Interval.
     /// Users may have PBKDF2 hashes of EMQX, and argon2id hashes with salts above 48 bytes.
     /// A share group pauses a stalled member, and nodes redirect its direct messages.
+    /// Messages carry their sender.
     pub const FOURTH: Self = Self(4);
 
     /// The newest that this binary reads and writes.

@@ -32,6 +32,8 @@ const MESSAGES_MAX: usize = 1000;
 const BODY_BYTES_MAX: usize = 16 << 20;
 /// The longest idempotency key.
 const KEY_BYTES_MAX: usize = 256;
+/// The longest sender.
+const SENDER_BYTES_MAX: usize = 1024;
 /// The header with the idempotency key of a single message.
 const KEY_HEADER: &str = "idempotency-key";
 /// Only the broker publishes to topics that begin with these.
@@ -51,7 +53,7 @@ pub(super) fn routes() -> Vec<Route> {
             .request_of::<PublishRequest<'_>>()
             .response_of::<PublishResponse>(200, "The message is published, or all messages of the batch are.")
             .response_of::<BatchResults>(207, "Some messages of the batch are not published.")
-            .response(409, "The idempotency key belongs to another message of the last ten minutes, or keys need a newer data format.")
+            .response(409, "The idempotency key belongs to another message of the last ten minutes, or keys or senders need a newer data format.")
             .response(413, "The message is too large, or the batch has too many messages.")
             .response(503, "The node is starting, or the partition of the topic does not respond. Retry with the same idempotency key.")
             .response(507, "The disk is nearly full, or a limit on retained messages or idempotency keys is reached."),
@@ -120,6 +122,8 @@ struct NewMessage {
     retain: bool,
     /// An idempotency key of 1 to 256 bytes. A retry within ten minutes returns the first id and publishes nothing.
     key: Option<String>,
+    /// The user name that subscribers receive as the verified sender, 1 to 1,024 bytes. It needs no account.
+    sender: Option<String>,
     /// The Message Expiry Interval in seconds.
     expiry_s: Option<u32>,
     /// The Content Type.
@@ -319,6 +323,14 @@ impl NewMessage {
             let error = format!("an idempotency key must have 1 to {KEY_BYTES_MAX} bytes");
             return Err(ApiError::bad_request(&error).field("key"));
         }
+        let sender = self.sender.map(|it| text(it, "sender")).transpose()?;
+        if sender
+            .as_ref()
+            .is_some_and(|it| !(1..=SENDER_BYTES_MAX).contains(&it.len()))
+        {
+            let error = format!("a sender must have 1 to {SENDER_BYTES_MAX} bytes");
+            return Err(ApiError::bad_request(&error).field("sender"));
+        }
         let response_topic = self.response_topic.map(TopicName::try_from).transpose();
         let pairs = self.user_properties.into_iter();
         let pairs = pairs.map(|(name, value)| {
@@ -351,6 +363,7 @@ impl NewMessage {
             payload,
             properties,
             stamp: None,
+            sender,
         };
         // The limit of an MQTT publisher: a message that fits into no packet would block its subscribers.
         let bytes = publish_bytes(ProtocolVersion::V5, &PublishHeader::default(), &message);
@@ -378,7 +391,9 @@ impl From<NotPublished> for ApiError {
         let status = match why {
             NotPublished::NoLeader | NotPublished::Unknown => StatusCode::SERVICE_UNAVAILABLE,
             NotPublished::NoRoom | NotPublished::Full => StatusCode::INSUFFICIENT_STORAGE,
-            NotPublished::KeyInUse | NotPublished::TooEarly => StatusCode::CONFLICT,
+            NotPublished::KeyInUse | NotPublished::TooEarly | NotPublished::SenderTooEarly => {
+                StatusCode::CONFLICT
+            }
             NotPublished::KeyUnknown => StatusCode::BAD_REQUEST,
         };
         Self::new(status, why.to_string())

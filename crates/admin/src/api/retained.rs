@@ -67,6 +67,9 @@ pub struct RetainedMessage {
     pub topic: String,
     /// The client identifier of the publisher.
     pub publisher: String,
+    /// The authenticated user name of the publisher; null if it had none.
+    #[serde(default)]
+    pub sender: Option<String>,
     /// The QoS that it was published with.
     pub qos: u8,
     /// When it was accepted, as Unix time in milliseconds.
@@ -155,6 +158,7 @@ impl From<&LogMessage> for RetainedMessage {
         Self {
             topic: item.message.topic.to_string(),
             publisher: item.publisher.to_string(),
+            sender: item.message.sender.as_deref().map(str::to_owned),
             qos: item.qos as u8,
             published_ms: item.published_ms,
             expiry_s: properties.and_then(|properties| properties.expiry_interval_s),

@@ -133,6 +133,9 @@ impl Driver {
         if self.node.cluster.allows(Version::SECOND) {
             self.session.offer_ids(self.node.cluster.mark());
         }
+        if self.node.cluster.allows(Version::FOURTH) {
+            self.session.offer_senders();
+        }
         self.session.begin_with(self.first_subscriptions());
         let answer = Answer::Attached {
             epoch: epoch.0,
@@ -205,8 +208,8 @@ impl Driver {
             Arc::clone(&node.metrics),
         );
         let permissions = self.permissions.as_ref();
-        let owner =
+        let user =
             permissions.and_then(|permissions| permissions.identity().subject.username.clone());
-        Publisher::new(client, epoch, session, &self.handle, deliverer).owned_by(owner)
+        Publisher::new(client, epoch, session, &self.handle, deliverer).with_user(user)
     }
 }

@@ -164,6 +164,7 @@ mod tests {
                 payload: vec![size as u8; size].into(),
                 properties: None,
                 stamp: None,
+                sender: None,
             });
             buffer
                 .publish(ProtocolVersion::V3_1_1, &PublishHeader::default(), &message)

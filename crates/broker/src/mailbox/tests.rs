@@ -43,6 +43,7 @@ fn offer(mailbox: &Mailbox, qos: QoS, wakes: &mut Wakes) -> Offered {
             payload: "x".into(),
             properties: None,
             stamp: None,
+            sender: None,
         }),
         qos,
         retain: false,

@@ -102,6 +102,7 @@ fn messages(loads: &[NodeLoad]) -> Vec<Arc<Message>> {
                 payload: Bytes::from(value),
                 properties: None,
                 stamp: None,
+                sender: None,
             }));
         }
     };

@@ -28,7 +28,7 @@ const CACHE: CacheLimits = CacheLimits {
 /// A message to publish through the HTTP API.
 #[derive(Debug, Clone)]
 pub struct NewMessage {
-    /// Topic, payload and properties.
+    /// Topic, payload, properties and sender.
     pub message: Message,
     /// At QoS 0, the call does not wait for delivery.
     pub qos: QoS,
@@ -68,6 +68,11 @@ pub enum NotPublished {
         "idempotency keys need data format 2: run `magpie ctl upgrade` once all nodes have this version"
     )]
     TooEarly,
+    /// The cluster's data format has no senders. The message was neither stored nor delivered.
+    #[error(
+        "a sender needs data format 4: run `magpie ctl upgrade` once all nodes have this version"
+    )]
+    SenderTooEarly,
 }
 
 /// Publishes messages in order. Returns each message's id, if it has one, or its error.
@@ -93,6 +98,10 @@ pub(crate) async fn publish(
                 true => NotPublished::KeyUnknown,
                 false => NotPublished::TooEarly,
             });
+            continue;
+        }
+        if new.message.sender.is_some() && !cluster.allows(Version::FOURTH) {
+            results[ordinal as usize] = Err(NotPublished::SenderTooEarly);
             continue;
         }
         let ticket = (new.qos > QoS::AtMostOnce).then(|| Ticket::of_publish(ordinal));

@@ -45,6 +45,7 @@ fn outgoing(topic: &'static str, payload: &'static [u8]) -> Outgoing {
             payload: payload.into(),
             properties: None,
             stamp: None,
+            sender: None,
         }),
     }
 }
@@ -155,6 +156,7 @@ fn a_kept_message_does_not_pin_the_read_buffer() {
         payload: buffer.slice(10..74),
         properties: None,
         stamp: None,
+        sender: None,
     });
     let found = deliverer.find(&topic);
     compact(&mut message, &found);

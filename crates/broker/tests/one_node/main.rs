@@ -21,6 +21,7 @@ mod retained;
 mod retained_removal;
 mod retained_unawaited;
 mod retention;
+mod sender;
 mod session_end;
 mod shares;
 mod slow;

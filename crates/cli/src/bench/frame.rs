@@ -43,6 +43,7 @@ impl PublishFrames {
             payload,
             properties: None,
             stamp: None,
+            sender: None,
         };
         let mut frame = BytesMut::new();
         encode_publish(version, &header, &message, &mut frame)?;
@@ -298,6 +299,7 @@ mod tests {
                     payload: vec![7; 300].into(),
                     properties: Some(Box::new(properties)),
                     stamp: None,
+                    sender: None,
                 };
                 let mut buf = BytesMut::new();
                 encode_publish(version, &header, &message, &mut buf).unwrap();

@@ -89,9 +89,10 @@ impl Membership {
     }
 
     async fn lead_partition(&self, partition: PartitionId, group: &Partition, term: &mut Term) {
+        // This comes first, so that a new partition has the cluster's data format by the time it serves clients.
+        self.raise_partition(group).await;
         self.configure(partition, group).await;
         self.limit(group).await;
-        self.raise_partition(group).await;
         self.publish_events(group).await;
         self.end_streams(group, term).await;
         self.compare(group, &mut term.compared).await;

@@ -302,6 +302,7 @@ impl Cluster {
                     payload: Bytes::new(),
                     properties: None,
                     stamp: None,
+                    sender: None,
                 }),
             };
             if let Ok(filter) = TopicFilter::try_from(topic.as_str().to_owned()) {

@@ -235,6 +235,7 @@ mod tests {
                 payload: vec![0; payload_bytes].into(),
                 properties: Some(Box::new(properties)),
                 stamp: None,
+                sender: None,
             }),
         };
         Retained {

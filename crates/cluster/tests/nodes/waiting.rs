@@ -128,6 +128,7 @@ async fn publish(node: &Node, messages: &[(String, String)]) {
                 payload: Bytes::copy_from_slice(payload.as_bytes()),
                 properties: None,
                 stamp: None,
+                sender: None,
             };
             let head = PublishHead {
                 client: &client,

@@ -15,7 +15,7 @@ use crate::reader::Reader;
 use crate::sink::{Measure, Sink};
 use crate::{
     ClusterMark, Limits, Message, MessageProperties, PacketId, ProtocolVersion, PublishHeader, QoS,
-    ReasonCode, Role, Stamp, TopicName,
+    ReasonCode, Role, SENDER_PROPERTY, SenderProperty, Stamp, TopicName,
 };
 
 /// A PUBLISH packet as it was received. `Debug` shows the payload's size only.
@@ -139,6 +139,8 @@ impl Publish {
                 .as_ref()
                 .and_then(|properties| properties.expiry_interval_s),
             stamp: None,
+            sender: None,
+            sender_property: SenderProperty::AsPublished,
             properties: self.properties.as_deref(),
             payload: &self.payload,
         }
@@ -235,6 +237,8 @@ pub(crate) struct PublishParts<'a> {
     subscription_ids: &'a [u32],
     expiry_interval_s: Option<u32>,
     stamp: Option<(Stamp, ClusterMark)>,
+    sender: Option<&'a str>,
+    sender_property: SenderProperty,
     properties: Option<&'a MessageProperties>,
     pub(crate) payload: &'a [u8],
 }
@@ -262,6 +266,11 @@ impl<'a> PublishParts<'a> {
                 .expiry_interval_s
                 .or_else(|| properties.and_then(|properties| properties.expiry_interval_s)),
             stamp: message.stamp.zip(header.mark),
+            sender: match header.sender {
+                SenderProperty::Verified => message.sender.as_deref(),
+                SenderProperty::AsPublished | SenderProperty::Removed => None,
+            },
+            sender_property: header.sender,
             properties,
             payload: &message.payload,
         }
@@ -285,6 +294,7 @@ impl<'a> PublishParts<'a> {
             || self.expiry_interval_s.is_some()
             || !self.subscription_ids.is_empty()
             || self.stamp.is_some()
+            || self.sender.is_some()
             || self.properties.is_some()
     }
 
@@ -301,8 +311,11 @@ impl<'a> PublishParts<'a> {
         if let Some((stamp, mark)) = self.stamp {
             stamp.put(mark, sink);
         }
+        if let Some(sender) = self.sender {
+            sink.user_property(SENDER_PROPERTY, sender);
+        }
         if let Some(properties) = self.properties {
-            properties.put_lasting(sink);
+            properties.put_lasting(self.sender_property, sink);
         }
     }
 }

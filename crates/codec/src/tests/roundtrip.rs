@@ -73,7 +73,7 @@ proptest! {
             topic_alias: publish.topic_alias.filter(|_| v5).map(|alias| (alias, sends_topic)),
             subscription_ids: publish.subscription_ids.clone(),
             expiry_interval_s,
-            mark: None,
+            ..PublishHeader::default()
         };
         let expected = expected(&header, &message, v5);
         let mut buf = BytesMut::new();

@@ -261,6 +261,7 @@ fn a_delivery_uses_its_alias_and_expiry() {
             ..MessageProperties::default()
         })),
         stamp: None,
+        sender: None,
     };
     let alias = NonZeroU16::new(1).unwrap();
     let header = PublishHeader {
@@ -521,6 +522,7 @@ fn qos_0_has_no_packet_identifier() {
         payload: "abc".into(),
         properties: None,
         stamp: None,
+        sender: None,
     };
     let header = PublishHeader {
         packet_id: Some(id(7)),
@@ -557,6 +559,7 @@ fn a_message_goes_on_as_it_came() {
         payload: publish.payload,
         properties: publish.properties,
         stamp: None,
+        sender: None,
     };
     for message in [message.compact(), message] {
         let mut buf = BytesMut::new();

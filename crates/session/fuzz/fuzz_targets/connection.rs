@@ -236,6 +236,7 @@ impl Talk {
             payload: Bytes::from(payload),
             properties: None,
             stamp: None,
+            sender: None,
         };
         let delivery = Delivery {
             message: Arc::new(message),

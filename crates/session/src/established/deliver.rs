@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use magpie_codec::{
     Ack, EncodeError, Message, Packet, PacketId, ProtocolVersion, PublishHeader, QoS, ReasonCode,
-    publish_bytes,
+    SenderProperty, publish_bytes,
 };
 
 use super::Established;
@@ -93,6 +93,7 @@ impl Established {
             // Clocks differ between nodes, so the remaining interval is capped at the original one.
             expiry_interval_s: expires_at.map(|at| seconds_left(at, now).min(interval(&message))),
             mark: self.terms.mark,
+            sender: self.terms.sender,
             // [MQTT-4.3.1-1], [MQTT-4.3.2-2], [MQTT-4.3.3-2], [MQTT-4.3.1-1 v3.1.1]: DUP is 0 on the first attempt.
             ..PublishHeader::default()
         };
@@ -159,6 +160,7 @@ impl Established {
             subscription_ids: published.subscription_ids.clone(),
             expiry_interval_s: published.expires_at.map(|at| seconds_left(at, now).max(1)),
             mark: self.terms.mark,
+            sender: self.terms.sender,
         };
         if self.make_fit(&mut header, &message) {
             self.session.inflight.set_step(packet_id, Step::Published);
@@ -184,9 +186,17 @@ impl Established {
         outputs.push_back(Output::Deliver { header, message });
     }
 
-    /// Whether the PUBLISH fits, after removing the message id if necessary. Delivering without the id is better than not delivering.
+    /// Whether the PUBLISH fits, after removing the message id and then the sender if necessary. That is better than not delivering.
     fn make_fit(&self, header: &mut PublishHeader, message: &Message) -> bool {
-        self.fits(header, message) || header.mark.take().is_some() && self.fits(header, message)
+        if self.fits(header, message) || header.mark.take().is_some() && self.fits(header, message)
+        {
+            return true;
+        }
+        if header.sender != SenderProperty::Verified {
+            return false;
+        }
+        header.sender = SenderProperty::Removed;
+        self.fits(header, message)
     }
 
     /// Whether the PUBLISH fits the client's Maximum Packet Size [MQTT-3.1.2-24], [MQTT-3.1.2-25].

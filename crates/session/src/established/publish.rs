@@ -97,6 +97,7 @@ impl Established {
             payload: publish.payload,
             properties: publish.properties,
             stamp: None,
+            sender: None,
         };
         outputs.push_back(Output::Publish {
             ticket,

@@ -186,6 +186,7 @@ fn a_packet_of_just_the_maximum_is_sent() {
         payload: Bytes::from_static(&[0; 200]),
         properties: None,
         stamp: None,
+        sender: None,
     };
     let deliver = |qos, session_expiry_s, bytes_max: usize| {
         let asked = ConnectProperties {

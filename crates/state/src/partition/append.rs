@@ -45,7 +45,7 @@ impl Append {
 
     /// Checks that this release can decode the whole batch. Call it before proposing another node's batch, because an unreadable entry
     /// stops every replica. A batch without [`has_control`](Self::has_control) is not decoded: it holds only plain publishes, which every
-    /// release can read.
+    /// member can read.
     ///
     /// # Errors
     /// The first decoding error.

@@ -298,6 +298,7 @@ fn message(kind: &str, partition: PartitionId, payload: String) -> Publish {
             payload: Bytes::from(payload),
             properties: None,
             stamp: None,
+            sender: None,
         }),
     }
 }

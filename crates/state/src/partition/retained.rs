@@ -88,10 +88,7 @@ impl RetainedMessages {
         let known = self.by_topic.get(topic);
         let room_before = known.map_or(0, |known| known.record.len() as u64);
         // What version 1 has stored knows no owner: its message can be replaced all the same.
-        let of_owner = publish
-            .owner
-            .as_ref()
-            .map_or(0, |owner| owner.len() as u64 + 3);
+        let of_owner = publish.user().map_or(0, |user| user.len() as u64 + 3);
         let grows_too_much = bytes > room_before + of_owner
             && self.bytes - room_before + bytes > limits.retained_bytes_max;
         let is_one_too_many = known.is_none() && self.by_topic.len() as u64 >= limits.retained_max;
@@ -256,7 +253,7 @@ impl RetainedMessages {
 impl Entry {
     fn is_of(&self, owner: &str) -> bool {
         self.read()
-            .is_some_and(|it| it.publish.owner.as_deref() == Some(owner))
+            .is_some_and(|it| it.publish.user().is_some_and(|user| &**user == owner))
     }
 
     fn read(&self) -> Option<Retained> {

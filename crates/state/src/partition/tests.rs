@@ -79,6 +79,7 @@ fn message(to: &'static str, id: &'static str, epoch: Epoch) -> Publish {
             payload: Bytes::from_static(b"x"),
             properties: None,
             stamp: None,
+            sender: None,
         }),
     }
 }

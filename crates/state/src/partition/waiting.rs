@@ -165,6 +165,7 @@ mod tests {
                 payload: Bytes::from_static(b"payload"),
                 properties: None,
                 stamp: None,
+                sender: None,
             }),
         };
         change(&mut publish);
@@ -184,7 +185,10 @@ mod tests {
                 epoch: Epoch(1),
             },
             publish("b", |publish| publish.qos = QoS::AtMostOnce),
-            publish("c/d", |publish| publish.dedup = Some(dedup)),
+            publish("c/d", |publish| {
+                publish.dedup = Some(dedup);
+                Arc::make_mut(&mut publish.message).sender = Some(Text::from_static("ann"));
+            }),
             publish("e", |publish| publish.retain_only = true),
             publish("f", |publish| {
                 let mut message = (*publish.message).clone();
@@ -225,7 +229,8 @@ mod tests {
     #[test]
     fn what_is_cut_off_is_not_skimmed() {
         let mut bytes = BytesMut::new();
-        publish("a/b", |_| ()).encode(&mut bytes);
+        let sender = Some(Text::from_static("ann"));
+        publish("a/b", |it| Arc::make_mut(&mut it.message).sender = sender).encode(&mut bytes);
         assert_eq!(skim(&bytes).map(|skimmed| skimmed.bytes), Some(bytes.len()));
         for length in 0..bytes.len() {
             assert_eq!(skim(&bytes[..length]), None);

@@ -22,7 +22,12 @@ impl PublishKey {
     #[must_use]
     pub fn new(publisher: &ClientId, key: &str, retain: bool, message: &Message) -> Self {
         let mut name = Sha256::new();
-        for part in [publisher.0.as_str(), message.topic.as_str(), key] {
+        // The HTTP API publishes for many senders, without a client id.
+        let sender = message.sender.as_deref().filter(|_| publisher.0.is_empty());
+        for part in [publisher.0.as_str(), message.topic.as_str(), key]
+            .into_iter()
+            .chain(sender)
+        {
             name.update((part.len() as u64).to_le_bytes());
             name.update(part);
         }

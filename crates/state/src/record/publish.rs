@@ -9,7 +9,7 @@ use magpie_codec::{Message, MessageProperties, PacketId, PayloadFormat, QoS, Tex
 use super::{PublishKey, kind};
 use crate::wire::{
     put_bytes, put_text, read_bytes, read_client, read_epoch, read_flags, read_packet_id,
-    read_text, read_topic, read_u32, read_u64,
+    read_text, read_topic, read_u8, read_u32, read_u64,
 };
 use crate::{ClientId, DecodeError, Epoch};
 
@@ -32,7 +32,7 @@ pub struct Publish {
     pub dedup: Option<Dedup>,
     /// What a repeat is known by, for a message that its publisher gave a key. Since version 2.
     pub key: Option<PublishKey>,
-    /// User name that the publisher has shown to be its own, of a message to be retained. Since version 2.
+    /// The publisher's user name, for a retained message of versions 2 and 3. Later messages have a [sender](Message::sender) instead.
     pub owner: Option<Text>,
     /// The Application Message.
     pub message: Arc<Message>,
@@ -91,8 +91,8 @@ const DEDUP: u8 = 0b0001_0000;
 const RETAIN_ONLY: u8 = 0b0010_0000;
 /// A second byte of flags follows what the others say.
 const MORE: u8 = 0b0100_0000;
-/// A publish with a flag that 0.1.0 does not have [must be read](PublishHead::must_read), so that a replica which does not know it stops.
-const KNOWN: u8 = QOS_MASK | RETAIN | PROPERTIES | DEDUP | RETAIN_ONLY | MORE;
+/// The sender precedes the topic. Since version 4. It does not affect the state, so it is no reason to [read](PublishHead::must_read) a batch.
+const SENDER: u8 = 0b1000_0000;
 
 const KEY: u8 = 0b0000_0001;
 const OWNER: u8 = 0b0000_0010;
@@ -113,6 +113,12 @@ impl Publish {
         Some(self.published_ms.saturating_add(u64::from(seconds) * 1000))
     }
 
+    /// The authenticated user that published it, if that is known.
+    #[must_use]
+    pub fn user(&self) -> Option<&Text> {
+        self.message.sender.as_ref().or(self.owner.as_ref())
+    }
+
     /// Everything but the message.
     #[must_use]
     pub const fn head(&self) -> PublishHead<'_> {
@@ -130,7 +136,7 @@ impl Publish {
     }
 
     pub(super) fn decode_body(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        let flags = read_flags(buf, "publish flags", KNOWN)?;
+        let flags = read_u8(buf, "publish flags")?;
         let qos =
             QoS::from_u8(flags & QOS_MASK).ok_or(DecodeError::new("publish flags", "QoS 3"))?;
         let epoch = read_epoch(buf)?;
@@ -155,6 +161,10 @@ impl Publish {
             0 => None,
             _ => Some(read_text(buf, "owner")?),
         };
+        let sender = match flags & SENDER {
+            0 => None,
+            _ => Some(read_text(buf, "sender")?),
+        };
         let topic = read_topic(buf, "topic name")?;
         let properties = match flags & PROPERTIES {
             0 => None,
@@ -166,6 +176,7 @@ impl Publish {
             payload,
             properties,
             stamp: None,
+            sender,
         });
         Ok(Self {
             client,
@@ -195,7 +206,7 @@ pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut Bytes
         key,
         owner,
     } = head;
-    out.reserve(64 + client.0.len() + message.topic.as_str().len() + message.payload.len());
+    out.reserve(64 + client.0.len() + message.bytes());
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
     out.put_u8(kind::PUBLISH);
     out.put_u8(
@@ -204,6 +215,7 @@ pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut Bytes
             | flag(*retain_only, RETAIN_ONLY)
             | flag(dedup.is_some(), DEDUP)
             | flag(head.has_more(), MORE)
+            | flag(message.sender.is_some(), SENDER)
             | flag(message.properties.is_some(), PROPERTIES),
     );
     out.put_u64_le(epoch.0);
@@ -221,6 +233,9 @@ pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut Bytes
     }
     if let Some(owner) = owner {
         put_text(out, owner);
+    }
+    if let Some(sender) = &message.sender {
+        put_text(out, sender);
     }
     put_text(out, message.topic.as_str());
     if let Some(properties) = &message.properties {
@@ -248,13 +263,16 @@ pub(crate) fn skim(bytes: &[u8]) -> Option<Skimmed> {
         Some(usize::from(u16::from_le_bytes(length.try_into().ok()?)))
     };
     let (&kind, &flags) = (bytes.first()?, bytes.get(1)?);
-    if kind != kind::PUBLISH || flags & (PROPERTIES | MORE | !KNOWN) != 0 {
+    if kind != kind::PUBLISH || flags & (PROPERTIES | MORE) != 0 {
         return None;
     }
     let client = PUBLISHED_MS_AT + 8;
     let mut at = client + 2 + length_16(client)?;
     if flags & DEDUP != 0 {
         at += 10;
+    }
+    if flags & SENDER != 0 {
+        at += 2 + length_16(at)?;
     }
     let topic = at + 2..at + 2 + length_16(at)?;
     let payload = bytes.get(topic.end..topic.end + 4)?;

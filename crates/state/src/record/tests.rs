@@ -35,6 +35,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
         payload: Bytes::from_static(b"hello"),
         properties: None,
         stamp: None,
+        sender: None,
     };
     let plain = Publish {
         client: client("phone"),
@@ -304,6 +305,7 @@ fn a_publish_is_stamped_in_place() {
             payload: Bytes::new(),
             properties: None,
             stamp: None,
+            sender: None,
         }),
     };
     let mut out = BytesMut::new();

@@ -79,6 +79,7 @@ fn publish(qos: QoS, is_rich: bool) -> Record {
             payload: Bytes::from_static(b"hello"),
             properties: is_rich.then(properties),
             stamp: None,
+            sender: None,
         }),
     })
 }
@@ -490,9 +491,8 @@ fn a_record_of_the_next_version_stops_the_replica_whatever_is_around_it() {
 
 #[test]
 fn unknown_flags_are_not_passed_over() {
-    // The flags of a publish and of its properties, an attach, a detach, a subscription, and of who may be a member of a share group.
+    // The flags of an attach, a detach and a release. A publish has no free flag in its first byte.
     let flags_at = |record: &Record| match record {
-        Record::Publish(_) => Some(1),
         Record::Attach { .. } => Some(1 + 2 + 5),
         Record::Detach { .. } => Some(1 + 2 + 5 + 8),
         Record::Release { .. } => Some(1 + 2 + 5 + 8),

@@ -75,6 +75,7 @@ fn message(topic: &'static str) -> Arc<Message> {
         payload: "x".into(),
         properties: None,
         stamp: None,
+        sender: None,
     })
 }
 

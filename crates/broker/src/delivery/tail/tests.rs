@@ -84,6 +84,7 @@ impl World {
                 payload: "x".into(),
                 properties: None,
                 stamp: None,
+                sender: None,
             }),
         };
         let batch = TailBatch {

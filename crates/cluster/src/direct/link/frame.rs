@@ -122,6 +122,7 @@ mod tests {
                 payload: Bytes::from_static(b"x"),
                 properties: None,
                 stamp: None,
+                sender: None,
             }),
             plain: true,
             shares: vec![share(1), share(2)],

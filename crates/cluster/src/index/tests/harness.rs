@@ -248,6 +248,7 @@ pub(crate) fn publish(from: &str, topic: &str, qos: QoS, payload: Bytes) -> Publ
             payload,
             properties: None,
             stamp: None,
+            sender: None,
         }),
     }
 }

@@ -225,6 +225,7 @@ pub(crate) fn message(topic: &str, payload: &str) -> Message {
         payload: Bytes::copy_from_slice(payload.as_bytes()),
         properties: None,
         stamp: None,
+        sender: None,
     }
 }
 

@@ -131,7 +131,7 @@ impl Sessions {
             epoch: new.epoch,
             holder: new.holder,
             is_joined: false,
-            will: new.will.map(|will| last_words(new, will)),
+            will: new.will.map(|will| last_words(new, will, self.version)),
             displaced,
             previous,
         }));
@@ -413,8 +413,9 @@ fn cut_inflight(inflight: &mut Vec<Inflight>) -> u64 {
 }
 
 /// The publish that a Will Message becomes.
-fn last_words(new: &NewConnection<'_>, stored: &StoredWill) -> Will {
+fn last_words(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -> Will {
     let will = &stored.will;
+    let sender = new.will_owner.filter(|_| version >= Version::FOURTH);
     let publish = Publish {
         client: new.client.clone(),
         epoch: new.epoch,
@@ -425,12 +426,16 @@ fn last_words(new: &NewConnection<'_>, stored: &StoredWill) -> Will {
         published_ms: stored.publish_ms,
         dedup: None,
         key: None,
-        owner: new.will_owner.filter(|_| will.retain).cloned(),
+        owner: new
+            .will_owner
+            .filter(|_| will.retain && sender.is_none())
+            .cloned(),
         message: Arc::new(Message {
             topic: will.topic.clone(),
             payload: will.payload.clone(),
             properties: will.properties.clone(),
             stamp: None,
+            sender: sender.cloned(),
         }),
     };
     let mut record = BytesMut::new();

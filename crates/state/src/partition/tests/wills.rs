@@ -45,6 +45,7 @@ fn the_message_is_its_owners() {
             payload: Bytes::from_static(b"w"),
             properties: None,
             stamp: None,
+            sender: None,
         }),
         ..message("gone", "phone", attached.epoch)
     };

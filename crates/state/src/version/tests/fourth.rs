@@ -6,7 +6,12 @@ use super::*;
 const FOURTH: &str = include_str!("../4.txt");
 
 fn commands() -> Vec<PartitionCommand> {
+    let Record::Publish(mut signed) = publish(QoS::ExactlyOnce, true) else {
+        unreachable!("a publish");
+    };
+    Arc::make_mut(&mut signed.message).sender = Some(Text::from_static("ann"));
     let records = [
+        Record::Publish(signed),
         Record::PauseShare {
             member: 5,
             sent: vec![(MEMBERSHIP, PLACE.1)],
