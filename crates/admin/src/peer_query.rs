@@ -67,6 +67,33 @@ pub(crate) async fn all<Q: PeerQuery>(cluster: &Cluster, query: &Q) -> Gathered<
     gathered
 }
 
+/// Queries the members with this name or id, as [`all`] does.
+///
+/// # Errors
+/// There is no such member. The error names the parameter `node`.
+pub(crate) async fn named<Q: PeerQuery>(
+    cluster: &Cluster,
+    name: &str,
+    query: &Q,
+) -> Result<Gathered<Q::Answer>, ApiError> {
+    let mut members = cluster.status().members;
+    members.retain(|member| member.name == name || member.id == name);
+    if members.is_empty() {
+        let why = format!("the cluster has no node \"{name}\"");
+        return Err(ApiError::bad_request(&why).field("node"));
+    }
+    let mut gathered = Gathered {
+        answers: Vec::new(),
+        missing: Vec::new(),
+    };
+    for member in members {
+        if let ("up", Ok(id)) = (&*member.state, u64::from_str_radix(&member.id, 16)) {
+            gathered.add(member.name, one(cluster, NodeId(id), query).await);
+        }
+    }
+    Ok(gathered)
+}
+
 /// Queries one node.
 ///
 /// # Errors

@@ -46,6 +46,7 @@ pub use operator::acl_preview::{Foresight, Loser, Loss};
 pub use operator::clients::{ClientPage, ClientPlace, ClientQuery};
 pub use operator::filters::{FilterPage, FilterQuery};
 pub use operator::receivers::{ReceiverInfo, ReceiverPage, ReceiverPlace};
+pub use operator::search::Search;
 pub use operator::subscription_change::Away;
 pub use packet_trace::{TraceEvent, TraceWanted, Traced};
 pub use publish::{NewMessage, NotPublished};

@@ -7,5 +7,6 @@ pub(crate) mod acl_preview;
 pub(crate) mod clients;
 pub(crate) mod filters;
 pub(crate) mod receivers;
+pub(crate) mod search;
 pub(crate) mod subscription_change;
 pub(crate) mod sys_topics;

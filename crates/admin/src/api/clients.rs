@@ -1,11 +1,13 @@
 //! `/clients`: the clients that are connected to this node, or to any node.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::Json;
 use axum::extract::State;
-use magpie_broker::{ClientInfo, ClientPlace, ClientQuery};
+use magpie_access::{BanTarget, Network};
+use magpie_broker::{ClientInfo, ClientPlace, ClientQuery, Search};
 use magpie_codec::Text;
 use magpie_state::ClientId;
 use serde::{Deserialize, Serialize};
@@ -42,7 +44,7 @@ pub(super) fn routes() -> Vec<Route> {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Params {
-    /// The most entries to return: 1 to 10000, or to 1000 with `nodes=all`; by default 100.
+    /// The most entries to return: 1 to 10000, or to 1000 with `nodes=all` or `node`; by default 100.
     limit: Option<usize>,
     /// The `next` of the previous page.
     after: Option<String>,
@@ -50,6 +52,12 @@ struct Params {
     prefix: Option<String>,
     /// Only the clients of this user.
     user: Option<String>,
+    /// Only clients whose identifier or user name contains this, in any letter case.
+    search: Option<String>,
+    /// Only clients with this IP address, or in this network, such as `192.0.2.0/24`.
+    address: Option<String>,
+    /// Only the clients of the node with this name or id, which may be any member. The response is as with `nodes=all`.
+    node: Option<String>,
     #[serde(default)]
     order: Order,
     /// `all`: the clients of the whole cluster. By default, those of this node.
@@ -140,6 +148,10 @@ pub(crate) struct ClientsQuery {
     prefix: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    search: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    address: Option<String>,
     order: Order,
 }
 
@@ -159,6 +171,8 @@ impl ClientsQuery {
             after: after.map(|after| (0, after)),
             prefix: None,
             user: Some(user.to_owned()),
+            search: None,
+            address: None,
             order: Order::Id,
         }
     }
@@ -176,6 +190,8 @@ impl PeerQuery for ClientsQuery {
                 .map(|(waiting, client)| ClientPlace { waiting, client }),
             prefix: self.prefix,
             username: self.user,
+            search: self.search.as_deref().map(Search::new),
+            network: self.address.as_deref().map(network).transpose()?,
             slowest_first: self.order == Order::Waiting,
         };
         let page = state.node()?.find_clients(query).await;
@@ -192,22 +208,32 @@ async fn list(
     Query(page): Query<Params>,
 ) -> Result<Json<ClientList>, ApiError> {
     let order = page.order;
-    let limit_max = match page.nodes {
-        Some(Nodes::All) => LIMIT_MAX_OF_ALL,
-        None => LIMIT_MAX,
+    let is_local = page.nodes.is_none() && page.node.is_none();
+    let limit_max = if is_local {
+        LIMIT_MAX
+    } else {
+        LIMIT_MAX_OF_ALL
     };
+    // Checked here too, or each node would be reported as missing.
+    page.address.as_deref().map(network).transpose()?;
     let limit = limit(page.limit, limit_max);
     let wanted = ClientsQuery {
         limit,
         after: page.after.map(|after| order.place(after)).transpose()?,
         prefix: page.prefix,
         user: page.user,
+        search: page.search,
+        address: page.address,
         order,
     };
-    let (part, missing) = match page.nodes {
-        None => (wanted.answer(&state).await?, None),
-        Some(Nodes::All) => {
-            let gathered = peer_query::all(state.formed_cluster()?, &wanted).await;
+    let (part, missing) = match is_local {
+        true => (wanted.answer(&state).await?, None),
+        false => {
+            let cluster = state.formed_cluster()?;
+            let gathered = match &page.node {
+                Some(node) => peer_query::named(cluster, node, &wanted).await?,
+                None => peer_query::all(cluster, &wanted).await,
+            };
             let part = merge(gathered.answers, order, limit);
             (part, Some(gathered.missing))
         }
@@ -297,6 +323,22 @@ impl Order {
     }
 }
 
+/// Parses a network as a ban does. An address is a network of one.
+fn network(text: &str) -> Result<Network, ApiError> {
+    let target = match text.parse() {
+        Ok(IpAddr::V4(_)) => format!("network:{text}/32"),
+        Ok(IpAddr::V6(_)) => format!("network:{text}/128"),
+        Err(_) => format!("network:{text}"),
+    };
+    let Ok(BanTarget::Network(network)) = target.parse() else {
+        let why = format!(
+            "\"{text}\" is not an IP address such as 192.0.2.7, or a network such as 192.0.2.0/24"
+        );
+        return Err(ApiError::bad_request(&why).field("address"));
+    };
+    Ok(network)
+}
+
 pub(super) fn client_id(id: &str) -> Result<ClientId, ApiError> {
     Text::try_from(id).map(ClientId).map_err(|_| absent(id))
 }
@@ -383,6 +425,22 @@ mod tests {
         check(Order::Id, 2, &["a n1", "b n2"], true);
         check(Order::Waiting, 3, &["b n2", "a n1", "moved n2"], false);
         check(Order::Waiting, 1, &["b n2"], true);
+    }
+
+    #[test]
+    fn an_address_is_a_network_of_one() {
+        for (text, expected) in [
+            ("192.0.2.7", Some("192.0.2.7/32")),
+            ("192.0.2.7/24", Some("192.0.2.0/24")),
+            ("::ffff:192.0.2.7", Some("192.0.2.7/32")),
+            ("2001:db8::1", Some("2001:db8::1/128")),
+            ("192.0.2", None),
+            ("192.0.2.0/33", None),
+            ("", None),
+        ] {
+            let parsed = network(text).ok().map(|it| it.to_string());
+            assert_eq!(parsed.as_deref(), expected, "{text}");
+        }
     }
 
     #[test]

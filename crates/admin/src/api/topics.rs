@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
-use magpie_broker::FilterQuery;
+use magpie_broker::{FilterQuery, Search};
 use serde::{Deserialize, Serialize};
 
 use super::page::limit;
@@ -38,6 +38,8 @@ struct Params {
     after: Option<String>,
     /// Only filters that begin with this.
     prefix: Option<String>,
+    /// Only filters that contain this, in any letter case.
+    search: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -70,6 +72,8 @@ pub(crate) struct FiltersQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     after: Option<String>,
     prefix: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    search: Option<String>,
 }
 
 /// One node's part of a page.
@@ -89,6 +93,7 @@ impl PeerQuery for FiltersQuery {
             limit: self.limit.min(LIMIT_MAX),
             after: self.after,
             prefix: self.prefix,
+            search: self.search.as_deref().map(Search::new),
         };
         let page = state.node()?.find_filters(query).await;
         Ok(Part {
@@ -107,6 +112,7 @@ async fn list(
         limit,
         after: page.after,
         prefix: page.prefix.unwrap_or_default(),
+        search: page.search,
     };
     let gathered = peer_query::all(state.formed_cluster()?, &wanted).await;
     let (topics, has_more) = merge(gathered.answers, limit);

@@ -7,12 +7,14 @@ use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use magpie_access::Network;
 use magpie_codec::Text;
 use magpie_session::Eviction;
 use magpie_state::ClientId;
 
 use crate::context::NodeContext;
 use crate::handle::{ClientInfo, Handle};
+use crate::operator::search::Search;
 
 /// Selects a page of clients and its sort order.
 #[derive(Debug, Clone, Default)]
@@ -25,6 +27,10 @@ pub struct ClientQuery {
     pub prefix: Option<String>,
     /// Only clients of this user.
     pub username: Option<String>,
+    /// Only clients whose id or user name contains this.
+    pub search: Option<Search>,
+    /// Only clients whose address is in this network.
+    pub network: Option<Network>,
     /// Sort by the number of queued messages, most first, instead of by client id.
     pub slowest_first: bool,
 }
@@ -133,12 +139,30 @@ pub(crate) fn is_of(handle: &Handle, username: &str) -> bool {
     identity.is_some_and(|it| it.subject.username.as_deref() == Some(username))
 }
 
+fn is_in(handle: &Handle, network: Network) -> bool {
+    Network::of(handle.peer.remote.ip().to_canonical(), network.bits()) == Some(network)
+}
+
+fn is_found(handle: &Handle, search: &Search) -> bool {
+    let identity = handle.identity();
+    let username = identity
+        .as_ref()
+        .and_then(|it| it.subject.username.as_deref());
+    handle.client().is_some_and(|it| search.is_in(&it.0))
+        || username.is_some_and(|it| search.is_in(it))
+}
+
 impl ClientQuery {
     fn matches(&self, handle: &Handle) -> bool {
         let prefix = self.prefix.as_deref().unwrap_or_default();
         let username = self.username.as_deref();
         handle.client().is_some_and(|it| it.0.starts_with(prefix))
             && username.is_none_or(|username| is_of(handle, username))
+            && self.network.is_none_or(|network| is_in(handle, network))
+            && self
+                .search
+                .as_ref()
+                .is_none_or(|search| is_found(handle, search))
             && is_attached(handle)
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::context::NodeContext;
 use crate::operator::clients::is_attached;
+use crate::operator::search::Search;
 
 /// Selects a page of topic filters, in lexical order.
 #[derive(Debug, Clone, Default)]
@@ -14,6 +15,8 @@ pub struct FilterQuery {
     pub after: Option<String>,
     /// Only filters that start with this.
     pub prefix: String,
+    /// Only filters that contain this.
+    pub search: Option<Search>,
 }
 
 /// The result of a [`FilterQuery`].
@@ -28,7 +31,12 @@ pub struct FilterPage {
 impl FilterQuery {
     fn matches(&self, filter: &str) -> bool {
         let after = self.after.as_deref();
-        filter.starts_with(&self.prefix) && after.is_none_or(|after| filter > after)
+        filter.starts_with(&self.prefix)
+            && after.is_none_or(|after| filter > after)
+            && self
+                .search
+                .as_ref()
+                .is_none_or(|search| search.is_in(filter))
     }
 }
 

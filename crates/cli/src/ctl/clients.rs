@@ -26,6 +26,15 @@ pub(super) struct ClientsArgs {
     /// Only clients of this user
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
+    /// Only clients whose id or user name contains this, in any letter case
+    #[arg(long, value_name = "TEXT")]
+    search: Option<String>,
+    /// Only clients with this IP address, or in this network, such as 192.0.2.0/24
+    #[arg(long, value_name = "ADDRESS")]
+    address: Option<String>,
+    /// Only the clients of the node with this name or id
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
     /// Sort by the number of queued messages, the most first
     #[arg(long)]
     slowest: bool,
@@ -61,9 +70,10 @@ impl ClientsArgs {
         if let Some(Command::Show { client }) = &self.command {
             return show::show(node, client, json);
         }
-        let found = match self.all_nodes {
-            true => self.of_all(node)?,
-            false => self.of_one(node)?,
+        let found = match (&self.node, self.all_nodes) {
+            (Some(_), _) => self.of_named(node)?,
+            (None, true) => self.of_all(node)?,
+            (None, false) => self.of_one(node)?,
         };
         let Found { clients, total } = found;
         if json {
@@ -74,7 +84,7 @@ impl ClientsArgs {
         if total > clients.len() {
             println!("{} of {total}; --limit shows more", clients.len());
         }
-        if !self.all_nodes {
+        if !self.all_nodes && self.node.is_none() {
             eprintln!("(this node only; --all-nodes shows the whole cluster)");
         }
         Ok(())
@@ -84,6 +94,17 @@ impl ClientsArgs {
         let name = members(node)?.into_iter().find(|member| member.this);
         let mut found = Found::default();
         found.add(self.page(node)?, name.map(|member| member.name));
+        Ok(found)
+    }
+
+    /// Fails if the named node does not respond, because an empty list would be wrong.
+    fn of_named(&self, node: &NodeHttp) -> anyhow::Result<Found> {
+        let page = self.page_of_all(node, self.limit)?;
+        if let Some(MissingNode { node, error }) = page.missing.iter().flatten().next() {
+            bail!("{node} {error}");
+        }
+        let mut found = Found::default();
+        found.add(page, None);
         Ok(found)
     }
 
@@ -150,8 +171,11 @@ impl ClientsArgs {
     fn page(&self, node: &NodeHttp) -> anyhow::Result<ClientList> {
         let page = self.read(node, "", 10_000, self.limit)?;
         let is_older = page.clients.iter().any(|it| it.last_seen_ms.is_none());
-        if is_older && (self.user.is_some() || self.slowest) {
-            bail!("the node {OLDER}, which does not know --user and --slowest; upgrade it");
+        let is_filtered = self.user.is_some() || self.search.is_some() || self.address.is_some();
+        if is_older && (is_filtered || self.slowest) {
+            bail!(
+                "the node {OLDER}, which does not know --user, --search, --address and --slowest; upgrade it"
+            );
         }
         Ok(page)
     }
@@ -182,7 +206,13 @@ impl ClientsArgs {
 
     fn filters(&self) -> String {
         let mut filters = String::new();
-        for (name, value) in [("prefix", &self.prefix), ("user", &self.user)] {
+        for (name, value) in [
+            ("prefix", &self.prefix),
+            ("user", &self.user),
+            ("search", &self.search),
+            ("address", &self.address),
+            ("node", &self.node),
+        ] {
             if let Some(value) = value {
                 filters += &format!("&{name}={}", segment(value));
             }
