@@ -18,6 +18,7 @@ pub(crate) mod online;
 mod page;
 mod publish;
 pub mod receivers;
+pub(crate) mod resources;
 pub mod retained;
 pub mod sessions;
 pub mod status;
@@ -48,6 +49,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 alarms::routes,
                 history::routes,
                 nodes::routes,
+                resources::routes,
                 drain::routes,
                 upgrade::routes,
                 own_routes,

@@ -1,5 +1,6 @@
-//! The tasks that run for as long as the server does: they sample the history and the alarm counters, and condense histograms.
+//! The tasks that run for as long as the server does: they sample the history, the resource usage and the alarm counters, and condense histograms.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use magpie_cluster::Cluster;
@@ -7,7 +8,8 @@ use magpie_failpoint::wall_ms;
 
 use crate::alarms::Counts;
 use crate::api::history::HistoryQuery;
-use crate::history::MINUTE_MS;
+use crate::history::{MINUTE_MS, RECENT_MS};
+use crate::metrics::resources::Meter;
 use crate::peer_query;
 use crate::state::SharedState;
 
@@ -16,6 +18,8 @@ const CATCH_UP_EVERY: Duration = Duration::from_secs(2);
 const CATCH_UP_TRIES: u32 = 30;
 /// How often histograms are condensed, so that they do not grow between scrapes.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
+/// How often the resource usage is measured.
+const MEASURE_EVERY: Duration = Duration::from_secs(5);
 
 /// Fetches the history that this node has missed from the other nodes.
 pub(crate) async fn fetch_history(state: SharedState) {
@@ -40,9 +44,7 @@ pub(crate) async fn fetch_history(state: SharedState) {
 /// Takes a sample at the end of each minute.
 pub(crate) async fn sample(state: SharedState) {
     loop {
-        let now_ms = wall_ms();
-        let at_ms = now_ms - now_ms % MINUTE_MS;
-        tokio::time::sleep(Duration::from_millis(at_ms + MINUTE_MS - now_ms)).await;
+        let at_ms = end_of_interval(MINUTE_MS).await;
         let status = state.cluster().map(Cluster::status);
         let groups = status.map(|status| status.groups).unwrap_or_default();
         let counts = Counts::of(&state.metrics.render(), &groups);
@@ -50,6 +52,44 @@ pub(crate) async fn sample(state: SharedState) {
         if let Ok(cluster) = state.formed_cluster() {
             state.history.record(at_ms, &cluster.loads());
         }
+    }
+}
+
+/// Takes a sample every ten seconds.
+pub(crate) async fn sample_recent(state: SharedState) {
+    let mut has_begun = false;
+    loop {
+        let at_ms = end_of_interval(RECENT_MS).await;
+        let Ok(cluster) = state.formed_cluster() else {
+            continue;
+        };
+        match std::mem::replace(&mut has_begun, true) {
+            true => state.recent.record(at_ms, &cluster.loads()),
+            false => state.recent.begin(&cluster.loads()),
+        }
+    }
+}
+
+/// Waits for the end of the current interval of the wall clock, and returns its start.
+async fn end_of_interval(interval_ms: u64) -> u64 {
+    let now_ms = wall_ms();
+    let at_ms = now_ms - now_ms % interval_ms;
+    tokio::time::sleep(Duration::from_millis(at_ms + interval_ms - now_ms)).await;
+    at_ms
+}
+
+/// Measures the resource usage. Requests read the latest result, so a stalled disk blocks only this task.
+pub(crate) async fn measure_resources(state: SharedState, data_dir: PathBuf) {
+    let mut meter = Meter::new(data_dir);
+    loop {
+        let measuring = tokio::task::spawn_blocking(move || (meter.measure(), meter));
+        // Fails only while the runtime shuts down.
+        let Ok((resources, returned)) = measuring.await else {
+            return;
+        };
+        meter = returned;
+        *state.resources.lock() = resources;
+        tokio::time::sleep(MEASURE_EVERY).await;
     }
 }
 

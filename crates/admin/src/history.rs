@@ -1,6 +1,6 @@
-//! Message and client counts of the whole cluster, per minute over the last day, in memory.
+//! Message and client counts of the whole cluster, in memory: per minute over the last day, and per ten seconds over the last five minutes.
 //!
-//! Nodes exchange their load anyway, so each keeps the history of all. A starting node fetches what it missed from the others, so a rolling upgrade
+//! Nodes exchange their load anyway, so each keeps the history of all. A starting node fetches the minutes that it missed from the others, so a rolling upgrade
 //! loses nothing.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,14 +13,18 @@ use serde::{Deserialize, Serialize};
 pub(crate) const MINUTE_MS: u64 = 60_000;
 /// The history covers one day.
 const MINUTES_MAX: usize = 24 * 60;
+/// Nodes update their load once a second, so a shorter interval would give uneven counts.
+pub(crate) const RECENT_MS: u64 = 10_000;
+/// The recent history covers five minutes.
+const RECENT_MAX: usize = 31;
 /// Nodes whose counts are remembered; those that were replaced are forgotten beyond that.
 const NODES_MAX: usize = 1000;
 
-/// The traffic of the cluster in one minute.
+/// The traffic of the cluster in one interval: a minute, or ten seconds in `recent`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct Minute {
-    /// The start of the minute, as Unix time in milliseconds.
+    /// The start of the interval, as Unix time in milliseconds.
     pub(crate) at_ms: u64,
     /// The number of nodes that reported their load.
     pub(crate) nodes: usize,
@@ -30,24 +34,46 @@ pub(crate) struct Minute {
     pub(crate) sent: u64,
     /// Dropped deliveries.
     pub(crate) dropped: u64,
-    /// Connected clients at the end of the minute.
+    /// Connected clients at the end of the interval.
     pub(crate) clients: u64,
 }
 
 /// As one node has seen it.
-#[derive(Default)]
 pub(crate) struct History(Mutex<Timeline>);
 
 #[derive(Default)]
 struct Timeline {
+    interval_ms: u64,
+    intervals_max: usize,
     /// The oldest first.
     minutes: VecDeque<Minute>,
-    /// Each node's counters at the end of the last minute.
+    /// Each node's counters at the end of the last interval.
     before: BTreeMap<NodeId, Load>,
 }
 
 impl History {
-    /// Ends the minute that began at `at_ms`.
+    pub(crate) fn of_day() -> Self {
+        Self::new(MINUTE_MS, MINUTES_MAX)
+    }
+
+    pub(crate) fn recent() -> Self {
+        Self::new(RECENT_MS, RECENT_MAX)
+    }
+
+    fn new(interval_ms: u64, intervals_max: usize) -> Self {
+        Self(Mutex::new(Timeline {
+            interval_ms,
+            intervals_max,
+            ..Timeline::default()
+        }))
+    }
+
+    /// Begins the first interval, so that it counts the traffic of nodes that have run for longer.
+    pub(crate) fn begin(&self, loads: &[NodeLoad]) {
+        self.0.lock().before = loads.iter().map(|it| (it.node, it.load)).collect();
+    }
+
+    /// Ends the interval that began at `at_ms`.
     pub(crate) fn record(&self, at_ms: u64, loads: &[NodeLoad]) {
         self.0.lock().record(at_ms, loads);
     }
@@ -74,7 +100,7 @@ impl Timeline {
         };
         for NodeLoad { node, load, .. } in loads {
             let before = self.before.insert(*node, *load);
-            let before = before.unwrap_or_else(|| match load.uptime_s * 1000 <= MINUTE_MS {
+            let before = before.unwrap_or_else(|| match load.uptime_s * 1000 <= self.interval_ms {
                 true => Load::default(),
                 // It has counted for longer than it is known here.
                 false => *load,
@@ -102,7 +128,7 @@ impl Timeline {
         // The clock may have been set back.
         self.minutes.retain(|known| known.at_ms < at_ms);
         self.minutes.push_back(minute);
-        while self.minutes.len() > MINUTES_MAX {
+        while self.minutes.len() > self.intervals_max {
             self.minutes.pop_front();
         }
     }
@@ -144,7 +170,7 @@ mod tests {
 
     /// Records one minute after the other, and compares what was received in each.
     fn check(minutes: &[&[NodeLoad]], received: &[u64]) -> Vec<Minute> {
-        let history = History::default();
+        let history = History::of_day();
         for (at_ms, loads) in (0..).step_by(60_000).zip(minutes) {
             history.record(at_ms, loads);
         }
@@ -189,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_day_is_kept_and_a_clock_that_was_set_back_begins_anew() {
-        let history = History::default();
+        let history = History::of_day();
         for at in 0..2000 {
             history.record(at * MINUTE_MS, &[load(1, 60 * at, at)]);
         }
@@ -206,6 +232,20 @@ mod tests {
     }
 
     #[test]
+    fn the_recent_history_has_five_minutes_and_a_complete_first_interval() {
+        let recent = History::recent();
+        recent.begin(&[load(1, 5000, 900)]);
+        recent.record(0, &[load(1, 5010, 907)]);
+        assert_eq!(recent.minutes()[0].received, 7);
+        for at in 1..100 {
+            recent.record(at * RECENT_MS, &[load(1, 5010 + 10 * at, 907 + at)]);
+        }
+        let samples = recent.minutes();
+        assert_eq!(samples[0].at_ms, 99 * RECENT_MS - 5 * MINUTE_MS);
+        assert!(samples.iter().all(|sample| sample.received == 1));
+    }
+
+    #[test]
     fn who_heard_of_most_nodes_knows_best() {
         let minute = |at_ms, nodes, received| Minute {
             at_ms,
@@ -217,7 +257,7 @@ mod tests {
         let other = vec![minute(1, 2, 20), minute(2, 2, 21)];
         let both = vec![minute(0, 3, 30), minute(1, 2, 20), minute(2, 2, 21)];
         assert_eq!(merged([one.clone(), other.clone()]), both);
-        let history = History::default();
+        let history = History::of_day();
         history.learn(one);
         history.learn(other);
         assert_eq!(history.minutes(), both);

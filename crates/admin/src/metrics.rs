@@ -5,6 +5,7 @@ use metrics::{counter, describe_counter, describe_gauge};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
 mod process;
+pub(crate) mod resources;
 mod status;
 
 /// Bounds of histogram buckets, for durations in seconds: from a write to a good disk to a wait that ends in a timeout.

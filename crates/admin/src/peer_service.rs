@@ -14,6 +14,7 @@ use crate::api::history::HistoryQuery;
 use crate::api::kick::KickQuery;
 use crate::api::online::OnlineQuery;
 use crate::api::receivers::{ConnectedReceiversQuery, OfflineReceiversQuery};
+use crate::api::resources::ResourcesQuery;
 use crate::api::subscriptions::SubscriptionsQuery;
 use crate::api::topics::FiltersQuery;
 use crate::api::trace::TraceQuery;
@@ -48,6 +49,7 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         OfflineReceiversQuery::KIND => run::<OfflineReceiversQuery>(state, query).await,
         OnlineQuery::KIND => run::<OnlineQuery>(state, query).await,
         PreviewQuery::KIND => run::<PreviewQuery>(state, query).await,
+        ResourcesQuery::KIND => run::<ResourcesQuery>(state, query).await,
         SubscriptionsQuery::KIND => run::<SubscriptionsQuery>(state, query).await,
         TraceQuery::KIND => run::<TraceQuery>(state, query).await,
         UserRetainedQuery::KIND => run::<UserRetainedQuery>(state, query).await,

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,6 +84,7 @@ impl Server {
             &state,
         ))));
         run(Box::pin(background::sample(Arc::clone(&state))));
+        run(Box::pin(background::sample_recent(Arc::clone(&state))));
         run(Box::pin(background::fetch_history(Arc::clone(&state))));
         Ok(Self {
             state,
@@ -106,6 +108,12 @@ impl Server {
     pub fn attach_cluster(&self, cluster: Cluster) {
         cluster.answer_operators(peer_service::handler(&self.state));
         self.state.set_cluster(cluster);
+    }
+
+    /// Starts to report the usage of CPU, memory, and the disk that holds `data_dir`.
+    pub fn measure_resources(&self, data_dir: PathBuf) {
+        let measuring = background::measure_resources(Arc::clone(&self.state), data_dir);
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(measuring));
     }
 
     /// Starts to report the clients too.

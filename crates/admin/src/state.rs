@@ -14,6 +14,7 @@ use crate::alarms::Watched;
 use crate::error::ApiError;
 use crate::history::History;
 use crate::metrics::Metrics;
+use crate::metrics::resources::Resources;
 
 /// Passwords that are hashed at the same time: each takes 19 MiB.
 const HASHING_MAX: usize = 2;
@@ -38,6 +39,10 @@ pub(crate) struct State {
     pub(crate) hashing: Semaphore,
     /// The last day of the cluster.
     pub(crate) history: History,
+    /// The last five minutes of the cluster, in more detail.
+    pub(crate) recent: History,
+    /// The latest measurement of this node.
+    pub(crate) resources: Mutex<Resources>,
     /// Recent values of the counters that raise alarms.
     pub(crate) watched: Watched,
 }
@@ -53,7 +58,9 @@ impl State {
             is_stopping: AtomicBool::new(false),
             drain_asked: Notify::new(),
             hashing: Semaphore::new(HASHING_MAX),
-            history: History::default(),
+            history: History::of_day(),
+            recent: History::recent(),
+            resources: Mutex::default(),
             watched: Watched::default(),
         }
     }

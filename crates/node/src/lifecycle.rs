@@ -102,6 +102,8 @@ impl Node {
             started = start_cluster(&self.config.cluster, &self.server, status) => started?,
             _ = stops.next() => return Ok(()),
         };
+        self.server
+            .measure_resources(self.config.cluster.data_dir.clone());
         self.log_start(&cluster);
         self.server.attach_cluster(cluster.clone());
         let reloaded = cluster.clone();

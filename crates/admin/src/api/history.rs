@@ -1,4 +1,4 @@
-//! `/history`: message and client counts of the cluster, per minute over the last day.
+//! `/history`: message and client counts of the cluster, per minute over the last day, and in more detail over the last five minutes.
 
 use axum::Json;
 use axum::extract::State;
@@ -26,6 +26,8 @@ pub(super) fn routes() -> Vec<Route> {
 struct History {
     /// The oldest first. Minutes that no running node has recorded are left out.
     minutes: Vec<Minute>,
+    /// The last five minutes in intervals of ten seconds, the oldest first, as far as this node has recorded them.
+    recent: Vec<Minute>,
     /// Nodes that are up but do not report their load.
     missing: Vec<MissingNode>,
 }
@@ -56,6 +58,7 @@ async fn show(State(state): State<SharedState>) -> Result<Json<History>, ApiErro
     });
     Ok(Json(History {
         minutes: state.history.minutes(),
+        recent: state.recent.minutes(),
         missing: missing.collect(),
     }))
 }

@@ -5,6 +5,10 @@ use metrics_exporter_prometheus::formatting::{
 };
 
 /// In the text format of Prometheus; where there is no `/proc`, nothing.
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a gauge needs no more than 52 bits"
+)]
 pub(super) fn text() -> String {
     let mut text = String::new();
     let mut write = |name, what, kind, value: f64| {
@@ -23,7 +27,7 @@ pub(super) fn text() -> String {
             "process_resident_memory_bytes",
             "Resident memory of the process.",
             "gauge",
-            resident_bytes,
+            resident_bytes as f64,
         );
     }
     if let Ok(entries) = std::fs::read_dir("/proc/self/fd") {
@@ -43,7 +47,7 @@ pub(super) fn text() -> String {
     clippy::cast_precision_loss,
     reason = "a gauge needs no more than 52 bits"
 )]
-fn read_stat() -> Option<(f64, f64)> {
+pub(super) fn read_stat() -> Option<(f64, u64)> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     // The name of the command, in parentheses, may contain spaces. After it come the fields from the third on.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
@@ -52,7 +56,7 @@ fn read_stat() -> Option<(f64, f64)> {
     let pages = field(24)?;
     Some((
         ticks as f64 / rustix::param::clock_ticks_per_second() as f64,
-        pages as f64 * rustix::param::page_size() as f64,
+        pages.saturating_mul(rustix::param::page_size() as u64),
     ))
 }
 
@@ -62,6 +66,6 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn the_process_is_measured() {
         let (_, resident_bytes) = super::read_stat().expect("/proc is there");
-        assert!(resident_bytes > 100_000.0);
+        assert!(resident_bytes > 100_000);
     }
 }

@@ -13,6 +13,7 @@ mod operators;
 mod people;
 mod probes;
 mod rights;
+mod search;
 mod sessions;
 mod shares;
 mod split;

@@ -288,6 +288,7 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
         "GET /status",
         "GET /nodes",
         "GET /history",
+        "GET /resources",
         "GET /upgrade",
     ] {
         api.call(route, &NO_BODY, 200);

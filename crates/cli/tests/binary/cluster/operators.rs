@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::nodes::{Cluster, Node, PATIENCE, free_ports};
 
 /// A GET that succeeds.
-async fn get(node: &Node, path: &str) -> Value {
+pub(super) async fn get(node: &Node, path: &str) -> Value {
     let answer = node.http(&format!("GET /api/v1{path}"), "").await;
     assert!(answer.starts_with("HTTP/1.1 200"), "{path}: {answer}");
     let (_, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -24,7 +24,7 @@ fn options(node: &Node, id: &str) -> Options {
 }
 
 /// The value of a field in each row of a list.
-fn column<'a>(answer: &'a Value, list: &str, field: &str) -> Vec<&'a str> {
+pub(super) fn column<'a>(answer: &'a Value, list: &str, field: &str) -> Vec<&'a str> {
     let rows = answer[list].as_array().unwrap().iter();
     rows.map(|row| row[field].as_str().unwrap_or("null"))
         .collect()
@@ -82,7 +82,7 @@ async fn subscribe(client: &Client, filter: &str) {
 }
 
 /// Two devices of ann, and ben's; one of ann's is away with its session.
-async fn chat(cluster: &Cluster) -> Vec<Client> {
+pub(super) async fn chat(cluster: &Cluster) -> Vec<Client> {
     let (done, text) = cluster.nodes[0].ctl(&["user", "add", "ann"], "ann's\n");
     assert!(done, "{text}");
     let (done, text) = cluster.nodes[0].ctl(&["user", "add", "ben"], "ben's\n");
