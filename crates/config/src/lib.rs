@@ -6,8 +6,10 @@
 pub mod confusable;
 mod list;
 mod problem;
+mod secret;
 mod text_file;
 
 pub use list::list;
 pub use problem::Problem;
+pub use secret::{read_second_secret, read_secret, short_secret};
 pub use text_file::{read_bounded, read_file, read_text, text, trim_secret, unmarked};
