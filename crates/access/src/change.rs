@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Ban, BanTarget, Limits, PasswordHash, Rule, RuleId, ScramVerifier, User};
+use crate::{ApiKey, Ban, BanTarget, Limits, PasswordHash, Rule, RuleId, ScramVerifier, User};
 
 /// A change of the tables. Repeating one does no harm: the answer to it may get lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +84,16 @@ pub enum Change {
         /// Milliseconds since 1970: bans that are over are taken away.
         now_ms: u64,
     },
+    /// Adds an API key, and deletes those that have expired. Since data format 4.
+    AddApiKey {
+        /// Its name must be free.
+        key: ApiKey,
+    },
+    /// Revokes an API key. Since data format 4.
+    RemoveApiKey {
+        /// The name of the key.
+        name: String,
+    },
 }
 
 /// What [`Change::SetUser`] expects.
@@ -104,6 +114,6 @@ pub enum Changed {
     Rule(RuleId),
     /// The rules have these numbers, in the order in which they were given.
     Rules(Vec<RuleId>),
-    /// There is no such user, rule or ban.
+    /// There is no such user, rule, ban or API key.
     Absent,
 }

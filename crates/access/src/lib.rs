@@ -1,9 +1,10 @@
-//! Who may do what: the users, rules and bans that operators set, and the policy that is compiled from them.
+//! Who may do what: the users, rules, bans and API keys that operators set, and the policy that is compiled from them.
 //!
 //! This crate is pure: it knows no socket, clock, task, lock or disk, and draws no random number; salts and the time come in. [`Tables`]
 //! are replicated in the control group and changed by [`Change`]; every node compiles a [`Policy`] of them, which answers for a
 //! [`Subject`] without a lookup elsewhere. Who a connection *is* (authentication) is found out by others, with the hashes of this crate.
 
+mod api_key;
 mod ban;
 mod change;
 mod foreign;
@@ -23,6 +24,7 @@ mod subject;
 mod tables;
 mod user;
 
+pub use api_key::{API_KEYS_MAX, ApiKey, Scope};
 pub use ban::{Ban, BanTarget, Network};
 pub use change::{Change, Changed, UserIs};
 pub use hash_memory::HashMemory;
@@ -64,6 +66,12 @@ pub enum Error {
     /// Another operator was first.
     #[error("a user with this name already exists")]
     UserExists,
+    /// The name or the topics of an API key.
+    #[error("{0}")]
+    ApiKey(String),
+    /// The name is taken by a key that has not expired.
+    #[error("an API key with this name already exists")]
+    ApiKeyExists,
     /// A table is full.
     #[error("the limit of {0} {1} is reached")]
     Full(usize, &'static str),

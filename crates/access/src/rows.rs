@@ -1,4 +1,4 @@
-//! The tables as rows of a checkpoint or snapshot: one for each user, rule and ban.
+//! The tables as rows of a checkpoint or snapshot: one for each user, rule, ban and API key.
 
 use std::sync::Arc;
 
@@ -17,6 +17,8 @@ pub enum Key {
     Rule(RuleId),
     /// A ban, by its target.
     Ban(BanTarget),
+    /// An API key, by name. Since data format 4.
+    ApiKey(String),
 }
 
 /// A row that no version up to this one writes.
@@ -30,6 +32,7 @@ mod kind {
     pub(super) const USER: u8 = b'u';
     pub(super) const RULE: u8 = b'r';
     pub(super) const BAN: u8 = b'b';
+    pub(super) const API_KEY: u8 = b'k';
 }
 
 #[derive(Serialize, Deserialize)]
@@ -49,6 +52,7 @@ impl Key {
             Self::User(name) => with(kind::USER, name.as_bytes()),
             Self::Rule(RuleId(id)) => with(kind::RULE, &id.to_be_bytes()),
             Self::Ban(target) => with(kind::BAN, target.to_string().as_bytes()),
+            Self::ApiKey(name) => with(kind::API_KEY, name.as_bytes()),
         }
     }
 
@@ -67,6 +71,7 @@ impl Key {
                 Ok(Self::Rule(RuleId(u64::from_be_bytes(id))))
             }
             kind::BAN => Ok(Self::Ban(text()?.parse().map_err(|_| RowError)?)),
+            kind::API_KEY => Ok(Self::ApiKey(text()?.to_owned())),
             _ => Err(RowError),
         }
     }
@@ -83,6 +88,7 @@ impl Tables {
             .chain(users.map(|(name, _)| Key::User(name.clone())))
             .chain(self.now.rules.keys().map(|id| Key::Rule(*id)))
             .chain(bans.map(|(target, _)| Key::Ban(target.clone())))
+            .chain(self.now.api_keys.keys().cloned().map(Key::ApiKey))
     }
 
     /// The present value of a row; `None` when it is gone.
@@ -99,6 +105,7 @@ impl Tables {
             Key::User(name) => self.now.users.get(name).map(|user| to_json(&**user)),
             Key::Rule(id) => self.now.rules.get(id).map(to_json),
             Key::Ban(target) => self.now.bans.get(target).map(to_json),
+            Key::ApiKey(name) => self.now.api_keys.get(name).map(|key| to_json(&**key)),
         }
     }
 
@@ -121,6 +128,9 @@ impl Tables {
                 Arc::make_mut(&mut self.now.rules).insert(id, from_json(value)?);
             }
             Key::Ban(target) => self.put_ban(target, from_json(value)?),
+            Key::ApiKey(name) => {
+                Arc::make_mut(&mut self.now.api_keys).insert(name, Arc::new(from_json(value)?));
+            }
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::ban::REASON_BYTES_MAX;
 use crate::name::check_name;
 use crate::shards::Shards;
-use crate::{Ban, BanTarget, Change, Changed, Error, Key, Rule, RuleId, User, UserIs};
+use crate::{ApiKey, Ban, BanTarget, Change, Changed, Error, Key, Rule, RuleId, User, UserIs};
 
 /// Most users in a cluster; one more is refused with [`Error::Full`].
 pub const USERS_MAX: usize = 1_000_000;
@@ -15,7 +15,7 @@ pub const RULES_MAX: usize = 10_000;
 /// Most bans in a cluster; at the limit, existing ones can still be changed.
 pub const BANS_MAX: usize = 100_000;
 
-/// Users, rules and bans. Equal on all nodes that applied the same changes.
+/// Users, rules, bans and API keys. Equal on all nodes that applied the same changes.
 #[derive(Debug, Default)]
 pub struct Tables {
     pub(crate) now: Snapshot,
@@ -33,6 +33,7 @@ pub struct Snapshot {
     pub(crate) bans: Shards<BanTarget, Ban>,
     /// How many networks of a family and a number of bits are banned.
     pub(crate) networks: Arc<BTreeMap<(bool, u8), usize>>,
+    pub(crate) api_keys: Arc<BTreeMap<String, Arc<ApiKey>>>,
     pub(crate) revision: u64,
     pub(crate) rules_revision: u64,
 }
@@ -104,6 +105,8 @@ impl Tables {
                 self.drop_ended_bans(now_ms, touched);
                 Ok(removed)
             }
+            Change::AddApiKey { key } => self.add_api_key(key, touched),
+            Change::RemoveApiKey { name } => Ok(self.remove_api_key(name, touched)),
         };
         if touched.len() > before {
             self.now.revision += 1;

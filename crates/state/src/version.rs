@@ -46,6 +46,7 @@ impl Version {
     /// Users may have PBKDF2 hashes of EMQX, and argon2id hashes with salts above 48 bytes.
     /// A share group pauses a stalled member, and nodes redirect its direct messages.
     /// Messages carry their sender.
+    /// The control state has API keys.
     pub const FOURTH: Self = Self(4);
 
     /// The newest that this binary reads and writes.
