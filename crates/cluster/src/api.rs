@@ -240,6 +240,12 @@ impl Cluster {
         self.inner.membership.policy()
     }
 
+    /// Resolves when [`policy`](Self::policy) has every change that was committed more than `age_max` before this call. It asks the control group at
+    /// most once per `age_max`, and does not resolve without a quorum.
+    pub fn confirm_policy(&self, age_max: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(self.inner.membership.confirm_policy(age_max))
+    }
+
     /// Changes users, ACL rules or bans in the whole cluster. When this returns, the change is committed and, unless the local replica lags
     /// far behind, in effect on this node. Other nodes follow within a heartbeat.
     ///

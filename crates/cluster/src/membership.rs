@@ -116,6 +116,7 @@ struct LocalMember {
     settings: watch::Sender<Option<Settings>>,
     /// The policy compiled from the locally applied users, ACL rules and bans.
     policy: watch::Sender<Arc<Policy>>,
+    policy_confirmation: access::Confirmation,
     readiness: watch::Sender<Readiness>,
     /// When this incarnation's announcement was committed.
     announced: watch::Sender<Option<Instant>>,
@@ -170,6 +171,7 @@ impl Membership {
                 applied: watch::Sender::new(0),
                 settings: watch::Sender::new(None),
                 policy: watch::Sender::default(),
+                policy_confirmation: access::Confirmation::default(),
                 readiness: watch::Sender::new(Readiness::NotReady(String::from("starting"))),
                 announced: watch::Sender::new(None),
                 is_policy_current: AtomicBool::new(false),

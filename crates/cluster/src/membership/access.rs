@@ -2,15 +2,43 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use magpie_access::{Change, Changed, Policy};
 use magpie_state::control::{ControlAnswer, ControlCommand};
+use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::Membership;
 use crate::Error;
 
+/// How recently the local policy was known to be current.
+#[derive(Default)]
+pub(super) struct Confirmation {
+    /// The policy has every change that was committed before this time.
+    as_of: Mutex<Option<Instant>>,
+    /// Held while a read index is requested and applied, so that concurrent callers share the result.
+    round: tokio::sync::Mutex<()>,
+}
+
 impl Membership {
+    /// Resolves when the local policy has every change that was committed more than `age_max` before this call.
+    pub(crate) async fn confirm_policy(&self, age_max: Duration) {
+        let Confirmation { as_of, round } = &self.inner.policy_confirmation;
+        let called = Instant::now();
+        let is_confirmed = || as_of.lock().is_some_and(|at| at + age_max >= called);
+        if is_confirmed() {
+            return;
+        }
+        let _round = round.lock().await;
+        if !is_confirmed() {
+            let began = Instant::now();
+            self.wait_applied(self.read_index().await).await;
+            *as_of.lock() = Some(began);
+        }
+    }
+
     /// Watches the newest locally applied policy.
     pub(crate) fn policy(&self) -> watch::Receiver<Arc<Policy>> {
         self.inner.policy.subscribe()

@@ -1,4 +1,4 @@
-//! Proposes commands to the control group from any node, forwarding them to the leader.
+//! Proposes commands to the control group and gets its read index from any node, by forwarding to the leader.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -104,6 +104,35 @@ impl Membership {
             Ok(Err(ProposeError::NotLeader { leader: other })) => leader(other),
             Ok(Err(_)) | Err(_) => leader(None),
         }
+    }
+
+    /// Returns an index of the control log that covers everything committed before this call. Retries until a leader with a quorum responds.
+    pub(super) async fn read_index(&self) -> u64 {
+        loop {
+            let attempt = tokio::time::timeout(self.attempt_within(), self.attempt_read_index());
+            if let Ok(Some(index)) = attempt.await {
+                return index;
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    async fn attempt_read_index(&self) -> Option<u64> {
+        let leader = self.control_leader()?;
+        if leader == self.node() {
+            return self.read_index_here().await;
+        }
+        let mut client = MembershipClient::new(self.inner.channels.to(leader, Purpose::Forwarding));
+        match client.control_index(proto::ControlIndexRequest {}).await {
+            Ok(reply) => Some(reply.into_inner().index).filter(|index| *index > 0),
+            // The leader runs release 0.2.0, so there are no API keys yet, and only they need a current policy.
+            Err(status) => (status.code() == tonic::Code::Unimplemented).then_some(0),
+        }
+    }
+
+    /// `None` unless this node leads the control group with a quorum.
+    pub(super) async fn read_index_here(&self) -> Option<u64> {
+        self.inner.groups.control()?.read_index().await.ok()
     }
 
     /// The best known leader of the control group.

@@ -287,6 +287,14 @@ impl Calls for Membership {
         let command = request.into_inner().command;
         Ok(Response::new(self.propose_here(command).await))
     }
+
+    async fn control_index(
+        &self,
+        _: Request<proto::ControlIndexRequest>,
+    ) -> Result<Response<proto::ControlIndexReply>, Status> {
+        let index = self.read_index_here().await.unwrap_or(0);
+        Ok(Response::new(proto::ControlIndexReply { index }))
+    }
 }
 
 pub(super) fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
