@@ -5,6 +5,7 @@
 
 pub mod acl;
 pub mod alarms;
+pub mod api_keys;
 pub mod bans;
 pub mod clients;
 pub mod devices;
@@ -31,6 +32,7 @@ pub mod users;
 
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
+use magpie_access::Scope;
 
 pub use crate::error::ErrorBody;
 pub use crate::extract::LIST_BYTES_MAX;
@@ -91,6 +93,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 acl::preview::routes,
                 explain::routes,
                 bans::routes,
+                api_keys::routes,
             ]),
         ),
     ]
@@ -103,6 +106,7 @@ pub(crate) fn routes() -> impl Iterator<Item = Route> {
 fn own_routes() -> Vec<Route> {
     vec![
         Route::get("/openapi.json", document)
+            .scopes(&Scope::ALL)
             .doc("getOpenApi", "Get the OpenAPI document of this API")
             .response_of::<serde_json::Map<String, serde_json::Value>>(
                 200,

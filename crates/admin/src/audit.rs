@@ -11,6 +11,8 @@ use axum::response::Response;
 use magpie_audit::{Audit, Change, Refusal, What};
 use serde_json::Value;
 
+use crate::access::Identity;
+
 /// The origin of a request, and the log that records it.
 #[derive(Clone)]
 pub(crate) struct Caller {
@@ -22,17 +24,21 @@ pub(crate) struct Caller {
 #[derive(Clone)]
 pub(crate) struct Details(pub(crate) Value);
 
+/// A response extension that names the changed object, if the path does not.
+#[derive(Clone)]
+pub(crate) struct Target(pub(crate) String);
+
 /// A response extension with the reason why the request failed.
 #[derive(Clone)]
 pub(crate) struct Failed(pub(crate) String);
 
 impl Caller {
-    pub(crate) fn refused(&self, why: &'static str, path: &str) {
+    pub(crate) fn refused(&self, why: &'static str, key: Option<&str>, path: &str) {
         self.audit.refused(&Refusal {
             what: What::Api,
             why,
             client: "",
-            user: None,
+            user: key,
             remote: Some(self.remote),
             topic: Some(path),
         });
@@ -49,12 +55,17 @@ pub(crate) async fn record(
 ) -> Response {
     // The handler rejects a path that cannot be decoded.
     let target: Vec<&str> = params.iter().flatten().map(|(_, value)| value).collect();
+    let identity = request.extensions().get::<Identity>();
     let mut pending = Pending {
         action,
         target: target.join(" "),
+        key: identity.and_then(Identity::key_name).map(str::to_owned),
         caller: caller.map(|Extension(caller)| caller),
     };
     let mut answer = next.run(request).await;
+    if let Some(Target(target)) = answer.extensions_mut().remove() {
+        pending.target = target;
+    }
     let failed = answer.extensions_mut().remove::<Failed>();
     let details = answer.extensions_mut().remove::<Details>();
     let outcome = match (failed, answer.status()) {
@@ -74,6 +85,7 @@ pub(crate) async fn record(
 struct Pending {
     action: &'static str,
     target: String,
+    key: Option<String>,
     /// `None` once it is recorded.
     caller: Option<Caller>,
 }
@@ -87,6 +99,7 @@ impl Pending {
             action: self.action,
             target: &self.target,
             remote: Some(caller.remote),
+            key: self.key.as_deref(),
             outcome,
             details,
         });

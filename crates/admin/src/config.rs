@@ -2,8 +2,10 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
@@ -12,8 +14,8 @@ use subtle::ConstantTimeEq;
 pub struct Config {
     /// Address and port.
     pub listen: SocketAddr,
-    /// The API token. Without one, everything but health and metrics is refused unless `listen` is on loopback.
-    pub token: Option<Token>,
+    /// The API tokens. Without one, a listener that is not on loopback serves only health checks, metrics, and requests with an API key.
+    pub tokens: Tokens,
     /// Resource limits.
     pub limits: Limits,
 }
@@ -52,25 +54,39 @@ impl Limits {
     }
 }
 
-/// The secret that opens the API.
-#[derive(Clone)]
-pub struct Token(String);
+/// The accepted API tokens: none, one, or two during a rotation. Clones share them, so a replacement reaches the running server.
+#[derive(Clone, Default)]
+pub struct Tokens(Arc<RwLock<Vec<String>>>);
 
-impl Token {
-    /// Trims the text, since surrounding spaces are invisible in a file and a header drops them. A blank token matches nothing.
+impl Tokens {
+    /// Accepts these tokens, as [`replace`](Self::replace) does.
     #[must_use]
-    pub fn new(text: &str) -> Self {
-        Self(text.trim_ascii().to_owned())
+    pub fn new<'a>(texts: impl IntoIterator<Item = &'a str>) -> Self {
+        let tokens = Self::default();
+        tokens.replace(texts);
+        tokens
     }
 
-    /// Takes the same time wherever the first difference is, so that nobody can find the token byte by byte.
+    /// Accepts these tokens from now on. Each is trimmed, since surrounding spaces are invisible in a file and a header drops them. A blank token
+    /// matches nothing.
+    pub fn replace<'a>(&self, texts: impl IntoIterator<Item = &'a str>) {
+        let trimmed = texts.into_iter().map(|text| text.trim_ascii().to_owned());
+        *self.0.write() = trimmed.collect();
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        !self.0.read().is_empty()
+    }
+
+    /// Takes the same time wherever the first difference is, so that a token cannot be guessed byte by byte.
     pub(crate) fn matches(&self, offered: &[u8]) -> bool {
-        !self.0.is_empty() && bool::from(self.0.as_bytes().ct_eq(offered))
+        let is_equal = |token: &String| bool::from(token.as_bytes().ct_eq(offered));
+        !offered.is_empty() && self.0.read().iter().any(is_equal)
     }
 }
 
-impl fmt::Debug for Token {
+impl fmt::Debug for Tokens {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Token")
+        f.write_str("Tokens")
     }
 }

@@ -13,6 +13,7 @@ use axum::response::{IntoResponse as _, Response};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use crate::access::Credential;
 use crate::error::ApiError;
 
 /// The body limit of a route that takes a list: enough for the 10,000 ACL rules of a cluster at their usual length, or for 1,000 user names.
@@ -104,6 +105,7 @@ impl<S: Send + Sync> FromRequest<S> for RawBody {
         let is_json = content_type
             .and_then(|it| it.to_str().ok())
             .is_some_and(is_json);
+        let credential = request.extensions().get::<Credential>().cloned();
         let bytes = Bytes::from_request(request, state).await.map_err(|rejection| {
             let error = match rejection.status() {
                 StatusCode::PAYLOAD_TOO_LARGE => {
@@ -113,6 +115,10 @@ impl<S: Send + Sync> FromRequest<S> for RawBody {
             };
             ApiError::new(rejection.status(), error)
         })?;
+        // A slow body must not outlast a revocation.
+        if let Some(credential) = credential {
+            credential.recheck().await?;
+        }
         // Some editors begin a file with a byte order mark, which JSON does not allow.
         let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
         Ok(Self {

@@ -25,7 +25,7 @@ mod route;
 mod server;
 mod state;
 
-pub use config::{Config, Limits, Token};
+pub use config::{Config, Limits, Tokens};
 pub use metrics::{Metrics, MetricsError};
 pub use server::{Error, Server};
 

@@ -12,6 +12,7 @@ use schemars::transform::{RecursiveTransform, Transform as _};
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
+use crate::access::accepted;
 use crate::api::{self, ErrorBody};
 use crate::route::Route;
 use crate::route::operation::SchemaOf;
@@ -23,11 +24,15 @@ const COMMON_ERRORS: [(u16, &str, &str); 7] = [
         "BadRequest",
         "A parameter or a field is missing, unknown or invalid.",
     ),
-    (401, "Unauthorized", "The API token is missing or wrong."),
+    (
+        401,
+        "Unauthorized",
+        "The API token or key is missing, wrong, revoked or expired.",
+    ),
     (
         403,
         "Forbidden",
-        "The request is cross-origin, or the node has no API token and is not addressed on loopback.",
+        "The request is outside the scope of the API key or is cross-origin, or the node has no API token and is not addressed on loopback.",
     ),
     (413, "TooLarge", "The body is too large."),
     (415, "NotJson", "The Content-Type is not application/json."),
@@ -60,9 +65,11 @@ fn every_route_is_described() {
         path,
         operation,
         takes_query,
+        scopes,
         ..
     } in api::routes()
     {
+        assert!(!scopes.is_empty(), "{path} does not declare its scopes");
         assert!(
             !operation.id.is_empty() && ids.insert(operation.id),
             "{path} needs an operation id of its own"
@@ -139,8 +146,8 @@ fn document() -> Value {
         "paths": paths,
         "components": {
             "securitySchemes": {
-                "token": { "type": "http", "scheme": "bearer", "description": "The API token." },
-                "browser": { "type": "http", "scheme": "basic", "description": "Any user name, with the API token as the password." },
+                "token": { "type": "http", "scheme": "bearer", "description": "The API token, or an API key. `x-scopes` of an operation lists the scopes of keys that may call it; the token is `admin`." },
+                "browser": { "type": "http", "scheme": "basic", "description": "Any user name, with the API token or an API key as the password." },
             },
             "responses": Map::from_iter(errors),
             "schemas": schemas,
@@ -152,9 +159,12 @@ fn operation(route: &Route, tag: &str, requests: &mut Schemas, responses: &mut S
     let described = &route.operation;
     let mut operation =
         json!({ "operationId": described.id, "summary": described.summary, "tags": [tag] });
-    if let Some(details) = described.details {
-        operation["description"] = json!(details);
-    }
+    let scopes: Vec<_> = accepted(route.scopes).collect();
+    operation["x-scopes"] = json!(scopes);
+    // Viewers do not show extensions.
+    let details = described.details.map(|details| format!("{details}\n\n"));
+    let details = details.unwrap_or_default();
+    operation["description"] = json!(format!("{details}Scopes: {}.", scope_names(route)));
     let parameters = parameters(route, requests);
     if !parameters.is_empty() {
         operation["parameters"] = json!(parameters);
@@ -178,6 +188,11 @@ fn operation(route: &Route, tag: &str, requests: &mut Schemas, responses: &mut S
         operation["responses"][status.to_string()] = response;
     }
     operation
+}
+
+fn scope_names(route: &Route) -> String {
+    let names = accepted(route.scopes).map(|scope| format!("`{scope}`"));
+    names.collect::<Vec<_>>().join(", ")
 }
 
 fn parameters(route: &Route, schemas: &mut Schemas) -> Vec<Value> {

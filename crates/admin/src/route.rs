@@ -17,7 +17,9 @@ use axum::handler::Handler;
 use axum::http::Method;
 use axum::middleware::from_fn;
 use axum::routing::{MethodFilter, MethodRouter, on};
+use magpie_access::Scope;
 
+use crate::access::authorize;
 use crate::audit;
 use crate::extract::reject_query;
 use crate::state::SharedState;
@@ -28,6 +30,8 @@ pub(crate) struct Route {
     /// The path below `/api/v1`.
     pub(crate) path: &'static str,
     handler: MethodRouter<SharedState>,
+    /// Empty until declared, which only `admin` passes.
+    pub(crate) scopes: &'static [Scope],
     pub(crate) takes_query: bool,
     pub(crate) audit_action: Option<&'static str>,
     #[cfg(test)]
@@ -74,11 +78,18 @@ impl Route {
             method: method.clone(),
             path,
             handler: on(filter, handler),
+            scopes: &[],
             takes_query: false,
             audit_action: None,
             #[cfg(test)]
             operation: H::operation(),
         }
+    }
+
+    /// Declares which API keys may call the route: those whose scope [includes](Scope::includes) one of these. A test fails for a route without this.
+    pub(crate) const fn scopes(mut self, scopes: &'static [Scope]) -> Self {
+        self.scopes = scopes;
+        self
     }
 
     /// Leaves query parameters to the handler. Other routes reject them.
@@ -104,13 +115,16 @@ impl Route {
         if !self.takes_query {
             handler = handler.layer(from_fn(reject_query));
         }
-        // Outermost, so that rejected requests are recorded too.
+        // Around that, so that rejected requests are recorded too.
         if let Some(action) = self.audit_action {
             handler = handler.layer(from_fn(move |caller, params, request, next| {
                 audit::record(action, caller, params, request, next)
             }));
         }
-        router.route(self.path, handler)
+        // Outermost: a request outside its scope is recorded as refused access, which is rate limited, and not as a change.
+        let scopes = self.scopes;
+        let authorize = from_fn(move |request, next| authorize(scopes, request, next));
+        router.route(self.path, handler.route_layer(authorize))
     }
 }
 

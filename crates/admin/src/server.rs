@@ -69,7 +69,7 @@ impl Server {
         let address = listener.local_addr().map_err(failed)?;
         let state = Arc::new(State::new(metrics));
         let stop = CancellationToken::new();
-        let router = router(Arc::clone(&state), &config);
+        let router = router(Arc::clone(&state), &config, config.listen);
         tokio::spawn(stop.clone().run_until_cancelled_owned(accept(
             listener,
             router,
@@ -143,8 +143,13 @@ impl Drop for Server {
     }
 }
 
-/// Everything that is served.
-pub(crate) fn router(state: SharedState, config: &Config) -> Router {
+/// Everything that the listener at `address` serves.
+fn router(state: SharedState, config: &Config, address: SocketAddr) -> Router {
+    let access = Access {
+        state: Arc::clone(&state),
+        tokens: config.tokens.clone(),
+        is_loopback: address.ip().is_loopback(),
+    };
     let open = Router::new()
         .route("/livez", get(health::livez))
         .route("/readyz", get(health::readyz))
@@ -170,7 +175,7 @@ pub(crate) fn router(state: SharedState, config: &Config) -> Router {
             )
         })
         .layer(from_fn(connections::protect))
-        .layer(from_fn_with_state(Access::new(config), access::guard));
+        .layer(from_fn_with_state(access, access::guard));
     let request_timeout = config.limits.request_timeout;
     open.merge(guarded)
         .with_state(state)

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 use crate::connections::SPARE;
 use crate::route::Route;
-use crate::{Config, Limits, Metrics, Server, Token, api};
+use crate::{Config, Limits, Metrics, Server, Tokens, api};
 
 async fn server(listen: &str, token: Option<&str>) -> Server {
     with_limits(listen, token, Limits::default()).await
@@ -20,7 +20,7 @@ async fn server(listen: &str, token: Option<&str>) -> Server {
 async fn with_limits(listen: &str, token: Option<&str>, limits: Limits) -> Server {
     let config = Config {
         listen: listen.parse().unwrap(),
-        token: token.map(Token::new),
+        tokens: Tokens::new(token),
         limits,
     };
     Server::bind(config, Metrics::unused(), Audit::without_file("n1"))
@@ -145,7 +145,7 @@ async fn who_has_no_token_is_in_the_audit_log_once_and_no_token_is() {
     let audit = Audit::start("n1", Some(&path)).unwrap();
     let config = Config {
         listen: "127.0.0.1:0".parse().unwrap(),
-        token: Some(Token::new("secret")),
+        tokens: Tokens::new(["secret"]),
         limits: Limits::default(),
     };
     let server = Server::bind(config, Metrics::unused(), audit.clone())

@@ -19,6 +19,8 @@ pub struct Change<'a> {
     pub target: &'a str,
     /// The source address of the request.
     pub remote: Option<SocketAddr>,
+    /// The name of the API key of the request, if it had one.
+    pub key: Option<&'a str>,
     /// `done`, or the reason for the failure.
     pub outcome: &'a str,
     /// Further details, without secrets; `null` if there are none.
@@ -34,7 +36,7 @@ pub struct Refusal<'a> {
     pub why: &'static str,
     /// Client id; may be empty.
     pub client: &'a str,
-    /// The user name, claimed or authenticated.
+    /// The user name, claimed or authenticated; for the API, the name of the key.
     pub user: Option<&'a str>,
     /// The client's address.
     pub remote: Option<SocketAddr>,
@@ -90,6 +92,7 @@ impl Change<'_> {
             action = self.action,
             on = ?self.target,
             remote = self.remote.map(tracing::field::display),
+            key = self.key,
             outcome = ?self.outcome,
             details = (!self.details.is_null()).then(|| tracing::field::display(&self.details)),
             "operator"
@@ -125,6 +128,8 @@ struct ChangeLine<'a> {
     target: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     remote: Option<SocketAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a str>,
     outcome: &'a str,
     #[serde(skip_serializing_if = "Value::is_null")]
     details: &'a Value,
@@ -157,6 +162,7 @@ impl Line {
             action: change.action,
             target: change.target,
             remote: change.remote,
+            key: change.key,
             outcome: change.outcome,
             details: &change.details,
         })

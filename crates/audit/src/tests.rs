@@ -24,6 +24,7 @@ fn change(target: &str) -> Change<'_> {
         action: "user.add",
         target,
         remote: None,
+        key: None,
         outcome: "done",
         details: json!({ "superuser": false }),
     }

@@ -4,6 +4,7 @@
 
 mod acl;
 mod alarms;
+mod api_key;
 mod ban;
 mod clients;
 mod drain;
@@ -77,6 +78,8 @@ enum Command {
     Explain(explain::ExplainArgs),
     /// Add, remove or list bans of clients, users and addresses
     Ban(ban::BanArgs),
+    /// Add, remove or list API keys
+    ApiKey(api_key::ApiKeyArgs),
 }
 
 impl CtlArgs {
@@ -106,6 +109,7 @@ impl CtlArgs {
             Command::Acl(args) => args.run(&node, self.json),
             Command::Explain(args) => args.run(&node, self.json),
             Command::Ban(args) => args.run(&node, self.json),
+            Command::ApiKey(args) => args.run(&node, self.json),
         }?;
         Ok(ExitCode::SUCCESS)
     }

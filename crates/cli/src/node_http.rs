@@ -31,7 +31,7 @@ pub(crate) struct HttpArgs {
         env = "MAGPIE_HTTP_LISTEN"
     )]
     pub(crate) http: String,
-    /// File with the API token; or set MAGPIE_API_TOKEN
+    /// File with the API token or an API key; or set MAGPIE_API_TOKEN
     #[arg(
         long,
         global = true,
@@ -205,6 +205,11 @@ impl NodeHttp {
         format!("http://{}{path}", self.address)
     }
 
+    fn has_key(&self) -> bool {
+        let token = self.token.as_deref().unwrap_or_default();
+        magpie_access::ApiKey::is_secret(token.as_bytes())
+    }
+
     fn authorized<B>(&self, request: RequestBuilder<B>) -> RequestBuilder<B> {
         match &self.token {
             Some(token) => request.header("Authorization", format!("Bearer {token}")),
@@ -224,7 +229,7 @@ impl NodeHttp {
         let body = response.body_mut().read_json::<ErrorBody>();
         let sentence = body.map_or_else(|_| format!("answered {status}"), |body| body.error);
         match status.as_u16() {
-            401 => bail!(
+            401 if !self.has_key() => bail!(
                 "{}: the API token is missing or wrong: use --token-file or MAGPIE_API_TOKEN",
                 self.address
             ),

@@ -5,6 +5,7 @@ pub mod preview;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use magpie_access::Scope::{Admin, Read};
 use magpie_access::{Change, Changed, RULES_MAX, Rule, RuleId};
 use magpie_state::Version;
 use serde::{Deserialize, Serialize};
@@ -22,10 +23,12 @@ const LIMIT_MAX: usize = 10_000;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/acl", list)
+            .scopes(&[Read])
             .with_query()
             .doc("listRules", "List the ACL rules by id. Their order does not matter: a matching deny wins over any allow.")
             .response(200, "One page."),
         Route::post("/acl", add)
+            .scopes(&[Admin])
             .audited("acl.add")
             .body_bytes_max(LIST_BYTES_MAX)
             .doc("addRules", "Add an ACL rule, or a list of them atomically. A list may have 10,000 rules in 2 MiB. A rule that exists already keeps its id.")
@@ -34,6 +37,7 @@ pub(super) fn routes() -> Vec<Route> {
             .response(409, "There are too many rules, or a list needs data format 3.")
             .response(500, "The cluster returned no id."),
         Route::delete("/acl/{id}", remove)
+            .scopes(&[Admin])
             .audited("acl.remove")
             .doc("removeRule", "Remove an ACL rule. Removing it again succeeds too.")
             .parameter("id", "The id of the rule.")

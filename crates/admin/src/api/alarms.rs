@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
+use magpie_access::Scope::Read;
 use magpie_failpoint::wall_ms;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +16,7 @@ use crate::state::{self, SharedState};
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/alarms", show)
+            .scopes(&[Read])
             .doc("listAlarms", "List what is wrong now, with what to do")
             .response(200, "Nothing is wrong if both lists are empty."),
     ]

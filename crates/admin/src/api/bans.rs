@@ -3,6 +3,7 @@
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use magpie_access::Scope::{Admin, Read};
 use magpie_access::{BanTarget, Change};
 use magpie_failpoint::wall_ms;
 use serde::{Deserialize, Serialize};
@@ -22,10 +23,12 @@ const TARGET: &str = "`client:ID`, `user:NAME`, `address:IP` or `network:IP/BITS
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/bans", list)
+            .scopes(&[Read])
             .with_query()
             .doc("listBans", "List the active bans by target")
             .response(200, "One page."),
         Route::put("/bans/{target}", add)
+            .scopes(&[Admin])
             .audited("ban.add")
             .doc(
                 "setBan",
@@ -38,6 +41,7 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .response(409, "There are too many bans, or the reason is too long."),
         Route::delete("/bans/{target}", remove)
+            .scopes(&[Admin])
             .audited("ban.remove")
             .doc("removeBan", "Remove a ban")
             .parameter("target", TARGET)

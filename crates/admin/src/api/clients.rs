@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::Json;
 use axum::extract::State;
+use magpie_access::Scope::{Backend, Read};
 use magpie_access::{BanTarget, Network};
 use magpie_broker::{ClientInfo, ClientPlace, ClientQuery, Search};
 use magpie_codec::Text;
@@ -26,6 +27,7 @@ const LIMIT_MAX_OF_ALL: usize = 1000;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/clients", list)
+            .scopes(&[Read])
             .with_query()
             .doc(
                 "listClients",
@@ -33,6 +35,7 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .response(200, "One page."),
         Route::get("/clients/{id}", show)
+            .scopes(&[Read, Backend])
             .doc("getClient", "Get a client connected to this node")
             .parameter("id", "The client identifier.")
             .response(200, "The client.")

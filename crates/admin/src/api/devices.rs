@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use futures::stream::{self, StreamExt as _};
+use magpie_access::Scope::{Backend, Read};
 use magpie_cluster::{Cluster, WaitingMessages};
 use magpie_codec::Text;
 use magpie_state::partition::SessionSummary;
@@ -29,6 +30,7 @@ const COUNTED_WITHIN: Duration = Duration::from_secs(2);
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/users/{name}/devices", list)
+            .scopes(&[Read, Backend])
             .with_query()
             .doc(
                 "listDevices",

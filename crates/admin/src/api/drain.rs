@@ -2,6 +2,7 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
+use magpie_access::Scope::Admin;
 
 use crate::error::ApiError;
 use crate::route::Route;
@@ -10,6 +11,7 @@ use crate::state::SharedState;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::post("/drain", drain)
+            .scopes(&[Admin])
             .audited("node.drain")
             .doc(
                 "drainNode",

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::{Extension, Json};
 use futures::stream::{self, StreamExt as _};
+use magpie_access::Scope::Backend;
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_state::PartitionId;
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,7 @@ const WILLS_WITHIN: Duration = Duration::from_secs(1);
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::delete("/users/{name}/data", erase)
+            .scopes(&[Backend])
             .audited("user.erase")
             .doc(
                 "eraseUserData",

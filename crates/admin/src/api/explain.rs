@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
+use magpie_access::Scope::Read;
 use magpie_access::{Action, Effect, Policy, Subject, check_name, needs_a_rule};
 use magpie_broker::Login;
 use magpie_codec::{Text, TopicFilter, TopicName};
@@ -17,6 +18,7 @@ use crate::state::SharedState;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/explain", explain)
+            .scopes(&[Read])
             .with_query()
             .doc(
                 "explainAccess",

@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
+use magpie_access::Scope::Read;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ApiError;
@@ -13,6 +14,7 @@ use crate::state::{self, SharedState};
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/history", show)
+            .scopes(&[Read])
             .doc(
                 "getHistory",
                 "Get message and client counts per minute for the last day",

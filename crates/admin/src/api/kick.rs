@@ -4,6 +4,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
+use magpie_access::Scope::Backend;
 use magpie_codec::Text;
 use magpie_state::ClientId;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,7 @@ use crate::state::{self, SharedState};
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::delete("/clients/{id}", kick)
+            .scopes(&[Backend])
             .with_query()
             .audited("client.kick")
             .doc("kickClient", "Disconnect a client of this node, or of any. An MQTT 5 client gets reason code 0x98. It may reconnect at once.")

@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use magpie_access::Scope::{Admin, Read};
 use magpie_cluster::{Cluster, MemberStatus};
 use magpie_state::NodeId;
 use serde::{Deserialize, Serialize};
@@ -15,9 +16,11 @@ use crate::state::SharedState;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/nodes", list)
+            .scopes(&[Read])
             .doc("listNodes", "List the members of the cluster")
             .response(200, "All members."),
         Route::delete("/nodes/{id}", remove)
+            .scopes(&[Admin])
             .audited("node.remove")
             .doc("removeNode", "Permanently remove a member that is down")
             .parameter("id", "The id of the node, or its name if that is unique.")

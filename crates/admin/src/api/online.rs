@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use axum::Json;
 use axum::extract::State;
+use magpie_access::Scope::{Backend, Read};
 use serde::{Deserialize, Serialize};
 
 use crate::error::ApiError;
@@ -17,6 +18,7 @@ const USERS_MAX: usize = 1000;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::post("/online", list)
+            .scopes(&[Read, Backend])
             .body_bytes_max(LIST_BYTES_MAX)
             .doc(
                 "listOnlineUsers",

@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use magpie_access::Scope::{Backend, Publish};
 use magpie_broker::{Node, NotPublished};
 use magpie_cluster::Cluster;
 use magpie_codec::{
@@ -22,6 +23,7 @@ use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
+use crate::access::Identity;
 use crate::error::{ApiError, ErrorBody};
 use crate::extract::{RawBody, invalid_field};
 use crate::route::Route;
@@ -43,6 +45,7 @@ const RESERVED: [&str; 2] = ["$SYS/", "$events/"];
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::post("/publish", publish)
+            .scopes(&[Publish])
             .body_bytes_max(BODY_BYTES_MAX)
             .doc(
                 "publish",
@@ -122,7 +125,8 @@ struct NewMessage {
     retain: bool,
     /// An idempotency key of 1 to 256 bytes. A retry within ten minutes returns the first id and publishes nothing.
     key: Option<String>,
-    /// The user name that subscribers receive as the verified sender, 1 to 1,024 bytes. It needs no account.
+    /// The user name that subscribers receive as the verified sender, 1 to 1,024 bytes. It needs no account. Only the scopes `backend` and `admin`
+    /// may set it.
     sender: Option<String>,
     /// The Message Expiry Interval in seconds.
     expiry_s: Option<u32>,
@@ -180,6 +184,7 @@ enum MessageResult {
 
 async fn publish(
     State(state): State<SharedState>,
+    Extension(identity): Extension<Identity>,
     headers: HeaderMap,
     body: RawBody,
 ) -> Result<Response, ApiError> {
@@ -191,7 +196,7 @@ async fn publish(
     let header = key_of(&headers)?;
     let (status, response) = match PublishRequest::parse(&body)? {
         PublishRequest::One(message) => {
-            let published = publish_one(node, *message, header).await?;
+            let published = publish_one(node, &identity, *message, header).await?;
             (StatusCode::OK, PublishResponse::One(published))
         }
         PublishRequest::Batch(_) if header.is_some() => {
@@ -199,7 +204,7 @@ async fn publish(
             return Err(ApiError::bad_request(&error));
         }
         PublishRequest::Batch(batch) => {
-            let (status, results) = publish_batch(node, batch).await?;
+            let (status, results) = publish_batch(node, &identity, batch).await?;
             (status, PublishResponse::Batch(results))
         }
     };
@@ -222,6 +227,7 @@ impl<'a> PublishRequest<'a> {
 
 async fn publish_one(
     node: &Node,
+    identity: &Identity,
     mut message: NewMessage,
     header: Option<String>,
 ) -> Result<Published, ApiError> {
@@ -230,7 +236,7 @@ async fn publish_one(
         return Err(ApiError::bad_request(&error).field("key"));
     }
     message.key = header.or(message.key);
-    publish_all(node, vec![Ok(message)])
+    publish_all(node, identity, vec![Ok(message)])
         .await
         .remove(0)
         .map(Published::from)
@@ -238,6 +244,7 @@ async fn publish_one(
 
 async fn publish_batch(
     node: &Node,
+    identity: &Identity,
     batch: Batch<'_>,
 ) -> Result<(StatusCode, BatchResults), ApiError> {
     if batch.messages.len() > MESSAGES_MAX {
@@ -248,7 +255,12 @@ async fn publish_batch(
         serde_path_to_error::deserialize(message)
             .map_err(|error| invalid_field("the message", &error))
     };
-    let results = publish_all(node, batch.messages.into_iter().map(parse).collect()).await;
+    let results = publish_all(
+        node,
+        identity,
+        batch.messages.into_iter().map(parse).collect(),
+    )
+    .await;
     let status = match results.iter().all(Result::is_ok) {
         true => StatusCode::OK,
         false => StatusCode::MULTI_STATUS,
@@ -272,11 +284,12 @@ fn key_of(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
 /// Publishes the valid messages in their order.
 async fn publish_all(
     node: &Node,
+    identity: &Identity,
     messages: Vec<Result<NewMessage, ApiError>>,
 ) -> Vec<Result<Option<MessageId>, ApiError>> {
     let (mut new, mut checked) = (Vec::new(), Vec::new());
     for message in messages {
-        let message = message.and_then(|message| message.check(node));
+        let message = message.and_then(|message| message.check(node, identity));
         checked.push(message.map(|message| new.push(message)));
     }
     let mut published = node.publish(new).await.into_iter();
@@ -289,11 +302,16 @@ async fn publish_all(
 }
 
 impl NewMessage {
-    fn check(self, node: &Node) -> Result<magpie_broker::NewMessage, ApiError> {
+    fn check(
+        self,
+        node: &Node,
+        identity: &Identity,
+    ) -> Result<magpie_broker::NewMessage, ApiError> {
         let limits = &node.config().session;
         let topic = TopicName::try_from(self.topic).map_err(|_| {
             ApiError::bad_request(&"\"topic\" is not a valid topic name").field("topic")
         })?;
+        identity.require_topic(&topic)?;
         if RESERVED.iter().any(|it| topic.as_str().starts_with(it)) {
             return Err(ApiError::bad_request(&"only nodes publish to that topic").field("topic"));
         }
@@ -322,6 +340,10 @@ impl NewMessage {
         {
             let error = format!("an idempotency key must have 1 to {KEY_BYTES_MAX} bytes");
             return Err(ApiError::bad_request(&error).field("key"));
+        }
+        if self.sender.is_some() {
+            let allowed = identity.require(Backend, "the field \"sender\"");
+            allowed.map_err(|error| error.field("sender"))?;
         }
         let sender = self.sender.map(|it| text(it, "sender")).transpose()?;
         if sender

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
+use magpie_access::Scope::Read;
 use magpie_broker::ReceiverPlace;
 use magpie_codec::{Text, TopicName};
 use magpie_state::{ClientId, PartitionId};
@@ -21,6 +22,7 @@ const LIMIT_MAX: usize = 1000;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/receivers", list)
+            .scopes(&[Read])
             .with_query()
             .doc("listReceivers", "List the subscriptions that match a topic, of connected and offline clients")
             .response(200, "One page. A client with several matching subscriptions is listed for each, but gets a message once."),

@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
+use magpie_access::Scope::Read;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ApiError;
@@ -13,6 +14,7 @@ use crate::state::{self, SharedState};
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/resources", list)
+            .scopes(&[Read])
             .doc(
                 "listResources",
                 "Get the CPU, memory and disk usage of each node. Nodes measure it every five seconds.",

@@ -5,6 +5,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use magpie_access::Scope::{Admin, Read};
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::LogMessage;
 use serde::{Deserialize, Serialize};
@@ -22,15 +23,18 @@ pub const PREVIEW_BYTES: usize = 4096;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/retained", list)
+            .scopes(&[Read])
             .with_query()
             .doc("listRetained", "List the retained messages by topic")
             .response(200, "One page."),
         Route::get("/retained/{topic}", show)
+            .scopes(&[Admin])
             .doc("getRetained", "Get a retained message with the start of its payload")
             .parameter("topic", "The topic name.")
             .response(200, "The message.")
             .response(404, "The topic has no retained message."),
         Route::delete("/retained/{topic}", clear)
+            .scopes(&[Admin])
             .audited("retained.clear")
             .doc("deleteRetained", "Delete a retained message. This also frees one that has expired but is still stored.")
             .parameter("topic", "The topic name.")

@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use magpie_access::Scope::{Backend, Read};
 use magpie_cluster::{Cluster, MemberStatus};
 use magpie_codec::Text;
 use magpie_state::partition::{SessionSummary, StoredSession};
@@ -21,10 +22,12 @@ const LIMIT_MAX: usize = 1000;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/sessions", list)
+            .scopes(&[Read])
             .with_query()
             .doc("listSessions", "List the sessions, connected or offline")
             .response(200, "One page."),
         Route::get("/sessions/{id}", show)
+            .scopes(&[Read, Backend])
             .doc(
                 "getSession",
                 "Get a session with its subscriptions and the size of its queue",
@@ -33,6 +36,7 @@ pub(super) fn routes() -> Vec<Route> {
             .response(200, "The session.")
             .response(404, "The client has no session."),
         Route::delete("/sessions/{id}", end)
+            .scopes(&[Backend])
             .audited("session.end")
             .doc("deleteSession", "Delete a session and close its connection")
             .parameter("id", "The client identifier.")

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use axum::Json;
 use axum::extract::State;
+use magpie_access::Scope::Read;
 use magpie_broker::{Listening, Node, Totals};
 use magpie_cluster::{ForeignSeed, GroupStatus, Readiness};
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,7 @@ use crate::state::SharedState;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/status", show)
+            .scopes(&[Read])
             .doc(
                 "getStatus",
                 "Get the status of this node, and of the cluster as it sees it",

@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
+use magpie_access::Scope::{Backend, Read};
 use magpie_broker::SubscriptionInfo;
 use magpie_codec::SubscriptionOptions;
 use magpie_state::ClientId;
@@ -20,6 +21,7 @@ const LIMIT_MAX: usize = 10_000;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/clients/{id}/subscriptions", list)
+            .scopes(&[Read, Backend])
             .with_query()
             .doc(
                 "listSubscriptions",

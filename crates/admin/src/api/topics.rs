@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
+use magpie_access::Scope::Read;
 use magpie_broker::{FilterQuery, Search};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,7 @@ const LIMIT_MAX: usize = 1000;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/topics", list)
+            .scopes(&[Read])
             .with_query()
             .doc(
                 "listTopics",

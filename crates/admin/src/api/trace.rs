@@ -13,6 +13,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt as _, stream};
+use magpie_access::Scope::{Admin, Read};
 pub use magpie_broker::TraceEvent;
 use magpie_broker::{TraceWanted, Traced};
 use magpie_codec::{Text, TopicFilter};
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
 
+use crate::access::Identity;
 use crate::audit::Details;
 use crate::error::ApiError;
 use crate::extract::Query;
@@ -36,6 +38,7 @@ const SECONDS_MAX: u64 = 3600;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/trace", follow)
+            .scopes(&[Read])
             .with_query()
             .audited("trace")
             .doc(
@@ -54,7 +57,7 @@ struct Params {
     client: Option<String>,
     /// The topic filter to trace.
     topic: Option<String>,
-    /// Whether to include the first 1,024 bytes of each payload.
+    /// Whether to include the first 1,024 bytes of each payload. This needs the scope `admin`.
     #[serde(default)]
     payload: bool,
     /// The duration in seconds, by default 120. The trace also ends when the connection is closed.
@@ -125,8 +128,13 @@ pub enum TraceLine {
 
 async fn follow(
     State(state): State<SharedState>,
+    Extension(identity): Extension<Identity>,
     Query(params): Query<Params>,
 ) -> Result<Response, ApiError> {
+    if params.payload {
+        let allowed = identity.require(Admin, "a trace with payloads");
+        allowed.map_err(|error| error.field("payload"))?;
+    }
     state.formed_cluster()?;
     wanted(
         params.client.as_deref(),

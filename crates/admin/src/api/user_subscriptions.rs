@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use axum::extract::State;
 use axum::{Extension, Json};
 use futures::stream::{self, StreamExt as _};
+use magpie_access::Scope::Backend;
 use magpie_broker::{Away, Outcome, SubscriptionChange, WantedOptions};
 use magpie_codec::{QoS, ReasonCode, TopicFilter};
 use magpie_state::Version;
@@ -37,6 +38,7 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(8);
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::put("/users/{name}/subscriptions/{filter}", put)
+            .scopes(&[Backend])
             .audited("user.subscribe")
             .doc("subscribeUser", "Subscribe all sessions of a user, including offline ones. Messages are queued for them from then on.")
             .parameter("name", "The user name.")
@@ -44,6 +46,7 @@ pub(super) fn routes() -> Vec<Route> {
             .response(200, "The result for each session. Retrying is safe.")
             .response(409, "This needs data format 3: see `magpie ctl upgrade`."),
         Route::delete("/users/{name}/subscriptions/{filter}", end)
+            .scopes(&[Backend])
             .audited("user.unsubscribe")
             .doc("unsubscribeUser", "Unsubscribe all sessions of a user")
             .parameter("name", "The user name.")

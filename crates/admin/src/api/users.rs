@@ -3,6 +3,7 @@
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use magpie_access::Scope::{Admin, Read};
 use magpie_access::{
     Change, Limits, PASSWORD_BYTES_MAX, PasswordHash, SALT_BYTES, SCRAM_ITERATIONS, ScramVerifier,
     UserIs, check_name,
@@ -23,6 +24,7 @@ const LIMIT_MAX: usize = 10_000;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/users", list)
+            .scopes(&[Read])
             .with_query()
             .doc(
                 "listUsers",
@@ -30,11 +32,13 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .response(200, "One page."),
         Route::get("/users/{name}", show)
+            .scopes(&[Read])
             .doc("getUser", "Get a user")
             .parameter("name", "The user name.")
             .response(200, "The user.")
             .response(404, "There is no such user."),
         Route::post("/users/{name}", add)
+            .scopes(&[Admin])
             .audited("user.add")
             .doc("addUser", "Add a new user")
             .parameter("name", "The user name.")
@@ -45,6 +49,7 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .response(500, "The password could not be hashed."),
         Route::put("/users/{name}", set)
+            .scopes(&[Admin])
             .audited("user.set")
             .doc("setUser", "Add or replace a user")
             .parameter("name", "The user name.")
@@ -55,6 +60,7 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .response(500, "The password could not be hashed."),
         Route::delete("/users/{name}", remove)
+            .scopes(&[Admin])
             .audited("user.remove")
             .doc(
                 "removeUser",
@@ -64,6 +70,7 @@ pub(super) fn routes() -> Vec<Route> {
             .response(204, "The user is removed.")
             .response(404, "There is no such user."),
         Route::put("/users/{name}/password", set_password)
+            .scopes(&[Admin])
             .audited("user.password")
             .doc(
                 "setPassword",
@@ -74,6 +81,7 @@ pub(super) fn routes() -> Vec<Route> {
             .response(404, "There is no such user.")
             .response(500, "The password could not be hashed."),
         Route::put("/users/{name}/superuser", set_superuser)
+            .scopes(&[Admin])
             .audited("user.superuser")
             .doc(
                 "setSuperuser",
@@ -83,6 +91,7 @@ pub(super) fn routes() -> Vec<Route> {
             .response(204, "The flag is set.")
             .response(404, "There is no such user."),
         Route::put("/users/{name}/limits", set_limits)
+            .scopes(&[Admin])
             .audited("user.limits")
             .doc(
                 "setLimits",

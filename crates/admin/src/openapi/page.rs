@@ -1,6 +1,6 @@
 //! The text of `docs/reference/http-api.md`.
 
-use super::{COMMON_ERRORS, Schemas, parameters};
+use super::{COMMON_ERRORS, Schemas, parameters, scope_names};
 use crate::api;
 use crate::route::Route;
 
@@ -15,8 +15,8 @@ Every node serves the API at `http://HOST:9883/api/v1`, and answers for the whol
 curl -H "Authorization: Bearer $MAGPIE_API_TOKEN" 'http://127.0.0.1:9883/api/v1/clients?nodes=all&limit=10'
 ```
 
-- **Authentication.** Send the API token (`--api-token-file` or `MAGPIE_API_TOKEN`) as a bearer token, or as the password of basic authentication. A node
-  without a token serves the API only if it listens on loopback. `/livez`, `/readyz` and [`/metrics`](metrics.md) are outside `/api/v1` and need no token.
+- **Authentication.** Send an [API key or the API token](../guides/api-keys.md) as a bearer token, or as the password of basic authentication. A key must
+  have one of the route's scopes; the token is `admin`. `/livez`, `/readyz` and [`/metrics`](metrics.md) are outside `/api/v1` and need neither.
 - **Requests.** Bodies are JSON, with `Content-Type: application/json`. Percent-encode path parameters (`chat%2F42`). Unknown parameters and fields are rejected.
 - **Paging.** A list returns at most `limit` entries. Pass its `next` as `after` to get the next page; `next` is null on the last one.
 - **Partial results.** `missing` lists the nodes that did not respond. Their part is not in the response.
@@ -34,7 +34,7 @@ pub(super) fn text() -> String {
     }
     for (section, routes) in api::sections() {
         text += &format!(
-            "\n## {section}\n\n| Route | Purpose | Query | Statuses | Audit action |\n|---|---|---|---|---|\n"
+            "\n## {section}\n\n| Route | Purpose | Scopes | Query | Statuses | Audit action |\n|---|---|---|---|---|---|\n"
         );
         text.extend(routes.iter().map(row));
     }
@@ -65,8 +65,9 @@ fn row(route: &Route) -> String {
         .map(|action| format!("`{action}`"))
         .unwrap_or_default();
     format!(
-        "| `{method} {path}` | {} | {} | {} | {action} |\n",
+        "| `{method} {path}` | {} | {} | {} | {} | {action} |\n",
         operation.summary,
+        scope_names(route),
         query.join(", "),
         statuses.join(", ")
     )

@@ -95,6 +95,7 @@ signature!(M:);
 signature!(M: A);
 signature!(M: A, B);
 signature!(M: A, B, C);
+signature!(M: A, B, C, D);
 
 /// An argument of a handler, or what it returns.
 pub(crate) trait Part {

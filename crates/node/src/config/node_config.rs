@@ -157,7 +157,7 @@ impl NodeConfig {
             },
             http: magpie_admin::Config {
                 listen: settings.http_listen,
-                token: api_token.map(|token| magpie_admin::Token::new(token.reveal())),
+                tokens: magpie_admin::Tokens::new(api_token.as_ref().map(Secret::reveal)),
                 limits: settings.http.clone(),
             },
             audit_log: settings.audit_log.clone(),

@@ -4,6 +4,7 @@ pub mod offline;
 
 use axum::Json;
 use axum::extract::State;
+use magpie_access::Scope::Admin;
 use magpie_access::{Policy, Rule, RuleId};
 use magpie_broker::{AnonymousAccess, Loser, Loss};
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,7 @@ const CLIENTS_MAX: usize = 100;
 pub(in crate::api) fn routes() -> Vec<Route> {
     vec![
         Route::post("/acl/preview", show)
+            .scopes(&[Admin])
             .with_query()
             .body_bytes_max(LIST_BYTES_MAX)
             .doc("previewRules", "Show which clients would lose access through a change of the ACL rules. Nothing is changed.")
