@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use magpie_access::{Change, Changed, Policy};
 use magpie_codec::{ClusterMark, TopicFilter, TopicName};
 use magpie_router::FilterMap;
-use magpie_rpc::{Channels, Identity, NodeTls};
+use magpie_rpc::{Channels, Identity, NodeTls, Secret};
 use magpie_state::{NodeId, NodeLife, PartitionId, Version};
 use magpie_storage::{Log, Space};
 use magpie_task::OpaqueArc;
@@ -144,6 +144,14 @@ impl Cluster {
         tls.map_or(Ok(()), |tls| Ok(tls.reload()?))
     }
 
+    /// Replaces the secrets that this node presents and accepts. Connections with nodes that have neither are closed.
+    pub fn set_secrets(&self, first: &str, second: Option<&str>) {
+        let secret = |text: &str| Secret::new(text.as_bytes());
+        self.inner
+            .membership
+            .set_secrets(secret(first), second.map(secret));
+    }
+
     /// The disk space that this node's checkpoints take.
     #[must_use]
     pub fn store_usage(&self) -> magpie_storage::StoreUsage {
@@ -255,7 +263,8 @@ impl Cluster {
         Box::pin(async move { self.inner.membership.change_access(change).await })
     }
 
-    /// Derives a key for one purpose. It is the same on all nodes, and secret outside the cluster.
+    /// Derives a key for one purpose. It is the same on all nodes, and secret outside the cluster. It changes when the cluster secret is
+    /// rotated, so nothing that is stored may depend on it.
     #[must_use]
     pub fn derive_key(&self, purpose: &str) -> [u8; 32] {
         self.inner.identity.derive_key(purpose)

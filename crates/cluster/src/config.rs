@@ -35,6 +35,8 @@ pub struct Config {
     pub seeds: Vec<String>,
     /// The secret with which nodes authenticate each other. Required when `seeds` is not empty.
     pub cluster_secret: Option<String>,
+    /// A second secret that this node presents and accepts during a rotation.
+    pub second_cluster_secret: Option<String>,
     /// TLS between nodes. Enable it on all nodes or on none.
     pub tls: Option<TlsFiles>,
     /// The address of the HTTP API. Informational: it appears in the member list.
@@ -140,6 +142,7 @@ impl Default for Config {
             cluster_advertise: String::from("127.0.0.1:7883"),
             seeds: Vec::new(),
             cluster_secret: None,
+            second_cluster_secret: None,
             tls: None,
             http_addr: String::new(),
             mqtt_addr: String::new(),

@@ -123,6 +123,11 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     let directory = Directory::default();
     let channels = Channels::with_tls(Arc::clone(&disk.identity), directory, tls.clone());
     let guard = Guard::new(Arc::clone(&disk.identity));
+    let secret = |text: &str| Secret::new(text.as_bytes());
+    guard.set_secrets(
+        secret(config.cluster_secret.as_deref().unwrap_or_default()),
+        config.second_cluster_secret.as_deref().map(secret),
+    );
     let registry = Registry::default();
     let (events, taken_events) = mpsc::channel(EVENTS);
     let feed_of = {

@@ -58,7 +58,7 @@ impl Handle {
         let _ = self.stops.try_send(how);
     }
 
-    /// Reloads the TLS certificates and reopens the audit log. A part that has not started yet reloads as soon as it has. Failures are logged.
+    /// Reloads the TLS certificates and the secrets, and reopens the audit log. A part that has not started yet reloads as soon as it has. Failures are logged.
     pub fn reload(&self) {
         self.reloads.send_replace(());
     }

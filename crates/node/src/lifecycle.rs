@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, cluster_secret};
 use crate::handle::Channels;
 use crate::{Addresses, Error, Handle, Status, Stop, reload};
 
@@ -108,6 +108,9 @@ impl Node {
         self.server.attach_cluster(cluster.clone());
         let reloaded = cluster.clone();
         self.on_reload(move || reload::cluster_tls(&reloaded));
+        let (reloaded, files) = (cluster.clone(), self.config.cluster_secret_files.clone());
+        let secret = self.config.cluster.cluster_secret.clone();
+        self.on_reload(move || reload::cluster_secrets(&reloaded, &files, secret.as_deref()));
         let status = self.channels.status.clone();
         self.tasks
             .spawn(report_readiness(cluster.readiness(), status));
@@ -178,6 +181,9 @@ impl Node {
             data_dir = config.data_dir.display().to_string(),
             "magpie starts"
         );
+        for (key, what) in cluster_secret::warnings_of(config) {
+            warn!("{key}: {what}");
+        }
         if config.seeds.len() == 2 {
             warn!(
                 "a cluster of two needs both nodes: while one is down, the other serves no clients; use one or three nodes"

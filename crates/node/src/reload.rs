@@ -2,7 +2,9 @@
 
 use magpie_cluster::Cluster;
 use tokio::sync::watch;
-use tracing::{error, warn};
+use tracing::{error, info, warn};
+
+use crate::config::cluster_secret::{self, SecretFiles};
 
 /// Calls `reload`, which may block, after each request; at once if a request is pending.
 pub(crate) async fn on_request(
@@ -13,6 +15,25 @@ pub(crate) async fn on_request(
         if let Err(error) = tokio::task::spawn_blocking(reload.clone()).await {
             warn!(%error, "reload failed");
         }
+    }
+}
+
+/// Reloads both cluster secrets, or neither if a file is unusable. `at_start` is the first secret, which stays if it came from the environment.
+pub(crate) fn cluster_secrets(cluster: &Cluster, files: &SecretFiles, at_start: Option<&str>) {
+    if !files.any() {
+        return;
+    }
+    let read = files.read_first();
+    match read.and_then(|first| Ok((first, files.read_second(at_start.is_some())?))) {
+        Ok((first, second)) => {
+            let (first, second) = (first.as_deref().or(at_start), second.as_deref());
+            cluster.set_secrets(first.unwrap_or_default(), second);
+            info!(has_second = second.is_some(), "reloaded the cluster secret");
+            for (key, what) in cluster_secret::warnings(first, second) {
+                warn!("{key}: {what}");
+            }
+        }
+        Err((key, what)) => error!("{key}: {what}; the previous cluster secrets stay in use"),
     }
 }
 

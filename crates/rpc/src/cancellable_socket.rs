@@ -1,19 +1,24 @@
-//! A client socket that can be closed from outside.
+//! A socket that can be closed from outside.
 //!
-//! tonic owns a channel's connection and cannot be asked to reconnect, which `channels` needs when a node's address changes.
+//! tonic owns its connections and cannot be asked to close one. `channels` needs that when a node's address changes, and `admitted` when a
+//! secret is removed.
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tonic::transport::server::Connected;
 
+use super::admitted::Connection;
 use super::socket::Socket;
 
 /// A socket whose reads fail once its token is cancelled. HTTP/2 always has a read pending, so this closes the connection immediately.
 pub(super) struct CancellableSocket {
     socket: Socket,
+    cancel: CancellationToken,
     cancelled: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
@@ -21,12 +26,22 @@ impl CancellableSocket {
     pub(super) fn new(socket: Socket, cancel: CancellationToken) -> Self {
         Self {
             socket,
-            cancelled: Box::pin(cancel.cancelled_owned()),
+            cancelled: Box::pin(cancel.clone().cancelled_owned()),
+            cancel,
         }
     }
 
     fn socket(self: Pin<&mut Self>) -> Pin<&mut Socket> {
         Pin::new(&mut self.get_mut().socket)
+    }
+}
+
+impl Connected for CancellableSocket {
+    type ConnectInfo = Arc<Connection>;
+
+    /// The server calls this once per connection.
+    fn connect_info(&self) -> Arc<Connection> {
+        Connection::new(self.cancel.clone())
     }
 }
 
@@ -37,7 +52,7 @@ impl AsyncRead for CancellableSocket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.cancelled.as_mut().poll(cx).is_ready() {
-            let reason = "the node is no longer at this address";
+            let reason = "the other node has changed its address or its cluster secret";
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
                 reason,

@@ -127,6 +127,13 @@ impl Channels {
         pooled.channel.clone()
     }
 
+    /// All pooled channels.
+    #[must_use]
+    pub fn all(&self) -> Vec<PeerChannel> {
+        let open = self.inner.open.lock();
+        open.values().map(|pooled| pooled.channel.clone()).collect()
+    }
+
     /// Reports that `node` is alive, and ends its backoff: the next call dials immediately. If the network works in one direction only,
     /// each report costs one more failed dial per channel.
     pub fn heard_from(&self, node: NodeId) {

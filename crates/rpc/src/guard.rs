@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use magpie_state::{ClusterId, Incarnation, NodeId, Version};
+use metrics::{describe_gauge, gauge};
 use parking_lot::Mutex;
-use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
-use super::identity::{Identity, PEER, SECRET};
+use super::admitted::{Admitted, Connection};
+use super::identity::{Identity, PEER, SECOND_SECRET, SECRET, Secret, Secrets};
 
 /// Each distinct pair of caller and reason is logged once. After this many pairs, new ones are not logged, which bounds memory.
 const REFUSALS_LOGGED_MAX: usize = 64;
@@ -57,6 +58,7 @@ struct CallerChecks {
     identity: Arc<Identity>,
     doorkeeper: ArcSwapOption<Doorkeeper>,
     logged: Mutex<HashSet<String>>,
+    admitted: Admitted,
 }
 
 impl Guard {
@@ -68,8 +70,23 @@ impl Guard {
                 identity,
                 doorkeeper: ArcSwapOption::empty(),
                 logged: Mutex::default(),
+                admitted: Admitted::default(),
             }),
         }
+    }
+
+    /// Replaces the secrets that this node presents and accepts, and closes the incoming connections that have presented neither.
+    pub fn set_secrets(&self, first: Secret, second: Option<Secret>) {
+        describe_gauge!(
+            "magpie_cluster_secrets",
+            "Cluster secrets that this node accepts: 2 during a rotation, otherwise 1."
+        );
+        gauge!("magpie_cluster_secrets").set(if second.is_some() { 2.0 } else { 1.0 });
+        let secrets = &self.inner.identity.secrets;
+        secrets.store(Arc::new(Secrets { first, second }));
+        self.inner.admitted.recheck(&secrets.load());
+        // A node that a rotation leaves behind must be reported, even if an earlier caller had a wrong secret.
+        self.inner.logged.lock().clear();
     }
 
     /// Sets a check that members must pass after those of the secret, the cluster and the target. It runs on every call and must not block.
@@ -94,25 +111,27 @@ impl Guard {
         StrangerGuard(self.clone())
     }
 
-    fn admit(&self, metadata: &MetadataMap, member: bool) -> Result<Peer, Status> {
-        let outcome = self.check(metadata, member);
+    fn admit(&self, request: &Request<()>, member: bool) -> Result<Peer, Status> {
+        let outcome = self.check(request, member);
         if let Err((caller, refusal)) = &outcome {
             self.log_once(caller, refusal);
         }
         outcome.map_err(|(_, refusal)| refusal)
     }
 
-    fn check(&self, metadata: &MetadataMap, member: bool) -> Result<Peer, (String, Status)> {
+    fn check(&self, request: &Request<()>, member: bool) -> Result<Peer, (String, Status)> {
         let refuse = |caller: &dyn ToString, status: Status| Err((caller.to_string(), status));
         let identity = &self.inner.identity;
-        let secret = metadata.get(SECRET).map(|value| value.as_encoded_bytes());
-        if !secret.is_some_and(|secret| identity.secret.matches(secret)) {
+        if !self.has_secret(request) {
             return refuse(
                 &"unknown",
                 Status::unauthenticated("the cluster secret does not match"),
             );
         }
-        let header = metadata.get(PEER).and_then(|value| value.to_str().ok());
+        let header = request
+            .metadata()
+            .get(PEER)
+            .and_then(|value| value.to_str().ok());
         let Some(peer) = header.and_then(parse) else {
             return refuse(
                 &"unknown",
@@ -149,6 +168,20 @@ impl Guard {
         Ok(peer)
     }
 
+    fn has_secret(&self, request: &Request<()>) -> bool {
+        let values = [SECRET, SECOND_SECRET].map(|key| request.metadata().get(key));
+        let presented = values.iter().flatten().map(|it| it.as_encoded_bytes());
+        let secrets = &self.inner.identity.secrets;
+        let is_accepted = secrets.load().accept(presented.clone());
+        if let Some(connection) = request.extensions().get::<Arc<Connection>>() {
+            match is_accepted {
+                true => self.inner.admitted.record(connection, presented, secrets),
+                false => connection.refused(),
+            }
+        }
+        is_accepted
+    }
+
     fn log_once(&self, caller: &str, refusal: &Status) {
         let mut logged = self.inner.logged.lock();
         if logged.len() < REFUSALS_LOGGED_MAX
@@ -169,7 +202,7 @@ pub struct MemberGuard(Guard);
 
 impl Interceptor for MemberGuard {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let peer = self.0.admit(request.metadata(), true)?;
+        let peer = self.0.admit(&request, true)?;
         request.extensions_mut().insert(peer);
         Ok(request)
     }
@@ -181,7 +214,7 @@ pub struct StrangerGuard(Guard);
 
 impl Interceptor for StrangerGuard {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let peer = self.0.admit(request.metadata(), false)?;
+        let peer = self.0.admit(&request, false)?;
         request.extensions_mut().insert(peer);
         Ok(request)
     }
@@ -222,8 +255,10 @@ fn parse(header: &str) -> Option<Peer> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
+    use tokio_util::sync::CancellationToken;
+
     use super::*;
-    use crate::{Credentials, Secret};
+    use crate::Credentials;
 
     fn identity(node: u64, cluster: Option<u128>, secret: &[u8]) -> Arc<Identity> {
         let incarnation = Incarnation {
@@ -293,6 +328,68 @@ mod tests {
             let is_welcome = secret == b"secret" && target != Some(3);
             assert_eq!(stranger.is_ok(), is_welcome);
         }
+    }
+
+    /// A node with one or two secrets, each one letter of `secrets`.
+    fn with_secrets(guard: Guard, secrets: &str) -> Guard {
+        let mut secrets = secrets.as_bytes().chunks(1).map(Secret::new);
+        guard.set_secrets(secrets.next().unwrap(), secrets.next());
+        guard
+    }
+
+    fn accepts(server: &Guard, connection: &Arc<Connection>, secrets: &str) -> bool {
+        let caller = identity(1, Some(7), b"");
+        with_secrets(Guard::new(Arc::clone(&caller)), secrets);
+        let mut credentials = Credentials::new(caller, Some(NodeId(2)));
+        let mut request = credentials.call(Request::new(())).unwrap();
+        request.extensions_mut().insert(Arc::clone(connection));
+        server.members().call(request).is_ok()
+    }
+
+    #[test]
+    fn nodes_need_one_secret_in_common() {
+        for (server, caller, expected) in [
+            ("no", "o", true),
+            ("o", "no", true),
+            ("no", "on", true),
+            ("n", "no", true),
+            ("n", "o", false),
+            ("no", "xy", false),
+        ] {
+            let guard = with_secrets(Guard::new(identity(2, Some(7), b"")), server);
+            let connection = Connection::new(CancellationToken::new());
+            assert_eq!(
+                accepts(&guard, &connection, caller),
+                expected,
+                "{server} {caller}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_connection_is_closed_when_its_ends_have_no_secret_in_common() {
+        let guard = with_secrets(Guard::new(identity(2, Some(7), b"")), "o");
+        let closed = [(); 3].map(|()| CancellationToken::new());
+        let [behind, rotated, ahead] = closed.clone().map(Connection::new);
+        for connection in [&behind, &rotated, &ahead] {
+            assert!(accepts(&guard, connection, "o"));
+        }
+        assert!(accepts(&guard, &rotated, "no"));
+        assert!(!accepts(&guard, &ahead, "n"));
+        let closed = || closed.each_ref().map(CancellationToken::is_cancelled);
+        let guard = with_secrets(guard, "no");
+        assert_eq!(closed(), [false, false, true]);
+        with_secrets(guard, "n");
+        assert_eq!(closed(), [true, false, true]);
+    }
+
+    #[test]
+    fn a_derived_key_follows_the_first_secret() {
+        let rotated = identity(1, None, b"o");
+        with_secrets(Guard::new(Arc::clone(&rotated)), "no");
+        let key = |secret| identity(2, None, secret).derive_key("test");
+        assert_eq!(rotated.derive_key("test"), key(b"n"));
+        assert_ne!(key(b"n"), key(b"o"));
     }
 
     #[test]

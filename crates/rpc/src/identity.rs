@@ -5,6 +5,7 @@
 use std::fmt::Write as _;
 use std::sync::{Arc, OnceLock};
 
+use arc_swap::ArcSwap;
 use hmac::{Hmac, Mac as _};
 use magpie_state::{ClusterId, Incarnation, NodeId, Version};
 use sha2::Sha256;
@@ -19,10 +20,12 @@ use tonic::{Request, Status};
 pub(super) const PEER: &str = "magpie-peer";
 /// Metadata key of the cluster secret. Its value is `s` followed by the secret in hex.
 pub(super) const SECRET: &str = "magpie-secret";
+/// Metadata key of the second secret during a rotation, in the same form. Releases before 0.3.0 ignore it.
+pub(super) const SECOND_SECRET: &str = "magpie-second-secret";
 
 /// The shared secret of a cluster. It does not implement `Debug`, so that it cannot end up in a log.
 #[derive(Clone)]
-pub struct Secret(Arc<str>);
+pub struct Secret(MetadataValue<Ascii>);
 
 impl Secret {
     /// Encodes the configured secret as a metadata value.
@@ -34,7 +37,7 @@ impl Secret {
         for byte in secret {
             write!(hex, "{byte:02x}").expect("writing to a String cannot fail");
         }
-        Self(hex.into())
+        Self(MetadataValue::try_from(hex).expect("hex digits form a valid header"))
     }
 
     fn is_empty(&self) -> bool {
@@ -42,20 +45,36 @@ impl Secret {
     }
 
     /// Compares in constant time: the duration depends only on the length.
-    pub(super) fn matches(&self, header: &[u8]) -> bool {
+    fn matches(&self, header: &[u8]) -> bool {
         self.0.as_bytes().ct_eq(header).into()
     }
 }
 
+/// The secrets that a node presents and accepts. Two nodes trust each other if they have one in common, so nodes can rotate in any order.
+pub(super) struct Secrets {
+    pub(super) first: Secret,
+    pub(super) second: Option<Secret>,
+}
+
+impl Secrets {
+    /// Whether one of the values that a caller presents is one of these secrets.
+    pub(super) fn accept<'a>(&self, mut presented: impl Iterator<Item = &'a [u8]>) -> bool {
+        presented.any(|value| {
+            self.first.matches(value) | self.second.as_ref().is_some_and(|it| it.matches(value))
+        })
+    }
+}
+
 impl Identity {
-    /// Derives a key for `purpose` from the cluster secret, so all nodes of the cluster get the same key and outsiders cannot compute it. A
-    /// single node without a secret derives it from its node id.
+    /// Derives a key for `purpose` from the first cluster secret, so all nodes of the cluster get the same key and outsiders cannot compute
+    /// it. The key changes when the secret is rotated. A single node without a secret derives it from its node id.
     #[must_use]
     pub fn derive_key(&self, purpose: &str) -> [u8; 32] {
-        let mut mac = Hmac::<Sha256>::new_from_slice(self.secret.0.as_bytes())
+        let secret = &self.secrets.load().first;
+        let mut mac = Hmac::<Sha256>::new_from_slice(secret.0.as_bytes())
             .expect("HMAC takes keys of any length");
         mac.update(purpose.as_bytes());
-        if self.secret.is_empty() {
+        if secret.is_empty() {
             mac.update(&self.node.0.to_le_bytes());
         }
         mac.finalize().into_bytes().into()
@@ -70,7 +89,7 @@ pub struct Identity {
     pub incarnation: Incarnation,
     /// The newest data format that this node can read.
     pub newest: Version,
-    pub(super) secret: Secret,
+    pub(super) secrets: ArcSwap<Secrets>,
     cluster: OnceLock<ClusterId>,
 }
 
@@ -93,7 +112,10 @@ impl Identity {
             node,
             incarnation,
             newest,
-            secret,
+            secrets: ArcSwap::from_pointee(Secrets {
+                first: secret,
+                second: None,
+            }),
             cluster: OnceLock::new(),
         })
     }
@@ -117,9 +139,8 @@ impl Identity {
 pub struct Credentials {
     identity: Arc<Identity>,
     target: Option<NodeId>,
-    /// The identity and secret headers, cached once the cluster is known and they can no longer change. Cloning them only increments
-    /// reference counts.
-    headers: Arc<OnceLock<(MetadataValue<Ascii>, MetadataValue<Ascii>)>>,
+    /// The identity header, cached once the cluster is known and it can no longer change. Cloning it only increments a reference count.
+    peer: Arc<OnceLock<MetadataValue<Ascii>>>,
 }
 
 impl Credentials {
@@ -128,11 +149,11 @@ impl Credentials {
         Self {
             identity,
             target,
-            headers: Arc::default(),
+            peer: Arc::default(),
         }
     }
 
-    fn build(&self) -> (MetadataValue<Ascii>, MetadataValue<Ascii>) {
+    fn build(&self) -> MetadataValue<Ascii> {
         let identity = &self.identity;
         let cluster = identity
             .cluster()
@@ -147,20 +168,21 @@ impl Credentials {
             identity.incarnation.nonce,
             identity.newest.0
         );
-        let ascii = |text: &str| {
-            MetadataValue::try_from(text).expect("hex digits and spaces form a valid header")
-        };
-        (ascii(&peer), ascii(&identity.secret.0))
+        MetadataValue::try_from(peer).expect("hex digits and spaces form a valid header")
     }
 
     fn add(&self, metadata: &mut MetadataMap) {
-        let (peer, secret) = if self.identity.cluster().is_some() {
-            self.headers.get_or_init(|| self.build()).clone()
+        let peer = if self.identity.cluster().is_some() {
+            self.peer.get_or_init(|| self.build()).clone()
         } else {
             self.build()
         };
         metadata.insert(PEER, peer);
-        metadata.insert(SECRET, secret);
+        let secrets = self.identity.secrets.load();
+        metadata.insert(SECRET, secrets.first.0.clone());
+        if let Some(second) = &secrets.second {
+            metadata.insert(SECOND_SECRET, second.0.clone());
+        }
     }
 }
 

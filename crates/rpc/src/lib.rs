@@ -4,6 +4,7 @@
 //! bring their own services. The client side ([`Channels`]) adds [`Credentials`] to every call, and the server side ([`serve()`]) runs
 //! services that check them with a [`Guard`].
 
+mod admitted;
 mod cancellable_socket;
 mod channels;
 mod directory;

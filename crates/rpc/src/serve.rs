@@ -10,10 +10,12 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tracing::debug;
 
+use super::cancellable_socket::CancellableSocket;
 use super::socket::Socket;
 use super::tls::NodeTls;
 
@@ -66,7 +68,7 @@ pub async fn serve(
 async fn accept(
     listener: TcpListener,
     tls: Option<Arc<NodeTls>>,
-    sender: mpsc::Sender<io::Result<Socket>>,
+    sender: mpsc::Sender<io::Result<CancellableSocket>>,
 ) {
     let opening = Arc::new(Semaphore::new(OPENING_MAX));
     loop {
@@ -87,7 +89,10 @@ async fn accept(
             let _permit = permit;
             let _ = stream.set_nodelay(true);
             match open(stream, tls.as_deref()).await {
-                Ok(Some(socket)) => drop(sender.send(Ok(socket)).await),
+                Ok(Some(socket)) => {
+                    let socket = CancellableSocket::new(socket, CancellationToken::new());
+                    drop(sender.send(Ok(socket)).await);
+                }
                 Ok(None) => debug!(%remote, "closed a cluster connection that sent nothing"),
                 Err(error) => match tls {
                     Some(tls) => tls.warn_handshake_failed(&remote, &error),

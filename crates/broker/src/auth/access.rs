@@ -23,8 +23,6 @@ pub(crate) struct Access {
     pub(crate) authenticator: Authenticator,
     pub(crate) audit: Audit,
     pub(crate) traces: Traces,
-    /// The secret from which SCRAM salts for unknown users are derived, so that a client cannot tell which users exist.
-    pub(crate) scram_secret: [u8; 32],
     /// Allows one [rehash](super::rehash) of a password at a time.
     pub(crate) rehashing: Arc<Semaphore>,
     policy: watch::Receiver<Arc<Policy>>,
@@ -38,7 +36,6 @@ impl Access {
             authenticator,
             audit,
             traces: Traces::default(),
-            scram_secret: cluster.derive_key("scram users that are not there"),
             rehashing: Arc::new(Semaphore::new(1)),
             rules_revision: AtomicU64::new(0),
             policy: cluster.policy(),

@@ -116,7 +116,12 @@ impl Driver {
         }
         let data = data.map_or(&[][..], |data| data);
         if begins {
-            let begun = Scram::begin(&policy, &self.node.access.scram_secret, data);
+            // Unknown users get salts from this key, so that a client cannot tell which users exist. It follows a rotated cluster secret.
+            let key = self
+                .node
+                .cluster
+                .derive_key("scram users that are not there");
+            let begun = Scram::begin(&policy, &key, data);
             return match begun {
                 Ok((scram, answer)) => {
                     exchange.scram = Some(scram);

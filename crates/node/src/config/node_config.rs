@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use magpie_cluster::ConfigError;
 
+use super::cluster_secret::{self, SecretFiles};
 use super::cluster_settings::ClusterSettings;
 use super::layers::{self, Layers, Merged};
 use super::log_level;
@@ -17,6 +18,7 @@ use super::{LogFormat, Settings};
 pub struct NodeConfig {
     /// Membership, replication and the data directory.
     pub cluster: magpie_cluster::Config,
+    pub(crate) cluster_secret_files: SecretFiles,
     /// Listeners, sessions and authentication.
     pub broker: magpie_broker::Config,
     /// The HTTP server.
@@ -81,6 +83,13 @@ impl NodeConfig {
             config.cluster.publish_deadline = deadline;
             config.broker.session.publish_deadline = deadline;
         }
+        match config
+            .cluster_secret_files
+            .read_second(cluster_secret.is_some())
+        {
+            Ok(second) => config.cluster.second_cluster_secret = second,
+            Err((key, what)) => problems.push(merged.locate(key, what)),
+        }
         let mut found = config.problems(settings, &merged);
         // An unreadable secret has been reported above, with its cause.
         found.retain(|problem| !(secret_failed && problem.key == "cluster_secret_file"));
@@ -91,6 +100,10 @@ impl NodeConfig {
             let cluster = config.cluster.warnings().into_iter();
             let cluster = cluster.map(|it| merged.locate(it.key, it.problem));
             config.warnings = broker.chain(cluster).collect();
+            let short = cluster_secret::warnings_of(&config.cluster).into_iter();
+            config
+                .warnings
+                .extend(short.map(|(key, what)| merged.locate(key, what)));
             config.adjusted = adjusted
                 .into_iter()
                 .map(|time| merged.locate(&format!("cluster.{}", time.key), time.problem))
@@ -146,6 +159,7 @@ impl NodeConfig {
         cluster.newest.0 += formats_ahead();
         let config = Self {
             cluster,
+            cluster_secret_files: SecretFiles::of(settings),
             broker: magpie_broker::Config {
                 listener: settings.listener.clone(),
                 connection: magpie_broker::ConnectionConfig::default(),

@@ -28,8 +28,11 @@ pub(crate) struct Settings {
     #[serde(deserialize_with = "magpie_config::list")]
     pub(crate) seeds: Vec<String>,
     /// File with the secret that all nodes of the cluster share. Alternatively, set the environment variable `MAGPIE_CLUSTER_SECRET`. Required with
-    /// `seeds`.
+    /// `seeds`. The file is reloaded on SIGHUP.
     pub(crate) cluster_secret_file: Option<PathBuf>,
+    /// File with a second cluster secret, for a rotation without downtime. Two nodes trust each other if they have one secret in common. If the file
+    /// is absent or empty, there is no second secret. Reloaded on SIGHUP.
+    pub(crate) second_cluster_secret_file: Option<PathBuf>,
     /// PEM file with this node's certificate for mutual TLS (mTLS) between nodes. It must be valid for the host in `cluster_advertise`, and for both
     /// server and client authentication. Set it on all nodes or on none. Reloaded on SIGHUP.
     pub(crate) cluster_tls_cert: Option<PathBuf>,
@@ -89,6 +92,7 @@ impl Default for Settings {
             cluster_advertise: None,
             seeds: Vec::new(),
             cluster_secret_file: None,
+            second_cluster_secret_file: None,
             cluster_tls_cert: None,
             cluster_tls_key: None,
             cluster_tls_ca: None,
