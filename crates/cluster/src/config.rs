@@ -37,7 +37,7 @@ pub struct Config {
     pub cluster_secret: Option<String>,
     /// A second secret that this node presents and accepts during a rotation.
     pub second_cluster_secret: Option<String>,
-    /// TLS between nodes. Enable it on all nodes or on none.
+    /// TLS between nodes. A node that requires it cannot talk to one without it.
     pub tls: Option<TlsFiles>,
     /// The address of the HTTP API. Informational: it appears in the member list.
     pub http_addr: String,

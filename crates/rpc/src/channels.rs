@@ -285,16 +285,7 @@ impl Dialler {
                 return Err(io::Error::other(backoff.error.clone()));
             }
         }
-        let outcome = match (
-            self.names.connect(&address, CONNECT_WITHIN).await,
-            &self.tls,
-        ) {
-            (Ok(stream), Some(tls)) => {
-                let connected = tls.connect(&address, stream).await;
-                connected.inspect_err(|error| tls.warn_handshake_failed(&address, error))
-            }
-            (outcome, _) => outcome.map(Socket::Tcp),
-        };
+        let outcome = self.open(&address).await;
         let mut backoff = self.backoff.lock();
         *backoff = match &outcome {
             Ok(_) => Backoff::default(),
@@ -307,6 +298,21 @@ impl Dialler {
             },
         };
         outcome.map(|socket| CancellableSocket::new(socket, cancel))
+    }
+
+    async fn open(&self, address: &str) -> io::Result<Socket> {
+        let connect = || self.names.connect(address, CONNECT_WITHIN);
+        if let Some(tls) = &self.tls {
+            match tls.connect(address, connect().await?).await {
+                Ok(socket) => return Ok(socket),
+                Err(error) if tls.falls_back_after(&error) => {}
+                Err(error) => {
+                    tls.warn_handshake_failed(&address, &error);
+                    return Err(error);
+                }
+            }
+        }
+        connect().await.map(Socket::Tcp)
     }
 
     fn disconnect(&self) {

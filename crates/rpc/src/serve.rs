@@ -31,6 +31,8 @@ pub(super) const KEEP_ALIVE_WITHIN: Duration = Duration::from_secs(4);
 const OPENING_MAX: usize = 64;
 /// A plain TCP connection that sends nothing for this long is closed. Nodes send the HTTP/2 preface immediately.
 const FIRST_BYTE_WITHIN: Duration = Duration::from_secs(5);
+/// The first byte of a TLS handshake. The HTTP/2 preface begins with `P`.
+const TLS_HANDSHAKE: u8 = 0x16;
 /// The delay after a failed accept.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The limit on concurrent HTTP/2 streams per connection.
@@ -103,13 +105,18 @@ async fn accept(
     }
 }
 
-/// Completes the TLS handshake or, without TLS, waits for the first byte. Returns `None` if that byte does not arrive in time.
+/// Completes the TLS handshake. Unless TLS is required, the first byte decides whether there is one. Returns `None` if that byte does not arrive in time.
 async fn open(stream: TcpStream, tls: Option<&NodeTls>) -> io::Result<Option<Socket>> {
-    if let Some(tls) = tls {
+    if let Some(tls) = tls.filter(|tls| !tls.is_optional()) {
         return tls.accept(stream).await.map(Some);
     }
-    match tokio::time::timeout(FIRST_BYTE_WITHIN, stream.readable()).await {
-        Ok(readable) => readable.map(|()| Some(Socket::Tcp(stream))),
-        Err(_) => Ok(None),
+    let mut first = [0];
+    let Ok(peeked) = tokio::time::timeout(FIRST_BYTE_WITHIN, stream.peek(&mut first)).await else {
+        return Ok(None);
+    };
+    match (peeked?, tls) {
+        (0, _) => Ok(None),
+        (_, Some(tls)) if first == [TLS_HANDSHAKE] => tls.accept(stream).await.map(Some),
+        _ => Ok(Some(Socket::Tcp(stream))),
     }
 }

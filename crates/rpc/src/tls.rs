@@ -1,7 +1,8 @@
 //! mTLS between nodes: both sides present a certificate signed by the cluster's CA.
 //!
 //! `channels` and `serve` run the handshakes before HTTP/2 starts. A certificate does not identify a node: every call still carries the
-//! node's identity and the cluster secret, which `guard` checks.
+//! node's identity and the cluster secret, which `guard` checks. While TLS is optional, a node also accepts plain text, and uses it with
+//! nodes that do not speak TLS; that lets a cluster enable TLS one node at a time.
 
 use std::fmt::Display;
 use std::io;
@@ -40,6 +41,8 @@ pub struct TlsFiles {
     pub key: PathBuf,
     /// The CA certificate against which the certificates of other nodes are verified.
     pub authority: PathBuf,
+    /// Whether nodes without TLS are still served and called, in plain text.
+    pub is_optional: bool,
 }
 
 /// A problem with one of the [`TlsFiles`].
@@ -93,9 +96,25 @@ impl NodeTls {
     pub fn warnings(&self) -> Vec<TlsError> {
         let configs = self.configs.load();
         let warnings = configs.validity.warnings.iter();
-        warnings
-            .map(|warning| tls_error(CERTIFICATE_SETTING, warning))
-            .collect()
+        let warnings = warnings.map(|warning| tls_error(CERTIFICATE_SETTING, warning));
+        let optional = "other nodes may connect without TLS; set it to \"required\" once every node has a certificate";
+        let optional = self
+            .is_optional()
+            .then(|| tls_error("cluster_tls_mode", &optional));
+        warnings.chain(optional).collect()
+    }
+
+    pub(super) const fn is_optional(&self) -> bool {
+        self.files.is_optional
+    }
+
+    /// Whether to dial again without TLS after [`connect`](Self::connect) failed: TLS is optional, and the peer answered in plain text or
+    /// closed the connection. A certificate that either side rejects never leads to plain text.
+    pub(super) fn falls_back_after(&self, error: &io::Error) -> bool {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        let cause = error.get_ref().and_then(|it| it.downcast_ref::<Error>());
+        let is_closed = matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof);
+        self.is_optional() && (is_closed || matches!(cause, Some(Error::InvalidMessage(_))))
     }
 
     /// Logs the [warnings](Self::warnings), and sets the metric of the certificate's expiry.
@@ -121,7 +140,7 @@ impl NodeTls {
         let mut warned_at = self.last_handshake_warning.lock();
         if warned_at.is_none_or(|at| at.elapsed() >= HANDSHAKE_WARNING_EVERY) {
             *warned_at = Some(Instant::now());
-            warn!(%address, %error, "TLS handshake with another node failed; check cluster_tls_cert and cluster_tls_ca on both nodes");
+            warn!(%address, %error, "TLS handshake with another node failed; check cluster_tls_cert, cluster_tls_ca and cluster_tls_mode on both nodes");
         }
     }
 

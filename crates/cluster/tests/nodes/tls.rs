@@ -34,6 +34,7 @@ fn files_with(directory: &TempDir, change: impl FnOnce(&mut CertificateParams)) 
         certificate: write("node.pem", &certificate.pem()),
         key: write("node.key", &key.serialize_pem()),
         authority: write("ca.pem", &authority.pem()),
+        is_optional: false,
     }
 }
 

@@ -126,6 +126,7 @@ fn value_name(key: &str) -> &'static str {
         Some("filters") => "FILTER,...",
         Some("file" | "log" | "ca" | "key") => "FILE",
         Some("cert") if key == "tls_client_cert" => "required|optional",
+        Some("mode") => "required|optional",
         Some("keepalive") => "DURATION",
         Some("cert") => "FILE",
         Some("dir") => "DIR",

@@ -12,6 +12,7 @@ use super::layers::{self, Layers, Merged};
 use super::log_level;
 use super::problem::{Problem, Problems};
 use super::secrets::{self, Secret};
+use super::settings::TlsMode;
 use super::{LogFormat, Settings};
 
 /// A validated configuration, ready for [`Node::bind`](crate::Node::bind).
@@ -215,7 +216,8 @@ impl NodeConfig {
             ("cluster_tls_key", &settings.cluster_tls_key),
             ("cluster_tls_ca", &settings.cluster_tls_ca),
         ];
-        if tls.iter().any(|(_, path)| path.is_some()) {
+        // An operator who sets only the mode expects TLS, and would get none.
+        if tls.iter().any(|(_, path)| path.is_some()) || !merged.is_default("cluster_tls_mode") {
             for (key, _) in tls.iter().filter(|(_, path)| path.is_none()) {
                 report(key, "must be set as well, for TLS between nodes".to_owned());
             }
@@ -263,6 +265,7 @@ fn cluster_tls(settings: &Settings) -> Option<magpie_cluster::TlsFiles> {
         certificate: settings.cluster_tls_cert.clone()?,
         key: settings.cluster_tls_key.clone()?,
         authority: settings.cluster_tls_ca.clone()?,
+        is_optional: settings.cluster_tls_mode == TlsMode::Optional,
     })
 }
 

@@ -34,13 +34,16 @@ pub(crate) struct Settings {
     /// is absent or empty, there is no second secret. Reloaded on SIGHUP.
     pub(crate) second_cluster_secret_file: Option<PathBuf>,
     /// PEM file with this node's certificate for mutual TLS (mTLS) between nodes. It must be valid for the host in `cluster_advertise`, and for both
-    /// server and client authentication. Set it on all nodes or on none. Reloaded on SIGHUP.
+    /// server and client authentication. Reloaded on SIGHUP.
     pub(crate) cluster_tls_cert: Option<PathBuf>,
     /// PEM file with the private key for `cluster_tls_cert`. Reloaded on SIGHUP.
     pub(crate) cluster_tls_key: Option<PathBuf>,
     /// PEM file with the CA that signed the certificates of all nodes. A node without such a certificate is refused. The cluster secret is still
     /// required. Reloaded on SIGHUP.
     pub(crate) cluster_tls_ca: Option<PathBuf>,
+    /// Whether TLS between nodes is `required` or `optional`, once `cluster_tls_cert` is set. With `optional`, the node uses plain text with nodes
+    /// that have no TLS yet, so that a cluster can enable TLS in rolling restarts.
+    pub(crate) cluster_tls_mode: TlsMode,
     /// Address and port for the dashboard, the HTTP API, metrics and health checks.
     pub(crate) http_listen: SocketAddr,
     /// File with the bearer token for the HTTP API and the dashboard. Alternatively, set the environment variable `MAGPIE_API_TOKEN`. Without a
@@ -71,6 +74,14 @@ pub(crate) struct Settings {
     pub(crate) http: magpie_admin::Limits,
 }
 
+/// Whether a node with a cluster certificate refuses plain text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum TlsMode {
+    Required,
+    Optional,
+}
+
 /// The format of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -96,6 +107,7 @@ impl Default for Settings {
             cluster_tls_cert: None,
             cluster_tls_key: None,
             cluster_tls_ca: None,
+            cluster_tls_mode: TlsMode::Required,
             http_listen: SocketAddr::from(([127, 0, 0, 1], 9883)),
             api_token_file: None,
             direct_filters: Vec::new(),
