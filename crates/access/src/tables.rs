@@ -332,6 +332,19 @@ impl Snapshot {
         Ok(tables.now)
     }
 
+    /// The tables as they would be after a change of users or bans; `None` if it concerns one that does not exist.
+    ///
+    /// # Errors
+    /// As [`Tables::apply`].
+    pub fn with_change(&self, change: Change) -> Result<Option<Self>, Error> {
+        let mut tables = Tables {
+            now: self.clone(),
+            ..Tables::default()
+        };
+        let changed = tables.apply(change, &mut Vec::new())?;
+        Ok((changed != Changed::Absent).then_some(tables.now))
+    }
+
     /// The first bans behind `after` in the order of targets, at most `limit`, those that have ended but were not taken away yet included.
     #[must_use]
     pub fn bans_after(&self, after: Option<&BanTarget>, limit: usize) -> Vec<(&BanTarget, &Ban)> {

@@ -91,7 +91,7 @@ pub(crate) fn of_node(
     match readiness {
         _ if is_draining => raise(
             Severity::Warning,
-            "accepts no clients because it is draining: stop it, and start it again after the maintenance".into(),
+            "accepts no clients because it is draining: after the maintenance, restart it or run magpie ctl undrain".into(),
         ),
         Readiness::NotReady(why) => raise(Severity::Critical, format!("accepts no clients: {why}")),
         Readiness::Ready => {}
@@ -239,6 +239,7 @@ mod tests {
             name: name.into(),
             state: state.into(),
             reachable: true,
+            draining: false,
             incarnation: String::new(),
             cluster_addr: String::new(),
             mqtt_addr: String::new(),

@@ -9,7 +9,8 @@ pub mod api_keys;
 pub mod bans;
 pub mod clients;
 pub mod devices;
-mod drain;
+pub mod disconnects;
+pub mod drain;
 pub mod erase;
 pub mod explain;
 pub(crate) mod history;
@@ -94,6 +95,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 explain::routes,
                 bans::routes,
                 api_keys::routes,
+                disconnects::routes,
             ]),
         ),
     ]

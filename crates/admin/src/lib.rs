@@ -14,6 +14,7 @@ mod background;
 mod config;
 mod connections;
 mod dashboard;
+mod drain;
 mod error;
 mod extract;
 mod health;

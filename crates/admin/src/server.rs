@@ -123,12 +123,17 @@ impl Server {
 
     /// From now on the node is not ready.
     pub fn begin_stop(&self) {
-        self.state.stop();
+        self.state.drain.stop();
     }
 
-    /// Resolves when the operator asks to drain the node, once per request.
+    /// Resolves when the node should be drained; at once if that is so already.
     pub async fn drain_asked(&self) {
-        self.state.drain_asked.notified().await;
+        self.state.drain.until(true).await;
+    }
+
+    /// Resolves when the node should serve clients; at once if that is so already.
+    pub async fn undrain_asked(&self) {
+        self.state.drain.until(false).await;
     }
 
     /// Closes the socket; requests that run are cut off.

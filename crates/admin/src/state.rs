@@ -1,6 +1,5 @@
 //! The state that all handlers share. The cluster and the broker are added to it as the node starts.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -8,9 +7,10 @@ use magpie_access::{Change, Changed, Policy};
 use magpie_broker::Node;
 use magpie_cluster::{Cluster, Readiness};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Semaphore;
 
 use crate::alarms::Watched;
+use crate::drain::Drain;
 use crate::error::ApiError;
 use crate::history::History;
 use crate::metrics::Metrics;
@@ -32,9 +32,7 @@ pub(crate) struct State {
     waiting: Mutex<String>,
     cluster: OnceLock<Cluster>,
     node: OnceLock<Node>,
-    is_stopping: AtomicBool,
-    /// Notified when the operator requests a drain.
-    pub(crate) drain_asked: Notify,
+    pub(crate) drain: Drain,
     /// Limits how many passwords are hashed at once.
     pub(crate) hashing: Semaphore,
     /// The last day of the cluster.
@@ -55,8 +53,7 @@ impl State {
             waiting: Mutex::default(),
             cluster: OnceLock::new(),
             node: OnceLock::new(),
-            is_stopping: AtomicBool::new(false),
-            drain_asked: Notify::new(),
+            drain: Drain::default(),
             hashing: Semaphore::new(HASHING_MAX),
             history: History::of_day(),
             recent: History::recent(),
@@ -111,13 +108,8 @@ impl State {
         }
     }
 
-    /// From now on the node is not ready, whatever the cluster says.
-    pub(crate) fn stop(&self) {
-        self.is_stopping.store(true, Ordering::Relaxed);
-    }
-
     pub(crate) fn is_draining(&self) -> bool {
-        self.is_stopping.load(Ordering::Relaxed) || self.node().is_ok_and(Node::is_draining)
+        self.drain.is_on() || self.node().is_ok_and(Node::is_draining)
     }
 
     /// Whether the node accepts clients, and if not, why.
@@ -133,9 +125,7 @@ impl State {
             });
         };
         let readiness = cluster.readiness().borrow().clone();
-        let is_listening = self
-            .node()
-            .is_ok_and(|node| node.listening().mqtt.is_some());
+        let is_listening = self.node().is_ok_and(Node::is_listening);
         if readiness == Readiness::Ready && !is_listening {
             return Readiness::NotReady("the node does not listen for clients yet".to_owned());
         }

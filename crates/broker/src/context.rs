@@ -64,7 +64,8 @@ pub(crate) struct NodeContext {
     numbers: AtomicU64,
     pub(crate) is_draining: AtomicBool,
     has_ignored_retain: AtomicBool,
-    pub(crate) stop_listening: CancellationToken,
+    /// Closes the listeners; `None` while they are closed.
+    pub(crate) stop_listening: Mutex<Option<CancellationToken>>,
     pub(crate) stop: CancellationToken,
 }
 
@@ -111,7 +112,7 @@ impl NodeContext {
             numbers: AtomicU64::new(0),
             has_ignored_retain: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),
-            stop_listening: CancellationToken::new(),
+            stop_listening: Mutex::default(),
             stop,
             config,
             cluster,

@@ -17,6 +17,7 @@ use magpie_state::{ClientId, PartitionId};
 use magpie_transport::{Listening, Tls};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::auth::access::Access;
@@ -109,13 +110,16 @@ impl Node {
         })
     }
 
-    /// Opens the listeners and accepts clients. Call it once, when the node may serve.
+    /// Opens the listeners and accepts clients. Call it when the node may serve, and again to end a [drain](Self::drain). It does nothing if they are open.
     ///
     /// # Errors
     /// If the TLS files cannot be loaded or an address cannot be bound. No listener is open then.
     pub fn listen(&self) -> Result<Listening, Error> {
+        if self.is_listening() {
+            return Ok(self.listening());
+        }
         let config = &self.context.config.listener;
-        if config.has_tls() {
+        if config.has_tls() && self.context.tls().is_none() {
             let loaded = magpie_transport::load_tls(config).map_err(|problems| {
                 let first = problems.into_iter().next();
                 Error::Tls(first.expect("a failed load reports a problem"))
@@ -125,11 +129,16 @@ impl Node {
         }
         let (listeners, listening) =
             magpie_transport::bind(config, &self.context.config.websocket)?;
+        let stop = CancellationToken::new();
         for listener in listeners {
-            let stop = self.context.stop_listening.clone();
-            task::spawn(listener::run(listener, Arc::clone(&self.context), stop));
+            task::spawn(listener::run(
+                listener,
+                Arc::clone(&self.context),
+                stop.clone(),
+            ));
         }
         *self.listening.lock() = listening;
+        *self.context.stop_listening.lock() = Some(stop);
         self.warn_if_no_client_can_connect();
         info!(
             mqtt = ?listening.mqtt, plain = ?listening.plain, mqtts = ?listening.mqtts, ws = ?listening.ws, wss = ?listening.wss,
@@ -194,11 +203,25 @@ impl Node {
         self.context.is_draining.load(Ordering::Relaxed)
     }
 
-    /// Stops accepting connections and closes all clients, spread over `drain` so that they do not all reconnect at once. Returns when they are
-    /// closed, or shortly after `drain`.
+    /// Whether the listeners are open.
+    #[must_use]
+    pub fn is_listening(&self) -> bool {
+        self.context.stop_listening.lock().is_some()
+    }
+
+    /// [Drains](Self::drain) the node, and ends its background tasks for good.
     pub async fn shutdown(&self, drain: Duration) {
         self.context.is_draining.store(true, Ordering::Relaxed);
-        self.context.stop_listening.cancel();
+        self.drain(drain).await;
+        self.context.stop.cancel();
+    }
+
+    /// Stops accepting connections and closes all clients, spread over `drain` so that they do not all reconnect at once. Returns when they are
+    /// closed, or shortly after `drain`. Dropping the future spares the remaining clients.
+    pub async fn drain(&self, drain: Duration) {
+        if let Some(stop) = self.context.stop_listening.lock().take() {
+            stop.cancel();
+        }
         let handles = self.context.registry.handles();
         let started = Instant::now();
         let count = u32::try_from(handles.len()).unwrap_or(u32::MAX).max(1);
@@ -211,7 +234,6 @@ impl Node {
             handle.mailbox.evict(Eviction::ShuttingDown);
         }
         self.await_no_clients().await;
-        self.context.stop.cancel();
     }
 
     async fn await_no_clients(&self) {

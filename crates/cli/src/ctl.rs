@@ -14,6 +14,7 @@ mod kick;
 mod lockout;
 mod nodes;
 mod paged;
+mod preview;
 mod question;
 mod receivers;
 mod retained;
@@ -53,7 +54,12 @@ enum Command {
     /// Permanently remove a node that is down from the cluster
     Remove(nodes::RemoveArgs),
     /// Move clients and leaderships off the node before it is stopped
+    ///
+    /// Shows the effect first, and asks for confirmation on a terminal. In a cluster of three or more nodes, it is refused while another node is down, draining
+    /// or not ready.
     Drain(drain::DrainArgs),
+    /// End a drain: the node accepts clients and leaderships again
+    Undrain(drain::UndrainArgs),
     /// Upgrade to the newest data format that all nodes support; afterwards, older releases cannot start
     Upgrade(upgrade::UpgradeArgs),
     /// List connected clients, or show one with its subscriptions
@@ -98,6 +104,7 @@ impl CtlArgs {
             Command::Nodes => nodes::nodes(&node, self.json),
             Command::Remove(args) => args.run(&node, self.json),
             Command::Drain(args) => args.run(&node, self.json),
+            Command::Undrain(args) => args.run(&node, self.json),
             Command::Upgrade(args) => args.run(&node, self.json),
             Command::Clients(args) => args.run(&node, self.json),
             Command::Kick(args) => args.run(&node, self.json),

@@ -226,6 +226,11 @@ impl Cluster {
         })
     }
 
+    /// Undoes [`hand_over`](Self::hand_over): the node becomes ready and accepts leaderships again.
+    pub fn undrain(&self) {
+        self.inner.membership.undrain();
+    }
+
     /// Stops the groups and the listeners; the log is synced when this returns.
     pub fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {

@@ -106,6 +106,8 @@ pub struct MemberStatus {
     pub state: String,
     /// Whether it answered a recent ping from the reporting node. Unlike `state`, this needs no quorum to change.
     pub reachable: bool,
+    /// Whether it is reachable, and has reported that it is draining or stopping.
+    pub draining: bool,
     /// Its current incarnation, which changes with every start.
     pub incarnation: String,
     /// `HOST:PORT` at which other nodes connect to it.

@@ -14,7 +14,7 @@ use magpie_cluster::{Cluster, Events, Readiness, StartError};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tracing::{debug, info, warn};
+use tracing::{debug, error, info, warn};
 
 use crate::config::{NodeConfig, cluster_secret};
 use crate::handle::Channels;
@@ -37,6 +37,8 @@ const STOP_DEADLINE: Duration = Duration::from_secs(5);
 const AUDIT_DEADLINE: Duration = Duration::from_secs(1);
 /// The pause between attempts to start on a full disk. Each attempt reads the log.
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(5);
+/// The pause between attempts to open the MQTT listeners again after a drain.
+const LISTEN_PAUSE: Duration = Duration::from_secs(1);
 
 /// One node. After [`bind`](Self::bind) it answers health checks; [`run`](Self::run) does everything else.
 pub struct Node {
@@ -143,14 +145,14 @@ impl Node {
 
         let (server, channels) = (&self.server, &mut self.channels);
         let result = tokio::select! {
-            error = listen_when_ready(&broker, cluster, server, &channels.addresses) => Err(error),
-            never = drain_on_request(&broker, cluster, server) => match never {},
+            error = serve(&broker, cluster, server, &channels.addresses) => Err(error),
             fatal = cluster.fatal() => Err(fatal.into()),
             stop = channels.stops.next() => {
                 if stop == Stop::Drain {
                     info!("stopping; once more to stop at once");
+                    server.begin_stop();
                     tokio::select! {
-                        () = drain(&broker, cluster, server) => {}
+                        () = drain(&broker, cluster) => {}
                         fatal = cluster.fatal() => return Err(fatal.into()),
                         _ = channels.stops.next() => {}
                     }
@@ -220,8 +222,30 @@ async fn start_cluster(
     }
 }
 
-/// Opens the MQTT listeners at the first readiness, so that a load balancer that only probes the port agrees with one that asks `/readyz`.
-/// Returns only if that fails.
+/// Serves clients, except while an operator has the node drained. Returns only if the listeners cannot be opened for the first time.
+async fn serve(
+    broker: &Broker,
+    cluster: &Cluster,
+    server: &Server,
+    addresses: &watch::Sender<Option<Addresses>>,
+) -> Error {
+    loop {
+        tokio::select! {
+            error = listen_when_ready(broker, cluster, server, addresses) => return error,
+            () = server.drain_asked() => info!("the operator drains this node"),
+        }
+        tokio::select! {
+            () = drain(broker, cluster) => info!("drained"),
+            () = server.undrain_asked() => {}
+        }
+        server.undrain_asked().await;
+        info!("the operator ends the drain of this node");
+        cluster.undrain();
+    }
+}
+
+/// Opens the MQTT listeners once the node is ready, so that a load balancer that only probes the port agrees with one that asks `/readyz`.
+/// Returns only if that fails at the start. After a drain it retries, because the cluster still needs this node's replicas.
 async fn listen_when_ready(
     broker: &Broker,
     cluster: &Cluster,
@@ -229,39 +253,31 @@ async fn listen_when_ready(
     addresses: &watch::Sender<Option<Addresses>>,
 ) -> Error {
     let mut readiness = cluster.readiness();
-    let ready = readiness.wait_for(|readiness| *readiness == Readiness::Ready);
-    let is_ready = ready.await.is_ok();
-    if is_ready {
-        let clients = match broker.listen() {
-            Ok(clients) => clients,
-            Err(error) => return Error::start(error),
-        };
-        let http = server.address();
-        addresses.send_replace(Some(Addresses { clients, http }));
+    while readiness
+        .wait_for(|it| *it == Readiness::Ready)
+        .await
+        .is_ok()
+    {
+        match broker.listen() {
+            Ok(clients) => {
+                let http = server.address();
+                addresses.send_replace(Some(Addresses { clients, http }));
+                break;
+            }
+            Err(error) if addresses.borrow().is_none() => return Error::start(error),
+            Err(error) => error!("{error}; retrying"),
+        }
+        tokio::time::sleep(LISTEN_PAUSE).await;
     }
     std::future::pending().await
 }
 
-/// Drains the node when an operator asks for it through the API. The node keeps running.
-async fn drain_on_request(
-    broker: &Broker,
-    cluster: &Cluster,
-    server: &Server,
-) -> std::convert::Infallible {
-    server.drain_asked().await;
-    info!("the operator drains this node");
-    drain(broker, cluster, server).await;
-    info!("drained");
-    std::future::pending().await
-}
-
 /// Fails the readiness check, transfers all leaderships and disconnects all clients, so that the node can stop without an outage.
-async fn drain(broker: &Broker, cluster: &Cluster, server: &Server) {
-    server.begin_stop();
+async fn drain(broker: &Broker, cluster: &Cluster) {
     cluster.hand_over(HAND_OVER_DEADLINE).await;
     let clients = u32::try_from(broker.totals().clients).unwrap_or(u32::MAX);
     let paced = Duration::from_secs_f64(f64::from(clients) / CLIENTS_PER_SECOND);
-    broker.shutdown(paced.min(CLIENTS_DEADLINE)).await;
+    broker.drain(paced.min(CLIENTS_DEADLINE)).await;
     if timeout(DETACH_DEADLINE, cluster.detached()).await.is_err() {
         warn!(
             "some sessions were not handed over in time; they resume from their state of a second earlier"

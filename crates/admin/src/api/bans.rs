@@ -18,7 +18,7 @@ use crate::state::SharedState;
 
 const LIMIT_MAX: usize = 10_000;
 
-const TARGET: &str = "`client:ID`, `user:NAME`, `address:IP` or `network:IP/BITS`.";
+pub(super) const TARGET: &str = "`client:ID`, `user:NAME`, `address:IP` or `network:IP/BITS`.";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -156,7 +156,7 @@ impl Ban {
     }
 }
 
-fn target(text: &str) -> Result<BanTarget, ApiError> {
+pub(super) fn target(text: &str) -> Result<BanTarget, ApiError> {
     text.parse()
         .map_err(|error: magpie_access::Error| ApiError::bad_request(&error).field("target"))
 }

@@ -56,6 +56,9 @@ pub struct Node {
     /// Whether it has responded recently. Unlike `state`, this changes without a quorum too.
     #[serde(default = "assumed")]
     pub reachable: bool,
+    /// Whether it is draining or stopping, and so accepts no clients. Its `state` stays `up`.
+    #[serde(default)]
+    pub draining: bool,
     /// Identifies the current run of its process.
     #[serde(default)]
     pub incarnation: String,
@@ -121,6 +124,7 @@ pub(super) fn with_loads(cluster: &Cluster, members: Vec<MemberStatus>) -> Vec<N
         name: member.name,
         state: member.state,
         reachable: member.reachable,
+        draining: member.draining,
         incarnation: member.incarnation,
         cluster_addr: member.cluster_addr,
         mqtt_addr: member.mqtt_addr,

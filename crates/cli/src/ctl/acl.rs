@@ -13,8 +13,8 @@ use magpie_admin::api::acl::{AclRule, RemovedRule};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use self::foresight::Care;
 use self::import::ImportArgs;
+use super::preview::Care;
 use super::table::Table;
 use crate::node_http::{Method, NodeHttp};
 

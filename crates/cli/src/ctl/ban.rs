@@ -5,9 +5,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use magpie_admin::api::bans::Ban;
+use magpie_admin::api::disconnects::DisconnectPreview;
 use serde_json::json;
 
 use super::paged::Paged;
+use super::preview::{Care, Preview};
 use super::table::Table;
 use crate::node_http::{Method, NodeHttp, segment};
 
@@ -21,6 +23,8 @@ pub(super) struct BanArgs {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Add a ban, and close the connections that match it
+    ///
+    /// First shows the clients that it disconnects, and asks for confirmation on a terminal.
     Add {
         /// client:ID, user:NAME, address:IP or network:IP/BITS
         #[arg(value_name = "TARGET")]
@@ -36,6 +40,8 @@ enum Command {
             value_name = "TEXT"
         )]
         reason: String,
+        #[command(flatten)]
+        care: Care,
     },
     /// Remove a ban
     Remove {
@@ -61,7 +67,11 @@ impl BanArgs {
                 target,
                 period,
                 reason,
+                care,
             } => {
+                if !care.confirms(preview(node, target), json)? {
+                    return Ok(());
+                }
                 let for_s = period.map(|period| period.as_secs().max(1));
                 let body = json!({ "reason": reason, "for_s": for_s });
                 let path = format!("/bans/{}", segment(target));
@@ -85,6 +95,18 @@ impl BanArgs {
             Command::List { limit, after } => list(node, *limit, after.as_deref(), json),
         }
     }
+}
+
+fn preview(node: &NodeHttp, target: &str) -> anyhow::Result<Preview> {
+    let effect: DisconnectPreview = node.get(&format!("/bans/{}/preview", segment(target)))?;
+    let stored = effect.target.clone();
+    let mut preview = Preview::from(effect);
+    // An address with bits beyond the prefix suggests a mistyped prefix, even if none of that network's clients is connected now.
+    if stored.starts_with("network:") && !stored.eq_ignore_ascii_case(target) {
+        preview.text = format!("{target} bans all of {stored}.\n{}", preview.text);
+        preview.is_harmless = false;
+    }
+    Ok(preview)
 }
 
 fn list(node: &NodeHttp, limit: usize, after: Option<&str>, json: bool) -> anyhow::Result<()> {

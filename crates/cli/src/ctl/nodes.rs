@@ -10,10 +10,11 @@ use super::table::Table;
 use super::upgrade;
 use crate::node_http::{NodeHttp, segment};
 
-/// The recorded state, or `unreachable`: without a quorum, a dead node stays recorded as up.
+/// The recorded state, `draining`, or `unreachable`: without a quorum, a dead node stays recorded as up.
 pub(super) fn shown_state(member: &Node) -> &str {
     match (member.state.as_str(), member.reachable) {
         ("up", false) => "unreachable",
+        ("up", true) if member.draining => "draining",
         (state, _) => state,
     }
 }

@@ -31,7 +31,7 @@ fn text(status: &Status) -> String {
         members.filter(|it| shown_state(it) == state).count()
     };
     let up = count("up");
-    let others = ["unreachable", "down"]
+    let others = ["draining", "unreachable", "down"]
         .map(|state| match count(state) {
             0 => String::new(),
             count => format!(", {count} {state}"),

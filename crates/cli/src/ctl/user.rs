@@ -10,12 +10,14 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
+use magpie_admin::api::disconnects::DisconnectPreview;
 use magpie_admin::api::users::User;
 use serde_json::json;
 
 use self::import::ImportArgs;
 use super::lockout;
 use super::paged::Paged;
+use super::preview::{Care, Preview};
 use super::table::Table;
 use crate::node_http::{Method, NodeHttp, segment};
 
@@ -77,10 +79,14 @@ enum Command {
         limits: limits::LimitsArgs,
     },
     /// Remove a user, and close its connections
+    ///
+    /// First shows the clients that it disconnects, and asks for confirmation on a terminal.
     Remove {
         /// User name
         #[arg(value_name = "NAME")]
         name: String,
+        #[command(flatten)]
+        care: Care,
     },
     /// List the clients of a user, connected or offline
     Devices {
@@ -190,7 +196,10 @@ impl UserArgs {
                 Ok(())
             }
             Command::Limits { name, limits } => limits::run(node, name, limits, json),
-            Command::Remove { name } => {
+            Command::Remove { name, care } => {
+                if !care.confirms(preview_removal(node, name), json)? {
+                    return Ok(());
+                }
                 if !node.delete(&path(name))? {
                     bail!("there is no user \"{name}\"");
                 }
@@ -213,6 +222,17 @@ impl UserArgs {
             Command::List { limit, after } => list(node, *limit, after.as_deref(), json),
         }
     }
+}
+
+/// A removal is never harmless: the password is lost, and offline clients need it too.
+fn preview_removal(node: &NodeHttp, name: &str) -> anyhow::Result<Preview> {
+    let effect: DisconnectPreview = node.get(&format!("{}/removal/preview", path(name)))?;
+    let mut preview = Preview::from(effect);
+    preview.text += &format!(
+        "No client can log in with the password of {name} after this. Sessions and ACL rules are kept.\n"
+    );
+    preview.is_harmless = false;
+    Ok(preview)
 }
 
 fn path(name: &str) -> String {

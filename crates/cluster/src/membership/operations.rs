@@ -52,6 +52,13 @@ impl Membership {
                     MemberState::Down => "down",
                 }),
                 reachable: member.id == self.node() || self.hears(member.id),
+                draining: match member.id == self.node() {
+                    true => self.is_draining(),
+                    false => self
+                        .inner
+                        .peers
+                        .is_draining(member.id, self.inner.config.quorum_lost_after),
+                },
                 incarnation: member.incarnation.to_string(),
                 cluster_addr: member.cluster_addr.clone(),
                 mqtt_addr: member.mqtt_addr.clone(),
@@ -219,7 +226,7 @@ impl Membership {
         })
     }
 
-    /// Transfers all leaderships to other nodes, and declines transfers from now on. Waits for at most `deadline`.
+    /// Transfers all leaderships to other nodes, and declines transfers until [`undrain`](Self::undrain). Waits for at most `deadline`.
     pub(crate) async fn hand_over(&self, deadline: Duration) {
         self.inner.is_draining.store(true, Ordering::Relaxed);
         let partitions = self.inner.groups.partitions();
@@ -233,6 +240,11 @@ impl Membership {
         if tokio::time::timeout(deadline, all).await.is_err() {
             tracing::info!("not all leaderships were handed over in time");
         }
+    }
+
+    /// Undoes [`hand_over`](Self::hand_over). The leaders learn of it with their next ping, and return the partitions that prefer this node.
+    pub(crate) fn undrain(&self) {
+        self.inner.is_draining.store(false, Ordering::Relaxed);
     }
 
     async fn give_away<M: StateMachine>(&self, group: &RaftGroup<M>) {

@@ -41,7 +41,7 @@ pub(super) struct Answer {
     pub(super) clock_ahead_ms: i64,
     /// The groups that it has a replica of.
     pub(super) hosted: HashSet<GroupId>,
-    /// Whether it is shutting down, and declines leadership.
+    /// Whether it is draining or shutting down, and declines leadership.
     pub(super) is_draining: bool,
     /// Its reported load.
     pub(super) load: Load,
@@ -155,6 +155,13 @@ impl Peers {
             .answers
             .get(&node)
             .is_some_and(|answer| answer.asked.elapsed() <= age && !answer.is_draining)
+    }
+
+    /// Whether `node` answered within the last `age` that it is draining.
+    pub(super) fn is_draining(&self, node: NodeId, age: Duration) -> bool {
+        let known = self.known.lock();
+        let answer = known.answers.get(&node);
+        answer.is_some_and(|answer| answer.asked.elapsed() <= age && answer.is_draining)
     }
 
     /// Whether `node` said that it has a replica of `group`.

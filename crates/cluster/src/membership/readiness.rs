@@ -39,7 +39,7 @@ pub(crate) struct Facts<'a> {
 pub(crate) fn readiness(facts: &Facts<'_>) -> Readiness {
     let not = |why: String| Readiness::NotReady(why);
     if facts.is_draining {
-        return not(String::from("the node is about to stop"));
+        return not(String::from("the node is draining"));
     }
     if let Some(why) = &facts.waiting {
         return not(why.clone());

@@ -18,7 +18,7 @@ use crate::route::Route;
 use crate::state::{self, SharedState};
 
 /// The most clients that a preview names.
-const CLIENTS_MAX: usize = 100;
+pub(in crate::api) const CLIENTS_MAX: usize = 100;
 
 pub(in crate::api) fn routes() -> Vec<Route> {
     vec![

@@ -1,29 +1,15 @@
 //! Shows which clients would lose access through a change of the ACL rules, before it is made.
 
 use anyhow::bail;
-use clap::Args;
 use magpie_admin::api::acl::preview::AclPreview;
 use magpie_admin::api::acl::preview::offline::OfflinePreview;
 use serde_json::{Value, json};
 
 use crate::ctl::lockout;
+use crate::ctl::preview::{Care, Preview, SHOWN_MAX, clients_table, with_rest};
 use crate::ctl::question::{can_be_asked, confirm};
 use crate::ctl::table::Table;
 use crate::node_http::{Method, NodeHttp};
-
-/// Clients that are shown; `--dry-run --json` has more.
-const SHOWN_MAX: usize = 20;
-
-/// The flags for previewing and confirming a change.
-#[derive(Args, Debug)]
-pub(super) struct Care {
-    /// Change nothing; list the clients that would lose access
-    #[arg(long)]
-    dry_run: bool,
-    /// Do not ask for confirmation, even if clients lose access
-    #[arg(long)]
-    yes: bool,
-}
 
 /// The preview of a change for the whole cluster.
 struct Foresight {
@@ -42,10 +28,6 @@ pub(super) fn foresee(node: &NodeHttp, change: &Value) -> anyhow::Result<Value> 
 }
 
 impl Care {
-    pub(super) const fn is_dry_run(&self) -> bool {
-        self.dry_run
-    }
-
     /// Whether rules may be imported although so many lines are left out, or mean something else here. A script has to say `--yes`.
     ///
     /// # Errors
@@ -74,29 +56,12 @@ impl Care {
         change: &Value,
         json: bool,
     ) -> anyhow::Result<bool> {
-        let foresight = match Foresight::ask(node, change) {
-            Ok(foresight) => foresight,
-            Err(error) if self.dry_run => return Err(error),
-            // A node of an older release; or what is wrong with the change is said when it is made.
-            Err(_) => return Ok(true),
-        };
-        if self.dry_run {
-            match json {
-                true => println!("{:#}", foresight.json()),
-                false => print!("{}", foresight.text()),
-            }
-            return Ok(false);
-        }
-        let is_asked = !self.yes && can_be_asked();
-        // A program that reads both streams as one gets JSON.
-        if foresight.is_harmless() || (json && !is_asked) {
-            return Ok(true);
-        }
-        eprint!("{}", foresight.text());
-        if is_asked {
-            confirm("Continue?")?;
-        }
-        Ok(true)
+        let preview = Foresight::ask(node, change).map(|foresight| Preview {
+            text: foresight.text(),
+            json: foresight.json(),
+            is_harmless: foresight.is_harmless(),
+        });
+        self.confirms(preview, json)
     }
 }
 
@@ -158,7 +123,7 @@ impl Foresight {
             losing => format!(
                 "{losing} of {} connected clients lose access:\n{}",
                 self.preview.connected,
-                self.table()
+                clients_table(&self.preview.clients, losing)
             ),
         };
         text += &offline_text(&self.offline);
@@ -169,27 +134,6 @@ impl Foresight {
             );
         }
         text
-    }
-
-    fn table(&self) -> String {
-        let mut table = Table::new(&["CLIENT", "USER", "NODE", "LOSES"]);
-        for client in self.preview.clients.iter().take(SHOWN_MAX) {
-            let loses = match (client.loses.as_str(), &client.filter) {
-                ("connection", _) => String::from("its connection"),
-                (_, Some(filter)) => {
-                    format!("its connection, for its subscription to {filter}")
-                }
-                _ => String::from("all that it publishes"),
-            };
-            let user = client.user.as_deref().unwrap_or("-");
-            table.row([
-                &client.id,
-                &user,
-                &client.node.as_deref().unwrap_or("-"),
-                &loses,
-            ]);
-        }
-        with_rest(&table, self.preview.losing)
     }
 }
 
@@ -214,14 +158,6 @@ fn offline_text(offline: &OfflinePreview) -> String {
         text += "Not all offline clients were checked.\n";
     }
     text
-}
-
-/// A table of the first clients of so many.
-fn with_rest(table: &Table, clients: usize) -> String {
-    match clients.saturating_sub(SHOWN_MAX) {
-        0 => table.to_string(),
-        more => format!("{table}and {more} more\n"),
-    }
 }
 
 #[cfg(test)]

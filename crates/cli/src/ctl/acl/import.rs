@@ -21,8 +21,8 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::capacity;
-use super::foresight::Care;
 use crate::ctl::import::{self, Place, json_documents, rows};
+use crate::ctl::preview::Care;
 use crate::node_http::{Method, NodeHttp};
 
 /// A file may have more rules than a cluster, since some are left out. Comparing them takes quadratic time.
@@ -88,7 +88,7 @@ impl ImportArgs {
         capacity::check(node, &existing, &rules).with_context(|| file.clone())?;
         let change = json!({ "add": rules });
         let mut report = json!({ "lines": imported.lines, "notes": imported.notes() });
-        match (json, self.care.is_dry_run()) {
+        match (json, self.care.dry_run) {
             (true, true) => {
                 report["foresight"] = super::foresight::foresee(node, &change)?;
                 println!("{report:#}");
@@ -100,7 +100,7 @@ impl ImportArgs {
         if rules.is_empty() && !imported.lines.iter().any(|line| line.is_redundant) {
             bail!("{file} has no rule that can be imported");
         }
-        if json && self.care.is_dry_run() {
+        if json && self.care.dry_run {
             return Ok(());
         }
         self.care.agrees_to_differences(imported.differences())?;

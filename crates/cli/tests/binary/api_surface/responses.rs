@@ -173,6 +173,10 @@ fn access_control(api: &mut Api) {
     api.call(&format!("DELETE /acl/{id}"), &NO_BODY, 200);
     api.call("DELETE /acl/999", &NO_BODY, 404);
     api.call("DELETE /acl/first", &NO_BODY, 400);
+    api.list("GET /bans/client:sleeper/preview", "clients");
+    api.call("GET /bans/nobody/preview", &NO_BODY, 400);
+    api.call("GET /users/ann/removal/preview", &NO_BODY, 200);
+    api.call("GET /users/nobody/removal/preview", &NO_BODY, 404);
     api.call("PUT /bans/user:eve", &json!({}), 200);
     api.call(
         "PUT /bans/user:eve",
@@ -297,8 +301,11 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
     api.call("DELETE /upgrade", &NO_BODY, 409);
     api.call("DELETE /nodes/node3", &NO_BODY, 409);
     api.address = cluster.http_address(2);
-    api.call("POST /drain", &NO_BODY, 202);
+    api.call("GET /drain", &NO_BODY, 200);
+    api.call("DELETE /drain", &NO_BODY, 202);
+    api.call("POST /drain?force=true", &NO_BODY, 202);
     api.address = cluster.http_address(0);
+    api.call("POST /drain", &NO_BODY, 409);
     cluster.nodes[2].signal(Signal::KILL);
     cluster.nodes[2].end();
     until("the node is not declared down", || {

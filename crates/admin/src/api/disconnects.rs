@@ -1,0 +1,155 @@
+//! Previews of a ban and of the removal of a user: which clients of the cluster they would disconnect.
+
+use axum::Json;
+use axum::extract::State;
+use magpie_access::Scope::Read;
+use magpie_access::{Ban, BanTarget, Change, Policy};
+use magpie_broker::AnonymousAccess;
+use magpie_failpoint::wall_ms;
+use serde::{Deserialize, Serialize};
+
+use super::acl::preview::{AffectedClient, CLIENTS_MAX};
+use super::bans;
+use crate::error::ApiError;
+use crate::extract::Path;
+use crate::peer_query::{self, MissingNode, PeerQuery};
+use crate::route::Route;
+use crate::state::{self, SharedState};
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/bans/{target}/preview", ban)
+            .scopes(&[Read])
+            .doc(
+                "previewBan",
+                "Show which clients a ban would disconnect. Nothing is changed.",
+            )
+            .parameter("target", bans::TARGET)
+            .response(200, "The effect of the ban.")
+            .response(409, "There are too many bans."),
+        Route::get("/users/{name}/removal/preview", removal)
+            .scopes(&[Read])
+            .doc(
+                "previewUserRemoval",
+                "Show which clients the removal of a user would disconnect. Nothing is changed.",
+            )
+            .parameter("name", "The user name.")
+            .response(200, "The effect of the removal.")
+            .response(404, "There is no such user."),
+    ]
+}
+
+/// The effect of a ban, or of the removal of a user, on all nodes.
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct DisconnectPreview {
+    /// The target as it would be stored: a network has its host bits cleared. `user:NAME` for a removal.
+    pub target: String,
+    /// The number of connected clients that were checked.
+    pub connected: usize,
+    /// How many of them would be disconnected.
+    pub losing: usize,
+    /// Up to 100 of those.
+    pub clients: Vec<AffectedClient>,
+    /// Anonymous clients cannot connect now, but can afterwards on loopback, because no user and no ACL rule is left.
+    pub admits_anonymous: bool,
+    /// Nodes that did not respond.
+    pub missing: Vec<MissingNode>,
+}
+
+/// Previews a change for the clients of one node.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DisconnectsQuery {
+    Ban(BanTarget),
+    RemoveUser(String),
+}
+
+impl DisconnectsQuery {
+    /// The policy that would follow this one.
+    fn applied_to(&self, now: &Policy) -> Result<Policy, ApiError> {
+        let change = match self {
+            Self::Ban(target) => Change::AddBan {
+                target: target.clone(),
+                ban: Ban {
+                    reason: String::new(),
+                    until_ms: None,
+                },
+                now_ms: wall_ms(),
+            },
+            Self::RemoveUser(name) => Change::RemoveUser { name: name.clone() },
+        };
+        match now.tables().with_change(change) {
+            Ok(Some(tables)) => Ok(now.followed_by(tables)),
+            Ok(None) => Err(ApiError::not_found("there is no such user")),
+            Err(error) => Err(magpie_cluster::Error::Refused(error.to_string()).into()),
+        }
+    }
+}
+
+impl PeerQuery for DisconnectsQuery {
+    const KIND: &'static str = "disconnects.preview";
+    type Answer = DisconnectPreview;
+
+    async fn answer(self, state: &state::State) -> Result<DisconnectPreview, ApiError> {
+        let (node, now) = (state.node()?, state.policy()?);
+        let then = self.applied_to(&now)?;
+        let foresight = node.foresee(&then, CLIENTS_MAX).await;
+        let refuses = |policy| node.anonymous_access(policy) == AnonymousAccess::Refused;
+        Ok(DisconnectPreview {
+            connected: foresight.connected,
+            losing: foresight.losing,
+            clients: foresight.losers.into_iter().map(Into::into).collect(),
+            admits_anonymous: refuses(&now) && !refuses(&then),
+            ..DisconnectPreview::default()
+        })
+    }
+}
+
+async fn ban(
+    State(state): State<SharedState>,
+    Path(text): Path<String>,
+) -> Result<Json<DisconnectPreview>, ApiError> {
+    let target = bans::target(&text)?;
+    preview(&state, target.to_string(), &DisconnectsQuery::Ban(target)).await
+}
+
+async fn removal(
+    State(state): State<SharedState>,
+    Path(name): Path<String>,
+) -> Result<Json<DisconnectPreview>, ApiError> {
+    preview(
+        &state,
+        format!("user:{name}"),
+        &DisconnectsQuery::RemoveUser(name),
+    )
+    .await
+}
+
+async fn preview(
+    state: &state::State,
+    target: String,
+    query: &DisconnectsQuery,
+) -> Result<Json<DisconnectPreview>, ApiError> {
+    let cluster = state.formed_cluster()?;
+    // A change that would be refused is an error, and not a list of missing nodes.
+    query.applied_to(&*state.policy()?)?;
+    let gathered = peer_query::all(cluster, query).await;
+    let mut all = DisconnectPreview {
+        target,
+        missing: gathered.missing,
+        ..DisconnectPreview::default()
+    };
+    for (node, preview) in gathered.answers {
+        all.connected += preview.connected;
+        all.losing += preview.losing;
+        all.admits_anonymous |= preview.admits_anonymous;
+        let clients = preview.clients.into_iter();
+        all.clients.extend(clients.map(|client| AffectedClient {
+            node: Some(node.clone()),
+            ..client
+        }));
+    }
+    all.clients.truncate(CLIENTS_MAX);
+    Ok(Json(all))
+}
