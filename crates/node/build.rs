@@ -37,7 +37,9 @@ fn main() {
             // A field without documentation holds a section.
             if !documentation.is_empty() && !is_skipped(field) {
                 let name = field.ident.as_ref().unwrap().to_string();
-                let fields = format!("section: {section:?}, name: {name:?}");
+                let value_type = value_type(&field.ty);
+                let fields =
+                    format!("section: {section:?}, name: {name:?}, value_type: {value_type:?}");
                 writeln!(
                     table,
                     "Key {{ {fields}, documentation: {documentation:?} }},"
@@ -70,6 +72,21 @@ fn structs_named(name: &str, path: &Path) -> Vec<syn::ItemStruct> {
         _ => None,
     });
     structs.collect()
+}
+
+/// The name of a type, without any `Option` and `Vec` around it.
+fn value_type(of: &syn::Type) -> String {
+    let syn::Type::Path(path) = of else {
+        return String::new();
+    };
+    let last = path.path.segments.last().unwrap();
+    if let syn::PathArguments::AngleBracketed(inner) = &last.arguments
+        && let Some(syn::GenericArgument::Type(inner)) = inner.args.first()
+        && (last.ident == "Option" || last.ident == "Vec")
+    {
+        return value_type(inner);
+    }
+    last.ident.to_string()
 }
 
 /// Whether a field has `#[serde(skip)]`: tests can change it, but it is not a setting.

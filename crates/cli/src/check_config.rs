@@ -4,24 +4,31 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use magpie_node::config::{ConfigArgs, NodeConfig};
+use magpie_node::config::{ConfigArgs, NodeConfig, effective_settings};
 
 /// The same file, variables and flags as for `magpie start`.
 #[derive(Args, Debug)]
 pub(crate) struct CheckConfigArgs {
+    /// Print the effective value of every setting and where it came from, with secrets hidden
+    #[arg(long)]
+    print: bool,
     #[command(flatten)]
     config: ConfigArgs,
 }
 
 impl CheckConfigArgs {
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
-        Ok(match NodeConfig::load(&self.config.layers()) {
+        let layers = self.config.layers();
+        Ok(match NodeConfig::load(&layers) {
             Ok(config) => {
                 let warnings = config.outdated.iter().chain(&config.warnings);
                 for warning in warnings.chain(&config.adjusted) {
                     eprintln!("warning: {warning}");
                 }
-                println!("the configuration is good");
+                match self.print {
+                    true => print!("{}", effective_settings(&layers, &config)),
+                    false => println!("the configuration is good"),
+                }
                 ExitCode::SUCCESS
             }
             Err(problems) => {

@@ -5,6 +5,7 @@
 
 pub(crate) mod cluster_secret;
 mod cluster_settings;
+mod effective;
 mod flags;
 mod keys;
 mod layers;
@@ -17,6 +18,7 @@ mod secrets;
 mod settings;
 mod toml_file;
 
+pub use effective::effective_settings;
 pub use flags::ConfigArgs;
 pub use keys::top_keys;
 pub use layers::{Layers, key_of_variable};

@@ -24,6 +24,8 @@ pub(crate) struct Key {
     pub(crate) section: &'static str,
     /// Name in the table.
     pub(crate) name: &'static str,
+    /// The name of the Rust type of its value, or of the elements of its list.
+    pub(crate) value_type: &'static str,
     documentation: &'static str,
 }
 
@@ -100,8 +102,13 @@ impl Key {
 
     /// The default value; `None` if the key is unset by default.
     pub(crate) fn default(&self) -> Option<Value> {
-        let settings = serde_json::to_value(Settings::default())
-            .expect("the settings are strings, numbers and lists");
+        self.value_in(&Settings::default())
+    }
+
+    /// The value in `settings`; `None` if the key is unset.
+    pub(crate) fn value_in(&self, settings: &Settings) -> Option<Value> {
+        let settings =
+            serde_json::to_value(settings).expect("the settings are strings, numbers and lists");
         let table = match self.section {
             "" => &settings,
             section => settings.get(section)?,

@@ -47,6 +47,8 @@ pub(crate) struct Entry {
 #[derive(Debug)]
 pub(crate) struct Merged {
     pub(crate) settings: Settings,
+    /// The values as they were written.
+    figment: Figment,
     /// The keys that were set, lowest layer first.
     entries: Vec<(String, Origin)>,
     /// A warning for each renamed or retired key that was set.
@@ -105,6 +107,7 @@ pub(crate) fn merge(layers: &Layers) -> (Merged, Vec<Problem>) {
     (
         Merged {
             settings,
+            figment,
             entries: accepted,
             outdated,
         },
@@ -133,11 +136,21 @@ impl Merged {
         self.entries.iter().all(|(set, _)| set != key)
     }
 
+    /// The value of this key as it was written, or as its default is.
+    pub(crate) fn written(&self, key: &str) -> Option<serde_json::Value> {
+        self.figment.extract_inner(key).ok()
+    }
+
+    /// The highest layer that sets this key.
+    pub(crate) fn origin(&self, key: &str) -> Origin {
+        let set = self.entries.iter().rev().find(|(set, _)| set == key);
+        set.map_or(Origin::Default, |(_, origin)| origin.clone())
+    }
+
     /// Makes a problem that says where the key was set.
     pub(crate) fn locate(&self, key: &str, what: impl Into<String>) -> Problem {
-        let set = self.entries.iter().rev().find(|(set, _)| set == key);
         Problem {
-            origin: set.map_or(Origin::Default, |(_, origin)| origin.clone()),
+            origin: self.origin(key),
             key: key.to_owned(),
             what: what.into(),
         }

@@ -216,8 +216,8 @@ impl NodeConfig {
             ("cluster_tls_key", &settings.cluster_tls_key),
             ("cluster_tls_ca", &settings.cluster_tls_ca),
         ];
-        // An operator who sets only the mode expects TLS, and would get none.
-        if tls.iter().any(|(_, path)| path.is_some()) || !merged.is_default("cluster_tls_mode") {
+        let is_optional = settings.cluster_tls_mode == TlsMode::Optional;
+        if tls.iter().any(|(_, path)| path.is_some()) || is_optional {
             for (key, _) in tls.iter().filter(|(_, path)| path.is_none()) {
                 report(key, "must be set as well, for TLS between nodes".to_owned());
             }

@@ -19,6 +19,7 @@ const INTRODUCTION: &str = "\
 4. Flags: the key with dashes, as in `--mqtt-listen 127.0.0.1:1883`. Keys in sections have no flag.
 
 An unknown key is an error. `magpie check-config` takes the same file, variables and flags, and reports all problems at once, each with its location.
+With `--print`, it lists the effective value of every setting and where it came from; secrets are hidden, and URLs show only their scheme, host and port.
 Durations are strings like `\"10s\"` or `\"250ms\"`, and sizes are strings like `\"1MiB\"`. Lists are TOML arrays in the file, and comma-separated in
 variables and flags.
 
