@@ -1,0 +1,171 @@
+"""Runs the manual's commands and settings for the cluster secret and for TLS between nodes. Each node has its own stand-in for /etc/magpie."""
+
+import re
+import secrets
+import shutil
+import signal
+import socket
+import subprocess
+from pathlib import Path
+
+from doors import make_certificate
+from load import Load
+from nodes import http
+from report import check, wait_until
+
+GUIDES = Path(__file__).resolve().parents[3] / "docs" / "guides"
+
+
+def blocks(page, heading, language):
+    section = (GUIDES / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    return re.findall(rf"```{language}\n(.*?)```", section, re.DOTALL)
+
+
+def etc(node):
+    return node.directory.with_name(f"{node.name}-etc")
+
+
+def write_settings(node, *more):
+    text = "".join([*blocks("rotation.md", "Cluster secret", "toml"), *more])
+    (etc(node) / "magpie.toml").write_text(text.replace("/etc/magpie", str(etc(node))))
+
+
+def configure(cluster):
+    for node in cluster.nodes:
+        etc(node).mkdir()
+        shutil.copy(cluster.home / "secret", etc(node) / "cluster-secret")
+        write_settings(node)
+        at = node.arguments.index("--cluster-secret-file")
+        node.arguments[at : at + 2] = ["--config", str(etc(node) / "magpie.toml")]
+
+
+def logs(node, text, action):
+    """Runs `action`, and waits until the node logs `text` once more."""
+    before = node.log.read_text().count(text)
+    action()
+    wait_until(f"{node.name} logs {text!r}", 30, lambda: node.log.read_text().count(text) > before)
+
+
+def step(node, number, new=None):
+    """Runs the first or the second block of commands on a node."""
+    if new:
+        (etc(node) / "new-secret").write_text(new)
+    commands = blocks("rotation.md", "Cluster secret", "sh")[number].replace("/etc/magpie", str(etc(node)))
+    script = f"systemctl() {{ kill -HUP {node.process.pid}; }}\n{commands}"
+    logs(node, "reloaded the cluster secret", lambda: subprocess.run(["sh", "-ec", script], cwd=etc(node), check=True))
+    check(secret_count(node) == 2 - number, f"{node.name} has {secret_count(node)} secrets")
+
+
+def secret_count(node):
+    return int(re.search(r"^magpie_cluster_secrets (\d)", http(node.http, "/metrics")[1], re.MULTILINE)[1])
+
+
+def connections(cluster):
+    """The established connections to the cluster ports, as pairs of ports."""
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    pairs = {(int(row[1].split(":")[1], 16), int(row[2].split(":")[1], 16)) for row in rows if row[3] == "01"}
+    return {pair for pair in pairs if pair[0] in [node.cluster for node in cluster.nodes]}
+
+
+def restart(cluster, node, load):
+    load.restarting.add(node)
+    node.stop()
+    node.start()
+    cluster.wait_ready()
+    wait_until("all nodes reachable", 60, lambda: all(member["reachable"] for member in node.status()["members"]))
+    load.progress()
+    load.restarting.remove(node)
+
+
+def rotation(cluster):
+    new = f"{secrets.token_hex(16)}\n{secrets.token_hex(16)}\n"
+    with Load(cluster.nodes) as load:
+        # A connection that is still there after some traffic is a pooled one, not a passing query to a seed.
+        before = connections(cluster)
+        load.progress()
+        before &= connections(cluster)
+        for number in (0, 1):
+            for node in cluster.nodes:
+                step(node, number, None if number else new)
+                load.progress()
+        closed = before - connections(cluster)
+        check(len(before) >= 6 and not closed, f"{len(closed)} of {len(before)} connections between nodes were closed")
+        restart(cluster, cluster.nodes[0], load)
+    return load.summary()
+
+
+def bad_files(cluster):
+    node = cluster.nodes[1]
+    first, second = etc(node) / "cluster-secret", etc(node) / "cluster-secret.old"
+    good = first.read_bytes()
+    with Load(cluster.nodes) as load:
+        for content, second_content, reason in ((b"\n", b"other", "is empty"), (None, b"other", "cannot be read"), (b"other", b"\xe9", "not UTF-8")):
+            first.unlink(missing_ok=True)
+            if content:
+                first.write_bytes(content)
+            second.write_bytes(second_content)
+            logs(node, reason, lambda: node.signal(signal.SIGHUP))
+            load.progress()
+            check(secret_count(node) == 1 and node.is_ready(), f"the secrets changed although a file {reason}")
+        first.write_bytes(good)
+        second.write_text("x")
+        logs(node, "second_cluster_secret_file: the secret is too short", lambda: node.signal(signal.SIGHUP))
+        step(node, 1)
+
+
+def left_behind(cluster):
+    """The third node has only the old secret, which is also the first line of the new one."""
+    *rotated, behind = cluster.nodes
+    new = (etc(behind) / "cluster-secret").read_text().strip() + "\nand another line\n"
+    for number in (0, 1):
+        for node in rotated:
+            step(node, number, None if number else new)
+    wait_until("the node with the old secret is not ready", 60, lambda: behind.readiness()[0] != 200)
+    wait_until("the others have a quorum", 60, lambda: all(node.is_ready() for node in rotated))
+
+    def logs_of(node):
+        return {group["group"]: group["last_log"] for group in node.status()["groups"]}
+
+    frozen = logs_of(behind)
+    with Load(rotated):
+        pass
+    check(logs_of(behind) == frozen != logs_of(rotated[0]), "replication to the node with the old secret continues")
+    (etc(behind) / "cluster-secret").write_text(new)
+    behind.signal(signal.SIGHUP)
+    cluster.wait_ready()
+
+
+def speaks_plain_text(node):
+    """Whether the cluster port answers an HTTP/2 preface with a SETTINGS frame."""
+    with socket.create_connection((node.host, node.cluster), 30) as connection:
+        connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+        try:
+            return connection.recv(9)[3:4] == b"\x04"
+        except ConnectionResetError:
+            return False
+
+
+def tls(cluster):
+    make_certificate(cluster.home)
+    (cluster.home / "extensions").write_text("subjectAltName=IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth\n")
+    issue = "openssl x509 -req -in server.csr -CA ca.pem -CAkey ca.key -days 30 -extfile extensions -out server.pem"
+    subprocess.run(issue.split(), cwd=cluster.home, check=True, capture_output=True)
+    files, optional = blocks("tls.md", "Enable TLS between nodes", "toml")
+    with Load(cluster.nodes) as load:
+        for settings in ((files, optional), (files,)):
+            for node in cluster.nodes:
+                for source, target in (("ca.pem", "ca.pem"), ("server.pem", "node1.pem"), ("server.key", "node1.key")):
+                    shutil.copy(cluster.home / source, etc(node) / target)
+                write_settings(node, *settings)
+                restart(cluster, node, load)
+                check(speaks_plain_text(node) == (optional in settings), f"plain text on {node.name} with {settings}")
+    check("may connect without TLS" in cluster.nodes[0].log.read_text(), "no warning while TLS was optional")
+    return load.summary()
+
+
+CASES = {
+    "the secret is rotated under load, without closing a connection": rotation,
+    "a bad secret file changes nothing": bad_files,
+    "a removed secret ends established streams": left_behind,
+    "TLS is enabled node by node under load": tls,
+}
