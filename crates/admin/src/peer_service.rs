@@ -10,7 +10,7 @@ use crate::api::alarms::AlarmsQuery;
 use crate::api::clients::ClientsQuery;
 use crate::api::devices::{LastSeenQuery, UserSessionsQuery};
 use crate::api::disconnects::DisconnectsQuery;
-use crate::api::drain::DrainQuery;
+use crate::api::drain::{DrainCommand, DrainQuery};
 use crate::api::erase::{KickUserQuery, UserRetainedQuery};
 use crate::api::history::HistoryQuery;
 use crate::api::kick::KickQuery;
@@ -43,6 +43,7 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         ClientsQuery::KIND => run::<ClientsQuery>(state, query).await,
         ConnectedReceiversQuery::KIND => run::<ConnectedReceiversQuery>(state, query).await,
         DisconnectsQuery::KIND => run::<DisconnectsQuery>(state, query).await,
+        DrainCommand::KIND => run::<DrainCommand>(state, query).await,
         DrainQuery::KIND => run::<DrainQuery>(state, query).await,
         FiltersQuery::KIND => run::<FiltersQuery>(state, query).await,
         HistoryQuery::KIND => run::<HistoryQuery>(state, query).await,

@@ -9,12 +9,13 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use magpie_access::Scope::{Admin, Read};
-use magpie_cluster::{MemberStatus, QueryError, Readiness};
+use magpie_cluster::{Cluster, MemberStatus, QueryError, Readiness};
 use magpie_state::NodeId;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::nodes;
 use crate::audit::Details;
 use crate::error::ApiError;
 use crate::extract::Query;
@@ -25,15 +26,20 @@ use crate::state::{self, SharedState};
 /// A smaller cluster cannot spare a node anyway, so its drains are never refused.
 const GUARDED_NODES_MIN: usize = 3;
 /// How long a node waits for another to give up its claim, and how often it asks.
-const CLAIM_WITHIN: Duration = Duration::from_secs(4);
+const CLAIM_WITHIN: Duration = Duration::from_secs(2);
 const CLAIM_POLL: Duration = Duration::from_millis(50);
+
+const UNKNOWN: &str = "There is no such node.";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/drain", preview)
             .scopes(&[Read])
+            .with_query()
             .doc("previewDrain", "Show the effect of draining this node, and whether it would be refused")
-            .response(200, "The effect of a drain."),
+            .response(200, "The effect of a drain.")
+            .response(404, UNKNOWN)
+            .response(409, "The name is ambiguous."),
         Route::post("/drain", drain)
             .scopes(&[Admin])
             .with_query()
@@ -44,13 +50,16 @@ pub(super) fn routes() -> Vec<Route> {
                  no clients until it is undrained or restarted.",
             )
             .response(202, "Draining has begun. `/status` shows the progress in `draining`, `clients` and `groups[].leading`.")
-            .response(409, "The cluster has three or more nodes, and another one is down, draining or not ready."),
+            .response(404, UNKNOWN)
+            .response(409, "Another node is down, draining or not ready in a cluster of three or more; or the name is ambiguous."),
         Route::delete("/drain", undrain)
             .scopes(&[Admin])
+            .with_query()
             .audited("node.undrain")
             .doc("undrainNode", "End the drain of this node. It accepts clients and leaderships again.")
             .response(202, "The node is not draining. `/readyz` shows when it accepts clients.")
-            .response(409, "The node is stopping."),
+            .response(404, UNKNOWN)
+            .response(409, "The node is stopping, or the name is ambiguous."),
     ]
 }
 
@@ -75,10 +84,29 @@ pub struct DrainPreview {
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
+struct Target {
+    /// The name or id of the node; by default the responding one.
+    node: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
 struct DrainOptions {
+    /// The name or id of the node; by default the responding one.
+    node: Option<String>,
     /// Drain even if another node is down, draining or not ready.
     #[serde(default)]
     force: bool,
+}
+
+/// A request of the API, for the node that it concerns.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum DrainCommand {
+    Preview,
+    Drain { force: bool },
+    Undrain,
 }
 
 /// Asks a node whether it is in service.
@@ -115,51 +143,97 @@ impl PeerQuery for DrainQuery {
     }
 }
 
-async fn preview(State(state): State<SharedState>) -> Result<Json<DrainPreview>, ApiError> {
-    let others = others(&state).await?;
-    let status = state.cluster()?.status();
-    let ready = others.iter().filter(|(_, it)| *it == Service::Ready);
-    Ok(Json(DrainPreview {
-        node: status.node_name,
-        draining: state.is_draining(),
-        clients: state.node()?.totals().clients,
-        leading: status.groups.iter().filter(|group| group.leading).count(),
-        other_nodes_ready: ready.count(),
-        refusal: refusal(&others).filter(|_| !state.is_draining()),
-    }))
+async fn preview(
+    State(state): State<SharedState>,
+    Query(Target { node }): Query<Target>,
+) -> Result<Json<DrainPreview>, ApiError> {
+    let preview = run(&state, node, DrainCommand::Preview).await?;
+    preview
+        .map(Json)
+        .ok_or_else(|| ApiError::unavailable(&"the node sent no preview"))
 }
 
 async fn drain(
     State(state): State<SharedState>,
-    Query(DrainOptions { force }): Query<DrainOptions>,
+    Query(DrainOptions { node, force }): Query<DrainOptions>,
 ) -> Result<(Extension<Details>, StatusCode), ApiError> {
-    state.node()?;
-    let _claim = state.drain.claim();
-    if !force && !state.is_draining() {
-        check(&state).await?;
-    }
-    state.drain.begin();
-    let details = Details(json!({ "force": force }));
+    let details = Details(json!({ "node": node, "force": force }));
+    run(&state, node, DrainCommand::Drain { force }).await?;
     Ok((Extension(details), StatusCode::ACCEPTED))
 }
 
-async fn undrain(State(state): State<SharedState>) -> Result<StatusCode, ApiError> {
-    state.node()?;
-    match state.drain.end() {
-        true => Ok(StatusCode::ACCEPTED),
-        false => Err(ApiError::new(
-            StatusCode::CONFLICT,
-            "the node is stopping; start it again when it has stopped",
-        )),
+async fn undrain(
+    State(state): State<SharedState>,
+    Query(Target { node }): Query<Target>,
+) -> Result<(Extension<Details>, StatusCode), ApiError> {
+    let details = Details(json!({ "node": node }));
+    run(&state, node, DrainCommand::Undrain).await?;
+    Ok((Extension(details), StatusCode::ACCEPTED))
+}
+
+/// Runs a command on the named node, or on this one. A load balancer does not let its caller choose a node, and never reaches a drained one.
+async fn run(
+    state: &state::State,
+    node: Option<String>,
+    command: DrainCommand,
+) -> Result<Option<DrainPreview>, ApiError> {
+    let cluster = state.formed_cluster()?;
+    let member = node.map(|node| nodes::find(cluster, &node)).transpose()?;
+    let outcome = match member.filter(|member| !member.this) {
+        None => command.answer(state).await?,
+        Some(member) => {
+            let answer = peer_query::one(cluster, nodes::id_of(&member)?, &command).await;
+            answer.map_err(|error| ApiError::unavailable(&format!("{} {error}", member.name)))?
+        }
+    };
+    outcome.map_err(|why| ApiError::new(StatusCode::CONFLICT, why))
+}
+
+impl PeerQuery for DrainCommand {
+    const KIND: &'static str = "drain.command";
+    /// The error is the reason for a refusal.
+    type Answer = Result<Option<DrainPreview>, String>;
+
+    async fn answer(self, state: &state::State) -> Result<Self::Answer, ApiError> {
+        let (node, cluster) = (state.node()?, state.cluster()?);
+        Ok(match self {
+            Self::Preview => {
+                let (others, status) = (others(cluster).await, cluster.status());
+                let ready = others.iter().filter(|(_, it)| *it == Service::Ready);
+                Ok(Some(DrainPreview {
+                    node: status.node_name,
+                    draining: state.is_draining(),
+                    clients: node.totals().clients,
+                    leading: status.groups.iter().filter(|group| group.leading).count(),
+                    other_nodes_ready: ready.count(),
+                    refusal: refusal(&others).filter(|_| !state.is_draining()),
+                }))
+            }
+            Self::Drain { force } => {
+                let _claim = state.drain.claim();
+                if !force
+                    && !state.is_draining()
+                    && let Err(why) = check(cluster).await
+                {
+                    return Ok(Err(why));
+                }
+                state.drain.begin();
+                Ok(None)
+            }
+            Self::Undrain if state.drain.end() => Ok(None),
+            Self::Undrain => {
+                Err("the node is stopping; start it again when it has stopped".to_owned())
+            }
+        })
     }
 }
 
 /// Fails unless all other nodes are in service. The caller holds a claim.
-async fn check(state: &state::State) -> Result<(), ApiError> {
-    let this = state.cluster()?.node_id().to_string();
+async fn check(cluster: &Cluster) -> Result<(), String> {
+    let this = cluster.node_id().to_string();
     let deadline = Instant::now() + CLAIM_WITHIN;
     loop {
-        let others = others(state).await?;
+        let others = others(cluster).await;
         let Some(why) = refusal(&others) else {
             return Ok(());
         };
@@ -167,20 +241,19 @@ async fn check(state: &state::State) -> Result<(), ApiError> {
             *service == Service::Ready || (*service == Service::Claiming && member.id > this)
         });
         if !will_be_ready || Instant::now() >= deadline {
-            return Err(ApiError::new(StatusCode::CONFLICT, why));
+            return Err(why);
         }
         tokio::time::sleep(CLAIM_POLL).await;
     }
 }
 
 /// Queries all other members. That includes those recorded as down, because this node may not have learned of their return yet.
-async fn others(state: &state::State) -> Result<Vec<(MemberStatus, Service)>, ApiError> {
-    let cluster = state.formed_cluster()?;
+async fn others(cluster: &Cluster) -> Vec<(MemberStatus, Service)> {
     let members = cluster.status().members.into_iter();
     let asked = members
         .filter(|member| !member.this)
         .map(|member| async move {
-            let node = NodeId(u64::from_str_radix(&member.id, 16).unwrap_or_default());
+            let node = nodes::id_of(&member).unwrap_or(NodeId(0));
             let service = match peer_query::one(cluster, node, &DrainQuery {}).await {
                 Ok(service) => service,
                 // Release 0.2.0 reports a drain only in its ping replies.
@@ -191,7 +264,7 @@ async fn others(state: &state::State) -> Result<Vec<(MemberStatus, Service)>, Ap
             };
             (member, service)
         });
-    Ok(futures::future::join_all(asked).await)
+    futures::future::join_all(asked).await
 }
 
 fn refusal(others: &[(MemberStatus, Service)]) -> Option<String> {

@@ -157,24 +157,7 @@ async fn remove(
     Path(id): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     let cluster = state.cluster()?;
-    let members = cluster.status().members;
-    let mut matching = members
-        .iter()
-        .filter(|member| member.id == id || member.name == id);
-    let member = match (matching.next(), matching.next()) {
-        (Some(member), None) => member,
-        (None, _) => {
-            return Err(ApiError::not_found(format!(
-                "the cluster has no node \"{id}\""
-            )));
-        }
-        (Some(_), Some(_)) => {
-            return Err(ApiError::new(
-                StatusCode::CONFLICT,
-                format!("several nodes are called \"{id}\"; use the id"),
-            ));
-        }
-    };
+    let member = find(cluster, &id)?;
     if member.state != "down" {
         let what = format!(
             "node {} is {}: only a node that is down can be removed. Stop it, and wait 10 seconds. If it is still shown like this after that, the cluster has no \
@@ -183,12 +166,32 @@ async fn remove(
         );
         return Err(ApiError::new(StatusCode::CONFLICT, what));
     }
-    let id = u64::from_str_radix(&member.id, 16).map_err(|_| {
+    cluster.remove_member(id_of(&member)?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// The member with this id, or with this name if that is unique.
+pub(super) fn find(cluster: &Cluster, id: &str) -> Result<MemberStatus, ApiError> {
+    let members = cluster.status().members.into_iter();
+    let mut matching = members.filter(|member| member.id == id || member.name == id);
+    match (matching.next(), matching.next()) {
+        (Some(member), None) => Ok(member),
+        (None, _) => Err(ApiError::not_found(format!(
+            "the cluster has no node \"{id}\""
+        ))),
+        (Some(_), Some(_)) => Err(ApiError::new(
+            StatusCode::CONFLICT,
+            format!("several nodes are called \"{id}\"; use the id"),
+        )),
+    }
+}
+
+pub(super) fn id_of(member: &MemberStatus) -> Result<NodeId, ApiError> {
+    let id = u64::from_str_radix(&member.id, 16).map(NodeId);
+    id.map_err(|_| {
         ApiError::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "the node's id is not a number",
         )
-    })?;
-    cluster.remove_member(NodeId(id)).await?;
-    Ok(StatusCode::NO_CONTENT)
+    })
 }
