@@ -72,6 +72,7 @@ fn describe() {
     describe_access();
     describe_sessions();
     describe_messages();
+    describe_push();
 }
 
 fn count(name: &'static str, description: &'static str) {
@@ -139,6 +140,21 @@ fn describe_sessions() {
     count(
         "magpie_routes_refused_total",
         "Topic filters of this node that were refused because the cluster's routing table is full.",
+    );
+}
+
+fn describe_push() {
+    count(
+        "magpie_push_events_total",
+        "Push events published for the partitions that this node leads.",
+    );
+    count(
+        "magpie_push_notifications_total",
+        "Clients named in those push events, counted once per event.",
+    );
+    describe_gauge!(
+        "magpie_push_lag_seconds",
+        "Age of the oldest message whose push events are being composed, in a partition that this node leads; 0 between rounds."
     );
 }
 

@@ -3,6 +3,7 @@
 //! The caller builds a [`Config`] and passes it to [`Cluster::start`](crate::Cluster::start). This module does not parse the configuration
 //! file, flags or environment variables.
 
+mod push;
 pub(crate) mod timing;
 
 use std::collections::BTreeSet;
@@ -85,6 +86,14 @@ pub struct Config {
     pub retained_bytes_max: u64,
     /// Whether session events are published as messages. Default false.
     pub events: bool,
+    /// Topic Filters whose messages cause push events. Default none.
+    pub push_filters: Vec<String>,
+    /// The least time between two push events for one client and topic. Default 5 s.
+    pub push_interval: Duration,
+    /// The time that a client has to acknowledge a message before a push event names it. Default 3 s.
+    pub push_delay: Duration,
+    /// Push events include up to this many bytes of the payload. Default zero.
+    pub push_payload_bytes: usize,
     /// The limit on remembered idempotency keys in the cluster, divided evenly among the partitions. Default 4,000,000.
     pub keys_max: u64,
     /// The limit on bytes in a partition's outbox. While it is full, Will Messages and session ends are delayed. At least 64 KiB. Default
@@ -168,6 +177,10 @@ impl Default for Config {
             retained_bytes_max: 1 << 30,
             keys_max: 4_000_000,
             events: false,
+            push_filters: Vec::new(),
+            push_interval: Duration::from_secs(5),
+            push_delay: Duration::from_secs(3),
+            push_payload_bytes: 0,
             session_bytes_max: 256 << 20,
             share_window: 256,
             queue_bytes: 16 << 20,
@@ -262,6 +275,7 @@ impl Config {
         {
             problem(error.key, &error.problem);
         }
+        push::check(self, &mut problem);
         if self.share_window == 0 {
             problem("share_window", "must be at least 1");
         }

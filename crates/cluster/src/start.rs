@@ -40,8 +40,8 @@ use crate::services::operators::serve_operators;
 use crate::services::partitions::PartitionService;
 use crate::services::sessions::SessionService;
 use crate::sessions::outbox::{self, OutboxParts, OutboxProgress};
-use crate::sessions::queued_events;
 use crate::sessions::takeover::{Takeover, TakeoverParts};
+use crate::sessions::{push, queued_events};
 use crate::share::{self, ShareParts};
 use crate::status::fatal_switch::FatalSwitch;
 use crate::stream::{Stream, StreamParts};
@@ -477,6 +477,8 @@ async fn run(
             }
             magpie_task::spawn(share::run(parts.shares(known.partitions)));
             magpie_task::spawn(queued_events::run(parts.shares(known.partitions)));
+            let config = Arc::clone(&parts.config);
+            magpie_task::spawn(push::run(parts.shares(known.partitions), config));
             // Cannot fail: this is the only place that sets it.
             let _ = cluster
                 .inner

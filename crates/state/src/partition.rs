@@ -18,6 +18,7 @@ mod kept;
 mod keys;
 mod limits;
 mod outbox;
+mod push;
 mod received;
 mod retained;
 mod sessions;
@@ -37,8 +38,9 @@ pub use command::{Deal, GroupDeals, OrderedDeals, PartitionCommand, TopicDeals};
 pub use digest::Digest;
 pub use limits::PartitionLimits;
 pub use outbox::OutboxBatch;
+pub use push::{OpenRound, PushCursor, PushStep};
 pub use retained::Retained;
-pub use sessions::{Awaited, Loss, TICK_MS_MAX};
+pub use sessions::{Awaited, Loss, NewestMessage, Recipient, TICK_MS_MAX};
 pub use share_groups::{Dealt, ShareGroup, ShareMember, ShareMemberId};
 pub use skipped::Skip;
 pub use stored_session::{SessionSummary, StoredSession};
@@ -61,6 +63,7 @@ pub struct PartitionState {
     received: received::Received,
     keys: keys::Keys,
     events: events::Events,
+    push_cursor: Option<PushCursor>,
     fences: fences::Fences,
     share_groups: share_groups::ShareGroups,
     skipped: skipped::Skipped,
@@ -93,6 +96,7 @@ mod table {
     /// The row without a client id records whether events are enabled.
     pub(super) const EVENTS: u8 = b'e';
     pub(super) const WAITING: u8 = b'w';
+    pub(super) const PUSH_CURSOR: u8 = b'P';
     pub(super) const FENCE: u8 = b'f';
     pub(super) const SHARE_GROUP: u8 = b'g';
     pub(super) const SKIPPED: u8 = b'k';
@@ -444,6 +448,7 @@ impl StateMachine for PartitionState {
                 }
             }
             PartitionCommand::Tell => self.tell(),
+            PartitionCommand::Push(step) => self.push(*step),
             PartitionCommand::ExpireRetained { now_ms } => self.retained.expire(now_ms, changed),
             PartitionCommand::Compare { part, parts } => {
                 let value = self.digest_of(part, parts);
@@ -517,6 +522,7 @@ impl StateMachine for PartitionState {
             }
             table::EVENTS => self.events.load(key, value),
             table::WAITING => self.events.load_waiting(key, value),
+            table::PUSH_CURSOR => self.load_push_cursor(value),
             table::KEY => self.keys.load(key, value),
             table::KEY_CLOCK => self.keys.load_clock(value),
             table::FENCE => self.fences.load(key, value),
@@ -550,6 +556,7 @@ impl PartitionState {
             .chain(self.received.keys())
             .chain(self.keys.row_keys())
             .chain(self.events.keys())
+            .chain(self.push_cursor().map(|_| vec![table::PUSH_CURSOR]))
             .chain(self.configured.map(|_| vec![table::CONFIGURED]))
             .chain(self.limits_value().map(|_| vec![table::LIMITS]))
             .chain(self.version_value().map(|_| vec![table::VERSION]))
@@ -577,6 +584,7 @@ impl PartitionState {
             }
             table::EVENTS => self.events.value(key),
             table::WAITING => self.events.waiting_value(key),
+            table::PUSH_CURSOR => self.push_cursor_value(),
             table::KEY => self.keys.value(key),
             table::KEY_CLOCK => self.keys.clock_value(),
             table::FENCE => self.fences.value(key),

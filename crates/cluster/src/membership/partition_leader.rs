@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use magpie_raft::Metrics;
 use magpie_state::control::MemberState;
-use magpie_state::partition::{PartitionCommand, PartitionState};
+use magpie_state::partition::{PartitionCommand, PartitionState, PushStep};
 use magpie_state::{NodeId, NodeLife, PartitionId, Record, Version};
 use tokio::time::Instant;
 
@@ -94,6 +94,7 @@ impl Membership {
         self.configure(partition, group).await;
         self.limit(group).await;
         self.publish_events(group).await;
+        self.remove_push_cursor(group).await;
         self.end_streams(group, term).await;
         self.compare(group, &mut term.compared).await;
         let placed = self.state(|state| state.placement().get(&partition).cloned());
@@ -150,6 +151,21 @@ impl Membership {
         };
         // The next round retries on failure.
         let _ = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode())).await;
+    }
+
+    /// Removes the cursor of push events once no filter is listed. Otherwise a later filter would cause events for all messages since.
+    async fn remove_push_cursor(&self, group: &Partition) {
+        if self.inner.config.push_filters.is_empty()
+            && let Some(cursor) = group.with_state(|state| state.push_cursor().cloned())
+        {
+            let command = PartitionCommand::Push(Box::new(PushStep {
+                from: Some(cursor),
+                to: None,
+                events: Vec::new(),
+            }));
+            // The next round retries on failure.
+            let _ = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode())).await;
+        }
     }
 
     /// Makes one change towards the members that the placement names. Returns true if the group already matches.

@@ -105,6 +105,13 @@ impl proto::partitions_server::Partitions for PartitionService {
         self.answer(request).await
     }
 
+    async fn recipients(
+        &self,
+        request: Request<proto::RecipientsRequest>,
+    ) -> Result<Response<proto::RecipientsReply>, Status> {
+        self.answer(request).await
+    }
+
     async fn dealt(
         &self,
         request: Request<proto::DealtRequest>,

@@ -37,4 +37,5 @@ questions! {
     WeighRequest -> WeighReply: weigh, crate::backlog::session_size::serve;
     SubscribedRequest -> SubscribedReply: subscribed, crate::share::serve_subscribed;
     AwaitRequest -> AwaitReply: r#await, crate::sessions::queued_events::serve;
+    RecipientsRequest -> RecipientsReply: recipients, crate::sessions::push::recipients::serve;
 }

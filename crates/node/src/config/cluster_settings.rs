@@ -62,6 +62,19 @@ pub(crate) struct ClusterSettings {
     /// Whether client events, such as connects and disconnects, are published under `$events/`. A subscriber needs an ACL rule that allows reading
     /// them.
     pub(crate) events: bool,
+    /// Up to 64 topic filters whose QoS 1 and 2 messages cause push events on `$events/push/N`. An event names the offline or unresponsive clients
+    /// that have not acknowledged a topic's newest message. This does not need `events`.
+    #[serde(deserialize_with = "magpie_config::list")]
+    pub(crate) push_filters: Vec<String>,
+    /// Minimum time between two push events for one client and topic, 1s to 1h. The messages in between are reported together.
+    #[serde(with = "humantime_serde")]
+    pub(crate) push_interval: Duration,
+    /// How long a client has to acknowledge a message before a push event names it, up to 1m. A lower value notifies offline clients sooner, and
+    /// names more clients on slow networks.
+    #[serde(with = "humantime_serde")]
+    pub(crate) push_delay: Duration,
+    /// How much of the start of a payload a push event includes, up to 4KiB. Every reader of `$events/push/N` sees it.
+    pub(crate) push_payload_bytes: ByteSize,
     /// Maximum number of idempotency keys (`magpie-key`) in the cluster; each partition stores its share, at about 40 bytes per key. A key detects
     /// retries for ten minutes and is stored for up to 20, so the default allows about 3,000 messages with keys per second, spread over many topics.
     /// At the limit, a message with a new key is refused with 0x97. `magpie_message_keys` shows the current number.
@@ -121,6 +134,10 @@ impl Default for ClusterSettings {
             retained_max: config.retained_max,
             retained_bytes_max: ByteSize::b(config.retained_bytes_max),
             events: config.events,
+            push_filters: config.push_filters,
+            push_interval: config.push_interval,
+            push_delay: config.push_delay,
+            push_payload_bytes: ByteSize::b(config.push_payload_bytes as u64),
             keys_max: config.keys_max,
             outbox_bytes_max: ByteSize::b(config.outbox_bytes_max),
             session_bytes_max: ByteSize::b(config.session_bytes_max),
@@ -148,6 +165,11 @@ impl ClusterSettings {
         config.retained_max = self.retained_max;
         config.retained_bytes_max = self.retained_bytes_max.as_u64();
         config.events = self.events;
+        config.push_filters.clone_from(&self.push_filters);
+        config.push_interval = self.push_interval;
+        config.push_delay = self.push_delay;
+        config.push_payload_bytes =
+            usize::try_from(self.push_payload_bytes.as_u64()).unwrap_or(usize::MAX);
         config.keys_max = self.keys_max;
         config.outbox_bytes_max = self.outbox_bytes_max.as_u64();
         config.session_bytes_max = self.session_bytes_max.as_u64();

@@ -41,6 +41,7 @@ const PUBLIC_KEYS: &[&str] = &[
     "auth.jwt_subscriptions_claim",
     "auth.jwt_superuser_claim",
     "auth.jwt_username_claim",
+    "cluster.push_filters",
     "cluster.retention",
     "cluster_advertise",
     "direct_filters",

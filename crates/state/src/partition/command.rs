@@ -5,6 +5,7 @@ use magpie_codec::{QoS, TopicName};
 
 use super::append::Append;
 use super::limits::PartitionLimits;
+use super::push::PushStep;
 use super::sessions::{Awaited, Loss};
 use crate::record::{put_lost_topics, read_lost_topics, read_membership, read_position};
 use crate::wire::{
@@ -120,6 +121,8 @@ pub enum PartitionCommand {
     },
     /// It is time to tell what has [happened](super::PartitionState::has_untold_events). Since version 2.
     Tell,
+    /// Publishes push events, and moves their [cursor](super::PartitionState::push_cursor). Since version 4.
+    Push(Box<PushStep>),
     /// Replicas are compared: each makes a [digest](super::PartitionState::digest) of the rows that fall into one part of so many. Since version 3.
     Compare {
         /// Which part, counted from 0.
@@ -211,6 +214,7 @@ const AWAIT: u8 = 26;
 const COMPARE: u8 = 27;
 const DEAL_IN_ORDER: u8 = 28;
 const EXPIRE_RETAINED: u8 = 29;
+const PUSH: u8 = 40;
 
 impl PartitionCommand {
     /// The version that brought this command.
@@ -222,7 +226,7 @@ impl PartitionCommand {
             Self::MakeEvents { .. } | Self::Tell | Self::Await { .. } => Version::SECOND,
             Self::Limit(limits) if limits.keys_max < u64::MAX => Version::SECOND,
             Self::Compare { .. } | Self::DealInOrder { .. } => Version::THIRD,
-            Self::ExpireRetained { .. } => Version::FOURTH,
+            Self::ExpireRetained { .. } | Self::Push(_) => Version::FOURTH,
             _ => Version::FIRST,
         }
     }
@@ -313,6 +317,10 @@ impl PartitionCommand {
                 out.put_u8(u8::from(*is_on));
             }
             Self::Tell => out.put_u8(TELL),
+            Self::Push(step) => {
+                out.put_u8(PUSH);
+                step.encode(&mut out);
+            }
             Self::ExpireRetained { now_ms } => {
                 out.put_u8(EXPIRE_RETAINED);
                 out.put_u64_le(*now_ms);
@@ -408,6 +416,7 @@ impl PartitionCommand {
                 is_on: read_bool(buf, "events")?,
             },
             TELL => Self::Tell,
+            PUSH => Self::Push(Box::new(PushStep::decode(buf)?)),
             EXPIRE_RETAINED => Self::ExpireRetained {
                 now_ms: read_u64(buf, "wall clock")?,
             },

@@ -248,8 +248,9 @@ impl PartitionState {
         has_some && self.has_room_for_events()
     }
 
-    /// The other half is for wills and ends of Sessions, which others wait for.
-    const fn has_room_for_events(&self) -> bool {
+    /// Whether events may enter the outbox. Its other half is reserved for wills and session ends, which clients wait for.
+    #[must_use]
+    pub const fn has_room_for_events(&self) -> bool {
         self.outbox.bytes() < self.limits.outbox_bytes_max / 2
     }
 
@@ -273,14 +274,19 @@ impl PartitionState {
         let waiting = self.events.take_waiting(&mut self.changed);
         let presence = presence.into_iter().map(|it| ("presence", it));
         for (kind, payload) in presence.chain(waiting.into_iter().map(|it| ("waiting", it))) {
-            let mut record = BytesMut::new();
-            Record::Publish(message(kind, partition, payload)).encode(&mut record);
-            self.send(&record);
+            self.send_event(kind, partition, payload.into());
         }
+    }
+
+    /// Puts a message for `$events/KIND/PARTITION` into the outbox.
+    pub(super) fn send_event(&mut self, kind: &str, partition: PartitionId, payload: Bytes) {
+        let mut record = BytesMut::new();
+        Record::Publish(message(kind, partition, payload)).encode(&mut record);
+        self.send(&record);
     }
 }
 
-fn message(kind: &str, partition: PartitionId, payload: String) -> Publish {
+fn message(kind: &str, partition: PartitionId, payload: Bytes) -> Publish {
     let topic = TopicName::try_from(format!("$events/{kind}/{partition}"));
     Publish {
         client: ClientId(Text::from_static("")),
@@ -295,7 +301,7 @@ fn message(kind: &str, partition: PartitionId, payload: String) -> Publish {
         owner: None,
         message: Arc::new(Message {
             topic: topic.expect("no wildcard in it"),
-            payload: Bytes::from(payload),
+            payload,
             properties: None,
             stamp: None,
             sender: None,

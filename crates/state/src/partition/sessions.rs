@@ -19,6 +19,7 @@ mod lifecycle;
 mod losses;
 mod owners;
 mod progress;
+mod recipients;
 mod row;
 mod session;
 mod subscriptions;
@@ -33,6 +34,7 @@ use magpie_codec::{Text, TopicName};
 pub use announced::Awaited;
 pub(super) use lifecycle::{Ending, NewConnection, Unattached};
 pub use losses::Loss;
+pub use recipients::{NewestMessage, Recipient};
 pub use timers::TICK_MS_MAX;
 
 use self::session::Session;

@@ -10,6 +10,7 @@ mod keys;
 mod lifecycle;
 mod limits;
 mod model;
+mod push;
 mod received;
 mod refused;
 mod retained;

@@ -1,6 +1,7 @@
 //! What version 4 has added.
 
 use super::*;
+use crate::partition::{OpenRound, PushCursor, PushStep};
 
 /// As [`FIRST`], followed by the rows that have a new layout.
 const FOURTH: &str = include_str!("../4.txt");
@@ -62,7 +63,20 @@ fn commands() -> Vec<PartitionCommand> {
     let expire = PartitionCommand::ExpireRetained {
         now_ms: 1_700_000_000_123,
     };
-    batches.into_iter().chain([expire]).collect()
+    let cursor = |round| PushCursor {
+        after: PLACE.1,
+        round,
+    };
+    let push = PartitionCommand::Push(Box::new(PushStep {
+        from: Some(cursor(None)),
+        to: Some(cursor(Some(OpenRound {
+            upto: Position(0xa_ffff),
+            topic: TopicName::from_static("chat/g/42"),
+            client: phone(),
+        }))),
+        events: vec![Bytes::from_static(b"{}")],
+    }));
+    batches.into_iter().chain([expire, push]).collect()
 }
 
 /// A state with an unreleased QoS 2 message, an attached Session with a changed subscription, and a member that has declined a message.

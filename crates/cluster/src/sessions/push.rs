@@ -1,0 +1,238 @@
+//! Publishes push events: the clients that have not acknowledged the newest message of a topic. Runs on the leader of the topic's partition.
+//!
+//! ```text
+//!   topic index ──► newest message and count ──► each session partition lists ──► ACL ──► Push: cursor + outbox ──► $events/push/N
+//!   (cursor, upto]   of each topic (round.rs)     its recipients (recipients.rs)           (event.rs)
+//! ```
+//!
+//! A round covers the messages that are older than `push_delay`, and begins `push_interval` after the previous one has ended. It names a
+//! client at most once per topic. A large round takes several commands, and the next leader resumes it from the replicated cursor.
+//!
+//! The cursor does not hold back the log. Rounds read the topic index, which keeps a trimmed message for as long as a session has not
+//! acknowledged it, and no other message causes an event.
+
+mod event;
+mod pace;
+pub(crate) mod recipients;
+mod round;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use magpie_codec::{Text, TopicFilter};
+use magpie_failpoint::wall_ms;
+use magpie_state::partition::{OpenRound, PartitionCommand, PartitionState, PushCursor, PushStep};
+use magpie_state::{ClientId, PartitionId, Position, Version};
+use tokio::time::Instant;
+
+use crate::Config;
+use crate::partitions::leader_gauges::LeaderGauges;
+use crate::partitions::replica_task::{Partition, propose};
+use crate::share::ShareParts;
+use pace::Pace;
+use recipients::Place;
+use round::{Round, Summary};
+
+/// The interval between checks for a due round, and between retries.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// A command ends with the event that reaches this size, or a quarter of the outbox.
+const STEP_BYTES_MAX: u64 = 512 << 10;
+/// A round waits for progress reports for `down_after` plus this time, which lets the partitions end a dead node's connections.
+const PROGRESS_SLACK: Duration = Duration::from_secs(10);
+/// A new cluster has its data format by then.
+const FORMAT_KNOWN_AFTER: Duration = Duration::from_secs(10);
+
+/// Publishes the push events of the partitions that this node leads, until the node stops.
+pub(crate) async fn run(parts: ShareParts, config: Arc<Config>) {
+    let filters = config.push_filters.iter();
+    let filters: Vec<_> = filters
+        .filter_map(|it| TopicFilter::try_from(it.as_str()).ok())
+        .collect();
+    if filters.is_empty() {
+        return;
+    }
+    let push = Arc::new(Push {
+        parts,
+        config,
+        filters,
+    });
+    let ShareParts { groups, stop, .. } = &push.parts;
+    let tend = |partition, group| tend(Arc::clone(&push), partition, group);
+    let warning = stop.run_until_cancelled(push.warn_of_old_format());
+    tokio::join!(groups.tend(stop, tend), warning);
+}
+
+/// The settings and handles that all partitions share.
+struct Push {
+    parts: ShareParts,
+    config: Arc<Config>,
+    filters: Vec<TopicFilter>,
+}
+
+impl Push {
+    fn is_allowed(&self) -> bool {
+        self.parts.membership.allows(Version::FOURTH)
+    }
+
+    async fn warn_of_old_format(&self) {
+        tokio::time::sleep(FORMAT_KNOWN_AFTER).await;
+        if !self.is_allowed() {
+            tracing::warn!(
+                "cluster.push_filters has no effect before data format 4: upgrade all nodes, then run `magpie ctl upgrade`"
+            );
+        }
+    }
+}
+
+async fn tend(push: Arc<Push>, partition: PartitionId, group: Partition) {
+    let (interval, delay) = (push.config.push_interval, push.config.push_delay);
+    let mut pace = Pace::new(interval, delay, Instant::now());
+    let mut leader = None;
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let cursor = group.with_state(|state| state.push_cursor().cloned());
+        pace.observe(cursor.as_ref(), group.applied(), Instant::now());
+        if !group.is_leader() || !push.is_allowed() {
+            leader = None;
+            continue;
+        }
+        let leader = leader.get_or_insert_with(|| Leader {
+            push: &push,
+            partition,
+            group: &group,
+            searched: Position::START,
+            lag: LeaderGauges::new(partition, &["magpie_push_lag_seconds"]),
+        });
+        // After a failure, the next attempt or the next leader continues from the cursor.
+        let _ = leader.advance(cursor, &mut pace).await;
+    }
+}
+
+/// The push events of one partition, while this node leads it.
+struct Leader<'a> {
+    push: &'a Push,
+    partition: PartitionId,
+    group: &'a Partition,
+    /// No message between the cursor and this position matches a filter.
+    searched: Position,
+    lag: LeaderGauges,
+}
+
+impl Leader<'_> {
+    /// Runs a round if one is open or due.
+    async fn advance(&mut self, cursor: Option<PushCursor>, pace: &mut Pace) -> Option<()> {
+        let trimmed = Position::end_of(self.group.with_state(PartitionState::trimmed));
+        let Some(cursor) = cursor else {
+            // Messages that were queued long before push events were switched on cause none.
+            return self.skip(None, trimmed, pace).await;
+        };
+        let after = cursor.after.max(self.searched);
+        let upto = match &cursor.round {
+            Some(open) => open.upto,
+            None => pace.due(Instant::now())?.max(after),
+        };
+        let index = self.push.parts.groups.index(self.partition)?;
+        let mut round = Round::new(self.push.config.push_payload_bytes, cursor.round.is_some());
+        let upto = round.read(&index, &self.push.filters, after, upto).await?;
+        if round.is_empty() && cursor.round.is_none() {
+            self.searched = upto;
+            self.lag.set([0]);
+            // Keep the cursor recent, or a filter that is added later would cause events for old messages.
+            return match cursor.after < trimmed {
+                true => self.skip(Some(cursor), upto, pace).await,
+                false => Some(()),
+            };
+        }
+        let published = self.publish(cursor, upto, round).await;
+        pace.restart(Instant::now());
+        published
+    }
+
+    /// Moves the cursor without events, so the interval does not restart.
+    async fn skip(&self, from: Option<PushCursor>, after: Position, pace: &mut Pace) -> Option<()> {
+        let to = PushCursor { after, round: None };
+        self.commit(from, &to, Vec::new()).await?;
+        pace.ignore(to);
+        Some(())
+    }
+
+    /// Publishes the remaining events of the round that ends at `upto`.
+    async fn publish(&self, mut cursor: PushCursor, upto: Position, round: Round) -> Option<()> {
+        let Push { parts, config, .. } = self.push;
+        let oldest_ms = round.oldest_ms();
+        let (summaries, mut after) = round.remaining(cursor.round.as_ref());
+        let mut rest: &[Summary] = &summaries;
+        let wait_until = Instant::now() + config.down_after + PROGRESS_SLACK;
+        let bytes_max = STEP_BYTES_MAX.min(config.outbox_bytes_max / 4) as usize;
+        loop {
+            self.lag.set([wall_ms().saturating_sub(oldest_ms) / 1000]);
+            let (is_current, has_room) = self.group.with_state(|state| {
+                let is_current = state.push_cursor() == Some(&cursor);
+                (is_current, state.has_room_for_events())
+            });
+            if !is_current || !self.group.is_leader() {
+                return None;
+            }
+            let may_wait = Instant::now() < wait_until;
+            let page = match has_room {
+                true => recipients::ask(parts, self.partition, rest, &after, may_wait).await,
+                false => None,
+            };
+            let Some(mut page) = page else {
+                tokio::time::sleep(LOOK_EVERY).await;
+                continue;
+            };
+            let policy = Arc::clone(&parts.membership.policy().borrow());
+            page.retain_permitted(&policy, wall_ms());
+            let mark = parts.membership.mark();
+            let events = event::compose(self.partition, mark, rest, page, bytes_max);
+            let Place { message, client } = events.next;
+            (rest, after) = (&rest[message..], client);
+            let to = match rest.first() {
+                None => PushCursor {
+                    after: upto,
+                    round: None,
+                },
+                Some(_) if events.payloads.is_empty() => continue,
+                Some(next) => PushCursor {
+                    after: cursor.after,
+                    round: Some(OpenRound {
+                        upto,
+                        topic: next.newest.topic.clone(),
+                        client: ClientId(Text::try_from(after.as_str()).ok()?),
+                    }),
+                },
+            };
+            let count = events.payloads.len() as u64;
+            self.commit(Some(cursor), &to, events.payloads).await?;
+            metrics::counter!("magpie_push_events_total").increment(count);
+            metrics::counter!("magpie_push_notifications_total").increment(events.clients);
+            if rest.is_empty() {
+                self.lag.set([0]);
+                return Some(());
+            }
+            cursor = to;
+        }
+    }
+
+    /// Returns `None` unless the cursor has moved to `to`.
+    async fn commit(
+        &self,
+        from: Option<PushCursor>,
+        to: &PushCursor,
+        events: Vec<Bytes>,
+    ) -> Option<()> {
+        let step = PushStep {
+            from,
+            to: Some(to.clone()),
+            events,
+        };
+        propose(self.group, &PartitionCommand::Push(Box::new(step))).await?;
+        let has_moved = self.group.with_state(|it| it.push_cursor() == Some(to));
+        has_moved.then_some(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,125 @@
+//! The JSON of push events.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use magpie_codec::{ClusterMark, MessageId};
+use magpie_state::PartitionId;
+use serde::Serialize;
+
+use super::recipients::{Page, Place};
+use super::round::Summary;
+
+/// An event ends with the client that brings its list to this size. Further clients get another event.
+const CLIENTS_BYTES: usize = 32 << 10;
+
+/// The events for one command.
+#[derive(Debug)]
+pub(super) struct Events {
+    pub(super) payloads: Vec<Bytes>,
+    /// The number of clients that they name.
+    pub(super) clients: u64,
+    /// The round continues here.
+    pub(super) next: Place,
+}
+
+#[derive(Serialize)]
+struct Event<'a> {
+    topic: &'a str,
+    id: String,
+    time_ms: u64,
+    sender: Option<&'a str>,
+    count: u64,
+    payload_bytes: usize,
+    #[serde(flatten)]
+    preview: Option<Preview<'a>>,
+    /// Maps client ids to user names.
+    clients: BTreeMap<&'a str, Option<&'a str>>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Preview<'a> {
+    Text {
+        payload: &'a str,
+        truncated: bool,
+    },
+    Binary {
+        payload_base64: String,
+        truncated: bool,
+    },
+}
+
+/// Turns a page of recipients of `summaries` into events. Stops after the event that reaches `bytes_max` in all.
+pub(super) fn compose(
+    partition: PartitionId,
+    mark: ClusterMark,
+    summaries: &[Summary],
+    page: Page,
+    bytes_max: usize,
+) -> Events {
+    let mut events = Events {
+        payloads: Vec::new(),
+        clients: 0,
+        next: page.next,
+    };
+    let (mut rest, mut bytes) = (&page.recipients[..], 0);
+    while let Some(first) = rest.first() {
+        let mut listed = 0;
+        let fitting = rest.iter().take_while(|it| {
+            let fits = it.message == first.message && listed < CLIENTS_BYTES;
+            listed += json(&(&it.client, &it.user)).len();
+            fits
+        });
+        let (named, others) = rest.split_at(fitting.count());
+        let summary = &summaries[first.message as usize];
+        let clients = named.iter().map(|it| (&*it.client, it.user.as_deref()));
+        let preview = summary.preview.as_deref();
+        let payload = json(&Event {
+            topic: summary.newest.topic.as_str(),
+            id: MessageId::new(partition.0, summary.newest.position.0, mark).to_string(),
+            time_ms: summary.published_ms,
+            sender: summary.sender.as_deref(),
+            count: summary.count,
+            payload_bytes: summary.payload_bytes,
+            preview: preview.map(|start| Preview::new(start, summary.payload_bytes)),
+            clients: clients.collect(),
+        });
+        bytes += payload.len();
+        events.payloads.push(payload.into());
+        events.clients += named.len() as u64;
+        rest = others;
+        if let Some(last) = named
+            .last()
+            .filter(|_| bytes >= bytes_max && !rest.is_empty())
+        {
+            events.next = Place::after(last);
+            break;
+        }
+    }
+    events
+}
+
+impl<'a> Preview<'a> {
+    /// The start of a payload is text if it is UTF-8, apart from a last character that the cut has split.
+    fn new(start: &'a [u8], payload_bytes: usize) -> Self {
+        let truncated = start.len() < payload_bytes;
+        let end = match std::str::from_utf8(start) {
+            Err(error) if truncated && error.error_len().is_none() => error.valid_up_to(),
+            _ => start.len(),
+        };
+        match std::str::from_utf8(&start[..end]) {
+            Ok(payload) => Self::Text { payload, truncated },
+            Err(_) => Self::Binary {
+                payload_base64: STANDARD.encode(start),
+                truncated,
+            },
+        }
+    }
+}
+
+fn json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("strings, numbers and maps with string keys")
+}

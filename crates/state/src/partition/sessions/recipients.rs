@@ -1,0 +1,126 @@
+//! Finds the sessions that have not acknowledged a topic's newest message, for push events. It changes no state.
+
+use std::collections::BTreeMap;
+
+use magpie_codec::{QoS, Text, TopicFilter, TopicName};
+
+use super::super::PartitionState;
+use super::session::{Session, Subscription};
+use super::{Sessions, cursors};
+use crate::{ClientId, PartitionId, Position, Stage};
+
+/// The newest message of a topic, within a range of its partition's log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewestMessage {
+    /// The Topic Name.
+    pub topic: TopicName,
+    /// The message's position in the topic's partition.
+    pub position: Position,
+    /// The client that published it.
+    pub publisher: ClientId,
+    /// The newest message of any other client, or [`Position::START`]. It counts for the publisher's No Local subscriptions.
+    pub by_others: Position,
+}
+
+/// A session that has not acknowledged a message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Recipient {
+    /// Client Identifier of the session.
+    pub client: ClientId,
+    /// The user who owns the session.
+    pub user: Option<Text>,
+    /// The subscriptions for which the message is queued.
+    pub filters: Vec<TopicFilter>,
+}
+
+impl PartitionState {
+    /// Lists up to `limit` sessions after the client id `after` that have not acknowledged a message of `partition`, ordered by client id.
+    #[must_use]
+    pub fn recipients(
+        &self,
+        partition: PartitionId,
+        newest: &NewestMessage,
+        after: &str,
+        limit: usize,
+    ) -> Vec<Recipient> {
+        let sessions = &self.sessions;
+        let mut found: BTreeMap<&str, (&Session, Vec<&Subscription>)> = BTreeMap::new();
+        let interest = &sessions.interest;
+        interest.for_each_match(&newest.topic, |filter, number| {
+            let session = sessions.table.at(number);
+            let client = &*session.client;
+            let last = found.last_key_value().filter(|_| found.len() >= limit);
+            if client <= after || last.is_some_and(|(last, _)| client > *last) {
+                return;
+            }
+            let Some(subscription) = session.subscription(filter) else {
+                return;
+            };
+            let position = match subscription.options.no_local && client == &*newest.publisher.0 {
+                true => newest.by_others,
+                false => newest.position,
+            };
+            if sessions.is_unacknowledged(session, subscription, partition, position) {
+                let (_, subscriptions) = found.entry(client).or_insert((session, Vec::new()));
+                subscriptions.push(subscription);
+                if found.len() > limit {
+                    found.pop_last();
+                }
+            }
+        });
+        let found = found.into_values();
+        found
+            .map(|(session, subscriptions)| Recipient {
+                client: session.client_id(),
+                user: session.owner(),
+                filters: subscriptions.iter().map(|it| it.topic_filter()).collect(),
+            })
+            .collect()
+    }
+
+    /// Whether a client may have acknowledged this message, and its node has not reported that far. The next report of that node settles it,
+    /// and so does the end of its incarnation.
+    #[must_use]
+    pub fn awaits_progress(
+        &self,
+        partition: PartitionId,
+        topic: &TopicName,
+        position: Position,
+    ) -> bool {
+        let sessions = &self.sessions;
+        let mut awaits = false;
+        sessions.interest.for_each_match(topic, |filter, number| {
+            let session = sessions.table.at(number);
+            if !awaits && session.attachment.as_ref().is_some_and(|it| it.is_joined) {
+                awaits = session
+                    .subscription(filter)
+                    .is_some_and(|it| sessions.is_unacknowledged(session, it, partition, position));
+            }
+        });
+        awaits
+    }
+}
+
+impl Sessions {
+    /// Whether the message at `position` is queued for this subscription, or was sent without a PUBACK or PUBREC in return.
+    fn is_unacknowledged(
+        &self,
+        session: &Session,
+        subscription: &Subscription,
+        partition: PartitionId,
+        position: Position,
+    ) -> bool {
+        let is_received = || {
+            session.inflight().iter().any(|it| {
+                (it.partition, it.position, it.stage) == (partition, position, Stage::Released)
+            })
+        };
+        let since = subscription.since(partition);
+        session.expiry_s > 0
+            && subscription.options.qos > QoS::AtMostOnce
+            && since.is_some_and(|since| position > since)
+            && position > self.floor(session, partition)
+            && !cursors::is_done(&session.cursors, partition, position)
+            && !is_received()
+    }
+}
