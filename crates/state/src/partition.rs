@@ -96,6 +96,7 @@ mod table {
     /// The row without a client id records whether events are enabled.
     pub(super) const EVENTS: u8 = b'e';
     pub(super) const WAITING: u8 = b'w';
+    pub(super) const COOLDOWN: u8 = b'Q';
     pub(super) const PUSH_CURSOR: u8 = b'P';
     pub(super) const FENCE: u8 = b'f';
     pub(super) const SHARE_GROUP: u8 = b'g';
@@ -522,6 +523,7 @@ impl StateMachine for PartitionState {
             }
             table::EVENTS => self.events.load(key, value),
             table::WAITING => self.events.load_waiting(key, value),
+            table::COOLDOWN => self.sessions.cooldowns.load(&key, value),
             table::PUSH_CURSOR => self.load_push_cursor(value),
             table::KEY => self.keys.load(key, value),
             table::KEY_CLOCK => self.keys.load_clock(value),
@@ -584,6 +586,7 @@ impl PartitionState {
             }
             table::EVENTS => self.events.value(key),
             table::WAITING => self.events.waiting_value(key),
+            table::COOLDOWN => self.sessions.cooldowns.value(key),
             table::PUSH_CURSOR => self.push_cursor_value(),
             table::KEY => self.keys.value(key),
             table::KEY_CLOCK => self.keys.clock_value(),

@@ -28,7 +28,8 @@ use crate::tail::{Entry, Read, Reader};
 const EVERY: Duration = Duration::from_secs(1);
 /// After this time, an unacknowledged message counts as queued even for a connected client.
 const LATE_AFTER: Duration = Duration::from_secs(5);
-/// A new leader starts this many entries back, because its predecessor may not have reported them.
+/// A new leader starts this many entries back, because its predecessor may not have reported them. It skips trimmed entries,
+/// because their old messages would wake clients a second time.
 const ENTRIES_BACK: u64 = 10_000;
 /// Maximum number of topics in a request, which bounds its size.
 const TOPICS_MAX: usize = 256;
@@ -66,6 +67,7 @@ type Topics = HashMap<TopicName, Position>;
 
 async fn report_while_enabled(parts: &ShareParts, partition: PartitionId, group: &Partition) {
     let from = group.applied().saturating_sub(ENTRIES_BACK);
+    let from = from.max(group.with_state(PartitionState::trimmed));
     let mut reader = Reader::new(group.clone(), parts.feeds.of(partition), from);
     // The rounds that await their second report, oldest first.
     let mut rounds: VecDeque<(Instant, Topics)> = VecDeque::new();
@@ -89,7 +91,7 @@ async fn report_while_enabled(parts: &ShareParts, partition: PartitionId, group:
         if let Some((_, topics)) = rounds.pop_front_if(is_late)
             && !report(parts, partition, &topics, true).await
         {
-            // A session partition did not respond. Retry these topics with the next round.
+            // A session partition did not respond, or lacks a progress report. Retry these topics with the next round.
             match rounds.front_mut() {
                 Some((_, next)) => merge(next, topics),
                 None => rounds.push_front((Instant::now(), topics)),
@@ -171,11 +173,13 @@ pub(crate) async fn serve(
         .filter(Partition::is_leader)
         .ok_or_else(|| Status::failed_precondition("this node does not lead that partition"))?;
     let late = request.late;
-    let mut messages = Vec::new();
+    let (mut messages, mut is_pending) = (Vec::new(), false);
     for (topic, position) in request.topics.into_iter().zip(request.positions) {
         let topic =
             TopicName::try_from(topic).map_err(|_| Status::invalid_argument("not a topic name"))?;
         let position = Position(position);
+        is_pending = is_pending
+            || late && group.with_state(|state| state.awaits_progress(partition, &topic, position));
         let awaited = Awaited { topic, position };
         // Release the state lock between topics: one with many sessions takes long.
         if group.with_state(|state: &PartitionState| state.awaits(partition, &awaited, late)) {
@@ -189,6 +193,10 @@ pub(crate) async fn serve(
     }
     if !messages.is_empty() {
         propose(&group, partition, late, messages).await?;
+    }
+    if is_pending {
+        // The clients of a dead node count as connected until it is declared down. The caller repeats the report until then.
+        return Err(Status::unavailable("a node has not reported its progress"));
     }
     Ok(proto::AwaitReply {})
 }

@@ -11,6 +11,7 @@
 
 mod announced;
 mod cohorts;
+mod cooldowns;
 mod cursors;
 mod deliveries;
 mod earlier;
@@ -53,6 +54,7 @@ pub(super) struct Sessions {
     table: table::Table,
     cohorts: cohorts::Cohorts,
     timers: timers::Timers,
+    pub(super) cooldowns: cooldowns::Cooldowns,
     interest: interest::Interest,
     /// Those with something in flight.
     inflight: BTreeSet<u32>,
@@ -124,7 +126,7 @@ impl Sessions {
     }
 
     pub(super) fn has_timers(&self) -> bool {
-        !self.timers.is_empty()
+        !self.timers.is_empty() || !self.cooldowns.is_empty()
     }
 
     /// What the command came to, in the order in which it did.
@@ -333,7 +335,10 @@ impl Sessions {
     pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         let sessions = self.table.iter().map(|(_, session)| key(&session.client));
         let clock = (self.timers.now_ms() > 0).then(|| vec![tables::CLOCK]);
-        sessions.chain(self.cohorts.keys()).chain(clock)
+        sessions
+            .chain(self.cohorts.keys())
+            .chain(self.cooldowns.keys())
+            .chain(clock)
     }
 
     pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {

@@ -1,11 +1,14 @@
-//! For whom a message has begun to wait: told once, until the client has everything again, or another connection of it is gone.
+//! Decides which clients a `waiting` event names. A client is named once, and again after it has caught up or disconnected, or for a later
+//! message after its [cooldown](super::cooldowns).
 
 use magpie_codec::TopicName;
 
 use super::super::Changed;
-use super::session::Attachment;
+use super::cooldowns::COOLDOWN_S;
+use super::lifecycle::DUE_PER_TICK_MAX;
+use super::session::{Attachment, Session};
 use super::{Effect, Sessions, cursors, key};
-use crate::{PartitionId, Position, Stage};
+use crate::{PartitionId, Position, Stage, Version};
 
 /// A message that may wait for somebody.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,7 +34,9 @@ impl Sessions {
             .for_each_match(&awaited.topic, |filter, number| {
                 let session = self.table.at(number);
                 let is_about_to = |it: &Attachment| !late || it.is_joined;
-                if session.is_announced || session.attachment.as_deref().is_some_and(is_about_to) {
+                if self.is_known(session, late)
+                    || session.attachment.as_deref().is_some_and(is_about_to)
+                {
                     return;
                 }
                 let subscription = session.subscription(filter);
@@ -46,9 +51,24 @@ impl Sessions {
         found
     }
 
+    /// Whether one more message changes nothing for a session that an event has named. A `late` report repeats an earlier one, so it
+    /// brings no new message.
+    fn is_known(&self, session: &Session, late: bool) -> bool {
+        let is_covered = || {
+            let cooldown = self.cooldowns.get(&session.client);
+            cooldown.is_some_and(|it| late || it.has_more)
+        };
+        session.is_announced && (self.version < Version::FOURTH || is_covered())
+    }
+
     /// A connection is gone: the next message that waits for its client is told of again, and so is what the client was sent and has not
     /// acknowledged. `may_have_nothing`: the connection's node is lost, or its CONNECT was not accepted. A client that was woken is then woken again.
-    pub(in super::super) fn wait_anew(&mut self, number: u32, may_have_nothing: bool) {
+    pub(in super::super) fn wait_anew(
+        &mut self,
+        number: u32,
+        may_have_nothing: bool,
+        changed: &mut Changed,
+    ) {
         let makes_events = self.makes_events;
         let session = self.table.at_mut(number);
         let mut inflight = session.inflight().iter();
@@ -56,8 +76,7 @@ impl Sessions {
         let waits = waits || may_have_nothing && session.is_announced;
         session.is_announced = makes_events && waits && session.expiry_s > 0;
         if session.is_announced {
-            let (client, user) = (session.client_id(), session.owner());
-            self.cause(Effect::Waits { client, user });
+            self.name(number, changed);
         }
     }
 
@@ -70,16 +89,46 @@ impl Sessions {
         changed: &mut Changed,
     ) {
         for awaited in messages {
-            for number in self.unannounced(partition, awaited, late) {
-                let session = self.table.at_mut(number);
-                if std::mem::replace(&mut session.is_announced, true) {
-                    // By two filters.
-                    continue;
+            let mut numbers = self.unannounced(partition, awaited, late);
+            // Several filters of a session may match.
+            numbers.sort_unstable();
+            numbers.dedup();
+            for number in numbers {
+                let session = self.table.at(number);
+                if session.is_announced && self.cooldowns.get(&session.client).is_some() {
+                    self.cooldowns.note_message(&session.client, changed);
+                } else {
+                    self.name(number, changed);
                 }
-                changed.insert(key(&session.client));
-                let (client, user) = (session.client_id(), session.owner());
-                self.cause(Effect::Waits { client, user });
             }
         }
+    }
+
+    /// Ends the cooldowns that are due, and names the clients that have stayed offline while more messages arrived.
+    pub(super) fn end_cooldowns(&mut self, changed: &mut Changed) {
+        for _ in 0..DUE_PER_TICK_MAX {
+            let Some((client, cooldown)) = self.cooldowns.pop(self.timers.now_ms(), changed) else {
+                break;
+            };
+            if let Some(number) = self.table.find(&client).filter(|_| cooldown.has_more) {
+                let session = self.table.at(number);
+                if session.is_announced && session.attachment.is_none() {
+                    self.name(number, changed);
+                }
+            }
+        }
+    }
+
+    /// Names a session's client in the next `waiting` event.
+    fn name(&mut self, number: u32, changed: &mut Changed) {
+        let session = self.table.at_mut(number);
+        session.is_announced = true;
+        changed.insert(key(&session.client));
+        if self.version >= Version::FOURTH {
+            let ends_at = self.timers.after_s(COOLDOWN_S);
+            self.cooldowns.start(&session.client, ends_at, changed);
+        }
+        let (client, user) = (session.client_id(), session.owner());
+        self.cause(Effect::Waits { client, user });
     }
 }

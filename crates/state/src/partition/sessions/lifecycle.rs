@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The most Sessions that one tick is about: more wait for the next, so that none takes long. Replicas agree on it.
-const DUE_PER_TICK_MAX: usize = 4096;
+pub(super) const DUE_PER_TICK_MAX: usize = 4096;
 /// The most connections that one command ends. Replicas agree on it.
 const ENDED_AT_ONCE_MAX: usize = 4096;
 /// The most messages in flight of one Session.
@@ -272,6 +272,7 @@ impl Sessions {
     pub(in super::super) fn tick(&mut self, elapsed_ms: u32, changed: &mut Changed) {
         self.timers.advance(elapsed_ms);
         changed.insert(vec![tables::CLOCK]);
+        self.end_cooldowns(changed);
         let now = self.timers.now_ms();
         for _ in 0..DUE_PER_TICK_MAX {
             if self.is_full() {
@@ -336,6 +337,7 @@ impl Sessions {
         self.wait_anew(
             number,
             happening == Happening::NodeLost || restored.is_some(),
+            changed,
         );
         let session = self.table.at_mut(number);
         if let Some(delayed) = delayed {

@@ -20,7 +20,7 @@ pub(super) struct Session {
     pub(super) expiry_s: u32,
     /// It had an expiry once: something may be stored of it, here and in the partitions of topics.
     pub(super) is_durable: bool,
-    /// It is told that a message waits for it: not again before it has caught up, or its connection is gone. Since version 2.
+    /// A `waiting` event has named it, and it has neither caught up nor disconnected since. Since version 2.
     pub(super) is_announced: bool,
     pub(super) attachment: Option<Box<Attachment>>,
     /// When it ends, in milliseconds of the partition's clock, while nothing is attached.

@@ -296,3 +296,58 @@ fn a_woken_client_whose_connect_is_not_accepted_is_woken_again() {
     replica.send(A1, &[refused::unused(epoch)]);
     assert!(told(&mut replica).contains(&woken[0]));
 }
+
+/// A phone that is offline, and that an event has just named.
+fn with_a_woken_phone() -> Replica {
+    let mut replica = replica();
+    replica.apply(&PartitionCommand::Raise {
+        to: Version::FOURTH,
+    });
+    // Its session never expires, so only the cooldown needs the clock.
+    let epoch = replica.connect(A1, "phone", false, u32::MAX, None).epoch;
+    for filter in ["chat/#", "chat/+"] {
+        let chat = subscription(filter, QoS::AtLeastOnce, &[]);
+        replica.send(A1, &[subscribe("phone", epoch, chat)]);
+    }
+    replica.send(A1, &[detach("phone", epoch, true)]);
+    told(&mut replica);
+    assert_eq!(committed(&mut replica, Position(11), false), PHONE);
+    assert!(committed(&mut replica, Position(11), true).is_empty());
+    assert!(replica.state.has_timers());
+    replica
+}
+
+const PHONE: [&str; 1] = [r#"{"clients":{"phone":null}}"#];
+
+#[test]
+fn a_client_that_never_arrives_is_named_again_for_a_later_message() {
+    let mut replica = with_a_woken_phone();
+    replica.pass_s(31);
+    assert!(told(&mut replica).is_empty(), "no further message");
+    assert!(!replica.state.has_timers());
+    assert_eq!(committed(&mut replica, Position(12), false), PHONE);
+}
+
+#[test]
+fn messages_during_the_cooldown_cause_one_event_at_its_end() {
+    let mut replica = with_a_woken_phone();
+    for position in 12..42 {
+        assert!(committed(&mut replica, Position(position), false).is_empty());
+        replica.pass_s(1);
+    }
+    replica.pass_s(1);
+    assert_eq!(told(&mut replica), PHONE);
+    replica.pass_s(31);
+    assert!(told(&mut replica).is_empty());
+}
+
+#[test]
+fn a_client_that_connects_during_the_cooldown_is_not_named_at_its_end() {
+    let mut replica = with_a_woken_phone();
+    committed(&mut replica, Position(12), false);
+    let epoch = replica.connect(A1, "phone", false, 60, None).epoch;
+    replica.send(A1, &[detach("phone", epoch, true)]);
+    told(&mut replica);
+    replica.pass_s(31);
+    assert!(told(&mut replica).is_empty());
+}
