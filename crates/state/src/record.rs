@@ -92,6 +92,24 @@ pub enum Record {
         /// Session Expiry Interval, seconds.
         session_expiry_s: u32,
     },
+    /// A client that is connected to the sending node sent a packet. Follows an attach, or precedes a detach. Since version 4.
+    Seen {
+        /// Client Identifier of the session.
+        client: ClientId,
+        /// The node's wall clock, in Unix milliseconds.
+        at_ms: u64,
+    },
+    /// The sending node still has its connections. If it dies, this is when their clients were last seen. Follows a
+    /// [`Progress`](Self::Progress). Since version 4.
+    Alive {
+        /// The node's wall clock, in Unix milliseconds.
+        at_ms: u64,
+    },
+    /// The attach right before this record only deletes the session, so its event is `ended` and not `connected`. Since version 4.
+    Deleted {
+        /// Client Identifier of the session.
+        client: ClientId,
+    },
     /// Add subscriptions to a Session.
     Subscribe {
         /// Client Identifier of the session.
@@ -303,6 +321,9 @@ mod kind {
     pub(super) const BIND_COPIES: u8 = 26;
     pub(super) const PAUSE_SHARE: u8 = 27;
     pub(super) const RESUME_SHARE: u8 = 28;
+    pub(super) const SEEN: u8 = 40;
+    pub(super) const ALIVE: u8 = 41;
+    pub(super) const DELETED: u8 = 42;
 }
 
 impl Record {
@@ -327,6 +348,7 @@ impl Record {
             Self::Bind { bindings, .. } if bindings.iter().any(|it| it.copy != 0) => {
                 Version::FOURTH
             }
+            Self::Seen { .. } | Self::Alive { .. } | Self::Deleted { .. } => Version::FOURTH,
             Self::Unsubscribe { inflight, .. } if has_copies(inflight) => Version::FOURTH,
             Self::Detach {
                 last: Some(last), ..

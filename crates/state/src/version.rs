@@ -47,7 +47,7 @@ impl Version {
     /// A share group pauses a stalled member, and nodes redirect its direct messages.
     /// Messages carry their sender.
     /// The control state has API keys.
-    /// Partitions publish push events, and repeat `waiting` events after a cooldown.
+    /// Partitions publish push events, and repeat `waiting` events after a cooldown. A session stores when its client was last seen.
     pub const FOURTH: Self = Self(4);
 
     /// The newest that this binary reads and writes.

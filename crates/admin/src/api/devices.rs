@@ -69,7 +69,7 @@ pub struct Device {
     pub remote: Option<String>,
     /// When it connected, as Unix time in milliseconds.
     pub connected_at_ms: Option<u64>,
-    /// When its last packet arrived, as Unix time in milliseconds. A node remembers this for its last 100,000 disconnected clients, until it stops.
+    /// When its last packet arrived, as Unix time in milliseconds. If its node died, when that node last reported the connection.
     pub last_seen_ms: Option<u64>,
     /// The number of subscriptions.
     pub subscriptions: Option<usize>,
@@ -109,6 +109,8 @@ pub(crate) struct Session {
     node: Option<u64>,
     expiry_s: u32,
     subscriptions: usize,
+    #[serde(default)]
+    last_seen_ms: Option<u64>,
 }
 
 impl PeerQuery for UserSessionsQuery {
@@ -175,7 +177,9 @@ async fn list(
     peer_query::add_missing(&mut missing, owned.missing);
     let has_more = devices.len() > limit;
     let devices: Vec<Device> = devices.into_values().take(limit).collect();
-    let offline = devices.iter().filter(|device| !device.connected);
+    let offline = devices
+        .iter()
+        .filter(|it| !it.connected && it.last_seen_ms.is_none());
     let offline = offline.map(|device| device.client.clone()).collect();
     let counting = devices.into_iter().map(|device| device.counted(cluster));
     let counting = stream::iter(counting.collect::<Vec<_>>()).buffered(COUNTING);
@@ -204,6 +208,7 @@ impl Device {
             connected: node.is_some(),
             node,
             subscriptions: (session.expiry_s > 0).then_some(session.subscriptions),
+            last_seen_ms: session.last_seen_ms,
             is_persistent: session.expiry_s > 0,
             ..Self::default()
         }
@@ -238,7 +243,7 @@ impl Device {
     }
 }
 
-/// When these offline clients were seen last by any node. Those that no node remembers are left out.
+/// When any node last saw these offline clients, whose sessions predate data format 4. Those that no node remembers are left out.
 async fn last_seen(cluster: &Cluster, clients: Vec<String>) -> HashMap<String, u64> {
     let mut last = HashMap::new();
     if clients.is_empty() {
@@ -269,6 +274,7 @@ impl From<SessionSummary> for Session {
             node: session.attached.map(|(_, holder)| holder.node.0),
             expiry_s: session.session_expiry_s,
             subscriptions: session.subscriptions,
+            last_seen_ms: session.last_seen_ms,
         }
     }
 }

@@ -68,6 +68,8 @@ pub struct Session {
     pub incarnation: u64,
     /// The Session Expiry Interval in seconds. 0: the session ends with the connection; 4294967295: it never expires.
     pub expiry_s: u32,
+    /// When the client was last seen, as Unix time in milliseconds; null if that is unknown. For a connected client, it is up to 10 s ago.
+    pub last_seen_ms: Option<u64>,
     /// The number of subscriptions.
     pub subscriptions: usize,
 }
@@ -86,6 +88,8 @@ pub struct SessionDetails {
     pub incarnation: u64,
     /// The Session Expiry Interval in seconds. 0: the session ends with the connection; 4294967295: it never expires.
     pub expiry_s: u32,
+    /// When the client was last seen, as Unix time in milliseconds; null if that is unknown. It is about now for a connected client.
+    pub last_seen_ms: Option<u64>,
     /// The stored subscriptions.
     pub subscriptions: Vec<Subscription>,
     /// The delivery progress in each partition that the session has read from.
@@ -182,6 +186,7 @@ impl Session {
             epoch,
             incarnation: session.session.0,
             expiry_s: session.session_expiry_s,
+            last_seen_ms: session.last_seen_ms,
             subscriptions: session.subscriptions,
         }
     }
@@ -219,6 +224,7 @@ impl SessionDetails {
             epoch,
             incarnation: session.session.0,
             expiry_s: session.session_expiry_s,
+            last_seen_ms: session.last_seen_ms,
             subscriptions: subscriptions.collect(),
             cursors: cursors.collect(),
             inflight: inflight.collect(),

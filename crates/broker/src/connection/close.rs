@@ -12,7 +12,7 @@ use magpie_cluster::{Detach, Handover};
 use magpie_failpoint::fail_point;
 use magpie_inbox::QueueLock;
 use magpie_session::{CloseCause, Eviction};
-use magpie_state::SessionProgress;
+use magpie_state::{SessionProgress, Version};
 use magpie_transport::Stream;
 use tokio::io::AsyncWriteExt;
 use tokio_util::io::poll_read_buf;
@@ -210,7 +210,10 @@ async fn leave(node: &NodeContext, handle: &Arc<Handle>, end: End, last: Option<
     };
     poll_fn(|cx| handle.mailbox.poll_appended(cx)).await;
     if let Some(epoch) = handle.epoch() {
-        node.last_seen.note(handle);
+        let stores_last_seen = node.cluster.allows(Version::FOURTH);
+        if !stores_last_seen {
+            node.last_seen.note(handle);
+        }
         fail_point!("detach", handle.about());
         node.cluster.detach(Detach {
             client: client.clone(),
@@ -218,6 +221,7 @@ async fn leave(node: &NodeContext, handle: &Arc<Handle>, end: End, last: Option<
             departure: end.departure,
             session_expiry_s: end.session_expiry_s,
             last: last.map(Box::new),
+            last_seen_ms: (stores_last_seen && handle.is_persistent()).then(|| handle.heard_ms()),
         });
     }
     // This must follow the detach: a node that takes over from now on gets the session's progress from there.

@@ -15,10 +15,11 @@ use magpie_cluster::Cluster;
 use magpie_failpoint::fail_point;
 use magpie_inbox::QueueLock;
 use magpie_state::{
-    ClientId, Cursor, Epoch, Laggard, PartitionId, Position, Record, SessionProgress, partition_of,
+    ClientId, Cursor, Epoch, Laggard, PartitionId, Position, Record, SessionProgress, Version,
+    partition_of,
 };
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -27,6 +28,8 @@ use crate::handle::Handle;
 
 /// The interval between reports.
 const EVERY: Duration = Duration::from_secs(1);
+/// The interval between reports without changes. If this node dies, its last report is when its clients were last seen.
+const ALIVE_EVERY: Duration = Duration::from_secs(10);
 /// The most sessions that one report names, apart from those that must leave the cohort.
 const SESSIONS_MAX: usize = 4096;
 /// A new record begins at this size. Reports can be large: a session with one unacknowledged message lists every later one that is done.
@@ -117,6 +120,8 @@ struct Reported {
     floors: Vec<Position>,
     /// Records that the cluster has not accepted yet, in order. They are sent before any newer report.
     unsent: VecDeque<Record>,
+    /// When the last report was committed.
+    at: Instant,
 }
 
 /// Reports until the node stops.
@@ -144,6 +149,7 @@ async fn report_to_partition(
     let mut reported = Reported {
         floors: Vec::new(),
         unsent: VecDeque::new(),
+        at: Instant::now(),
     };
     let mut passed_before: Option<Vec<Position>> = None;
     loop {
@@ -171,13 +177,15 @@ async fn report(
 ) {
     if reported.unsent.is_empty() {
         let mut sessions = tracker.lock(partition);
-        let records = compose(&mut sessions, &reported.floors, floors, passed);
+        reported.unsent = compose(&mut sessions, &reported.floors, floors, passed);
         drop(sessions);
-        if records.is_empty() {
+        if !reported.unsent.is_empty() {
+            reported.floors = floors.to_vec();
+        } else if reported.at.elapsed() >= ALIVE_EVERY && cluster.allows(Version::FOURTH) {
+            reported.unsent = records(Vec::new(), Vec::new(), Vec::new());
+        } else {
             return;
         }
-        reported.unsent = records;
-        reported.floors = floors.to_vec();
     }
     fail_point!("progress.composed", [partition.0.to_le_bytes()]);
     while let Some(record) = reported.unsent.front() {
@@ -188,6 +196,7 @@ async fn report(
         }
         reported.unsent.pop_front();
     }
+    reported.at = Instant::now();
     fail_point!("progress.reported", [partition.0.to_le_bytes()]);
 }
 

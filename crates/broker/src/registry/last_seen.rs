@@ -1,4 +1,5 @@
-//! Remembers when offline clients with a persistent session were last seen.
+//! Remembers when offline clients with a persistent session were last seen, before data format 4. From that format on, the session
+//! stores it.
 //!
 //! The record is bounded, and exists only in the memory of the node that had the connection. It is shown to operators; no decision depends on it.
 

@@ -1,5 +1,7 @@
 //! `ctl sessions`: the sessions of the cluster, and their queues.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use magpie_admin::api::sessions::{Session, SessionDetails};
@@ -57,13 +59,20 @@ impl SessionsArgs {
 fn list(node: &NodeHttp, limit: usize, after: Option<&str>, json: bool) -> anyhow::Result<()> {
     let sessions = Paged::<Session>::read(node, ("/sessions?", "sessions"), 1000, limit, after)?;
     sessions.print(json, |sessions| {
-        let mut table = Table::new(&["CLIENT", "CONNECTED TO", "EXPIRES AFTER", "SUBSCRIPTIONS"]);
+        let mut table = Table::new(&[
+            "CLIENT",
+            "CONNECTED TO",
+            "EXPIRES AFTER",
+            "SUBSCRIPTIONS",
+            "LAST SEEN",
+        ]);
         for session in sessions {
             table.row([
                 &session.client,
                 &session.node.as_deref().unwrap_or("-"),
                 &expiry(session.expiry_s),
                 &session.subscriptions,
+                &last_seen(session.last_seen_ms),
             ]);
         }
         table
@@ -85,6 +94,7 @@ fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
         "QUEUED",
         "BYTES",
         "LOST",
+        "LAST SEEN",
     ]);
     let or_more = if session.waiting_complete { "" } else { "+" };
     table.row([
@@ -94,6 +104,7 @@ fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
         &format!("{}{or_more}", session.waiting_messages),
         &format!("{}{or_more}", session.waiting_bytes),
         &session.lost_messages,
+        &last_seen(session.last_seen_ms),
     ]);
     println!("{table}");
     let mut table = Table::new(&["FILTER", "QOS", "ID", "STATE"]);
@@ -138,6 +149,17 @@ fn delete(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
 /// The state of a subscription.
 pub(super) const fn state(resting: bool) -> &'static str {
     if resting { "suspended" } else { "-" }
+}
+
+/// A Unix time in milliseconds, as a UTC timestamp.
+pub(super) fn last_seen(ms: Option<u64>) -> String {
+    // `humantime` cannot format the year 10000.
+    let time = ms.filter(|ms| *ms < 253_402_300_800_000);
+    let time = time.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
+    time.map_or_else(
+        || "-".to_owned(),
+        |time| humantime::format_rfc3339_seconds(time).to_string(),
+    )
 }
 
 fn expiry(seconds: u32) -> String {

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_codec::{PacketId, TopicFilter};
+use magpie_failpoint::wall_ms;
 use magpie_state::{ClientId, Epoch, PartitionId, Position, Record, StoredSubscription};
 
 use crate::api::Cluster;
@@ -23,11 +24,25 @@ impl Cluster {
     /// [`Error::NotProposed`], [`Error::Unknown`] (close the connection), [`Error::Full`], [`Error::Foreign`], [`Error::Stopping`]. The
     /// connection is then not attached.
     pub fn attach(&self, attach: Attach) -> BoxFuture<'_, Result<Attached, Error>> {
+        let seen = (attach.session_expiry_s > 0).then(|| Record::Seen {
+            client: attach.client.clone(),
+            at_ms: wall_ms(),
+        });
+        self.attach_with(attach, seen)
+    }
+
+    /// Attaches, and commits `note` right after the attach if the cluster's data format allows it.
+    pub(crate) fn attach_with(
+        &self,
+        attach: Attach,
+        note: Option<Record>,
+    ) -> BoxFuture<'_, Result<Attached, Error>> {
         Box::pin(async move {
             if self.is_split_off() {
                 return Err(Error::NotProposed("a seed belongs to another cluster"));
             }
-            self.parts().takeover.attach(attach).await
+            let note = note.filter(|it| self.allows(it.version()));
+            self.parts().takeover.attach(attach, note).await
         })
     }
 
@@ -143,7 +158,10 @@ impl Cluster {
     ) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             metrics::counter!("magpie_session_progress_total").increment(1);
-            let done = self.stream(partition).commit(&[progress]).await;
+            let alive = Some(Record::Alive { at_ms: wall_ms() });
+            let mut records = vec![progress];
+            records.extend(alive.filter(|it| self.allows(it.version())));
+            let done = self.stream(partition).commit(&records).await;
             match done.map_err(|_| Error::Stopping)? {
                 Done::Taken { .. } => Ok(()),
                 Done::NotProposed => Err(Error::NotProposed("the partition has no leader")),

@@ -46,6 +46,8 @@ pub struct Detach {
     pub session_expiry_s: Option<u32>,
     /// The session's final progress, if the connection knows all of it.
     pub last: Option<Box<SessionProgress>>,
+    /// When the client sent its last packet, in Unix milliseconds. Set it only if the cluster allows data format 4.
+    pub last_seen_ms: Option<u64>,
 }
 
 /// The progress of a session, which the previous node hands over to the new one.
@@ -74,25 +76,32 @@ impl Attached {
             departure: Departure::Unused,
             session_expiry_s: None,
             last,
+            last_seen_ms: None,
         }
     }
 }
 
 impl Detach {
-    pub(crate) fn into_record(self) -> Record {
+    pub(crate) fn into_records(self) -> Vec<Record> {
         let Self {
             client,
             epoch,
             departure,
             session_expiry_s,
             last,
+            last_seen_ms,
         } = self;
-        Record::Detach {
+        let seen = last_seen_ms.map(|at_ms| Record::Seen {
+            client: client.clone(),
+            at_ms,
+        });
+        let detach = Record::Detach {
             client,
             epoch,
             departure,
             session_expiry_s,
             last,
-        }
+        };
+        seen.into_iter().chain([detach]).collect()
     }
 }

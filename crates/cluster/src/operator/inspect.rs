@@ -217,7 +217,10 @@ impl Cluster {
                 // No quota applies, because this session ends at once.
                 user_sessions_max: Some(0),
             };
-            let attached = self.attach(attach).await?;
+            let deleted = Record::Deleted {
+                client: client.clone(),
+            };
+            let attached = self.attach_with(attach, Some(deleted)).await?;
             let undo = attached.undo(client.clone());
             let detached = self.parts().takeover.begin_detach(undo);
             match tokio::time::timeout(self.inner.publish_deadline, detached).await {
@@ -386,6 +389,7 @@ fn row(session: SessionSummary) -> proto::SessionRow {
         owner: session
             .owner
             .map_or_else(String::new, |owner| owner.to_string()),
+        last_seen_ms: session.last_seen_ms,
     }
 }
 
@@ -406,6 +410,7 @@ fn summary(row: proto::SessionRow) -> Option<SessionSummary> {
         attached,
         session_expiry_s: row.session_expiry_s,
         subscriptions: usize::try_from(row.subscriptions).ok()?,
+        last_seen_ms: row.last_seen_ms,
         owner: match row.owner.as_str() {
             "" => None,
             _ => Some(Text::try_from(row.owner).ok()?),

@@ -121,15 +121,19 @@ impl Takeover {
         }
     }
 
-    /// Attaches a connection, and returns when CONNACK may be sent.
+    /// Attaches a connection, and returns when CONNACK may be sent. `note` is committed in the same batch, right after the attach.
     ///
     /// The work runs in its own task, and continues if the caller is cancelled. An attach that stopped halfway could still commit, and
     /// nothing would then close its predecessor or detach it.
-    pub(crate) async fn attach(&self, attach: Attach) -> Result<Attached, Error> {
+    pub(crate) async fn attach(
+        &self,
+        attach: Attach,
+        note: Option<Record>,
+    ) -> Result<Attached, Error> {
         let (client, takeover) = (attach.client.clone(), self.clone());
         let (outcome_tx, mut outcome_rx) = oneshot::channel();
         magpie_task::spawn(async move {
-            let outcome = takeover.attach_to_the_end(attach).await;
+            let outcome = takeover.attach_to_the_end(attach, note).await;
             if let Err(Ok(attached)) = outcome_tx.send(outcome) {
                 takeover.detach(attached.undo(client));
             }
@@ -145,7 +149,11 @@ impl Takeover {
             .unwrap_or(Err(Error::Unknown("the attach timed out")))
     }
 
-    async fn attach_to_the_end(&self, attach: Attach) -> Result<Attached, Error> {
+    async fn attach_to_the_end(
+        &self,
+        attach: Attach,
+        note: Option<Record>,
+    ) -> Result<Attached, Error> {
         let (client, owner) = (attach.client.clone(), attach.owner.clone());
         let usual = self.inner.parts.user_sessions_max;
         let max = attach.user_sessions_max.map_or(usual, u64::from);
@@ -164,7 +172,7 @@ impl Takeover {
         }
         let attaching = self.inner.pending.begin(&client);
         self.wait_for_closing(&client).await;
-        let (answer, last_words) = self.commit_attach(attach).await?;
+        let (answer, last_words) = self.commit_attach(attach, note).await?;
         let epoch = answer.epoch;
         attaching.set_epoch(epoch);
         if let Some(owner) = owner
@@ -179,6 +187,7 @@ impl Takeover {
                 departure: Departure::Unused,
                 session_expiry_s: Some(0),
                 last: None,
+                last_seen_ms: None,
             });
             return Err(Error::Full("user_sessions_max"));
         }
@@ -214,6 +223,7 @@ impl Takeover {
     async fn commit_attach(
         &self,
         attach: Attach,
+        note: Option<Record>,
     ) -> Result<(magpie_state::partition::Attached, Vec<PendingWill>), Error> {
         let Attach {
             client,
@@ -231,8 +241,9 @@ impl Takeover {
             will,
             owner,
         };
+        let records: Vec<_> = std::iter::once(record).chain(note).collect();
         let done = stream
-            .commit_for_certain(&[record])
+            .commit_for_certain(&records)
             .await
             .map_err(|_| Error::Stopping)?;
         let answer = match done {

@@ -437,6 +437,7 @@ impl Session {
             departure: magpie_state::Departure::Clean,
             session_expiry_s: Some(0),
             last: None,
+            last_seen_ms: None,
         });
     }
 }

@@ -217,6 +217,12 @@ impl PartitionState {
             } => self
                 .sessions
                 .set_expiry(&client, epoch, session_expiry_s, changed),
+            Record::Seen { client, at_ms } => self.sessions.seen(stream, &client, at_ms, changed),
+            Record::Alive { at_ms } => self.sessions.alive(stream, at_ms, changed),
+            Record::Deleted { client } => {
+                let attach = Epoch::at(index, ordinal.saturating_sub(1));
+                self.sessions.deleted(&client, attach);
+            }
             Record::Subscribe {
                 client,
                 epoch,

@@ -19,6 +19,7 @@ pub(super) mod interest;
 mod lifecycle;
 mod losses;
 mod owners;
+mod presence;
 mod progress;
 mod recipients;
 mod row;
@@ -186,6 +187,7 @@ impl Sessions {
             inflight,
             lost: session.lost(),
             owner: session.owner(),
+            last_seen_ms: self.last_seen_ms(session),
         })
     }
 
@@ -240,6 +242,7 @@ impl Sessions {
                     session_expiry_s: session.expiry_s,
                     subscriptions: session.subscriptions.len(),
                     owner: session.owner(),
+                    last_seen_ms: self.last_seen_ms(session),
                 }
             })
             .collect()

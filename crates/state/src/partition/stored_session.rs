@@ -34,6 +34,8 @@ pub struct StoredSession {
     pub lost: u64,
     /// User name that it belongs to; `None`: anybody may take it.
     pub owner: Option<Text>,
+    /// When the client was last known to be connected, in Unix milliseconds. Since version 4.
+    pub last_seen_ms: Option<u64>,
 }
 
 /// A Session in a list of them.
@@ -51,6 +53,8 @@ pub struct SessionSummary {
     pub subscriptions: usize,
     /// User name that it belongs to; `None`: anybody may take it.
     pub owner: Option<Text>,
+    /// When the client was last known to be connected, in Unix milliseconds. Since version 4.
+    pub last_seen_ms: Option<u64>,
 }
 
 impl StoredSession {
@@ -82,9 +86,12 @@ impl StoredSession {
         put_inflight(&mut out, &self.inflight);
         out.put_u64_le(self.lost);
         put_text(&mut out, self.owner.as_deref().unwrap_or_default());
-        if !self.earlier.is_empty() {
+        if !self.earlier.is_empty() || self.last_seen_ms.is_some() {
             put_count(&mut out, self.earlier.len());
             self.earlier.iter().for_each(|it| it.encode(&mut out));
+        }
+        if let Some(last_seen_ms) = self.last_seen_ms {
+            out.put_u64_le(last_seen_ms);
         }
         out.freeze()
     }
@@ -110,6 +117,10 @@ impl StoredSession {
             earlier: match buf.is_empty() {
                 true => Vec::new(),
                 false => read_list(buf, "earlier options", StoredSubscription::decode)?,
+            },
+            last_seen_ms: match buf.is_empty() {
+                true => None,
+                false => Some(read_u64(buf, "last seen")?),
             },
         })
     }

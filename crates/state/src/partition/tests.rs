@@ -7,6 +7,7 @@ mod earlier;
 mod events;
 mod kept;
 mod keys;
+mod last_seen;
 mod lifecycle;
 mod limits;
 mod model;

@@ -11,7 +11,7 @@ use super::share::read_membership;
 use super::{Record, SessionProgress, StoredSubscription, StoredWill, kind};
 use crate::wire::{
     put_count, put_life, put_place, put_text, read_bool, read_client, read_epoch, read_filter,
-    read_flags, read_life, read_list, read_packet_id, read_place, read_text, read_u32,
+    read_flags, read_life, read_list, read_packet_id, read_place, read_text, read_u32, read_u64,
 };
 use crate::{ClientId, DecodeError, Departure, Epoch};
 
@@ -164,6 +164,19 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
             put_head(kind::FENCE, client, *epoch, out);
             put_life(out, *against);
         }
+        Record::Seen { client, at_ms } => {
+            out.put_u8(kind::SEEN);
+            put_text(out, &client.0);
+            out.put_u64_le(*at_ms);
+        }
+        Record::Alive { at_ms } => {
+            out.put_u8(kind::ALIVE);
+            out.put_u64_le(*at_ms);
+        }
+        Record::Deleted { client } => {
+            out.put_u8(kind::DELETED);
+            put_text(out, &client.0);
+        }
         Record::Unfence { client, epoch } => put_head(kind::UNFENCE, client, *epoch, out),
         Record::Refuse { life } => {
             out.put_u8(kind::REFUSE);
@@ -190,6 +203,16 @@ pub(super) fn decode(kind: u8, buf: &mut Bytes) -> Result<Record, DecodeError> {
             floors: read_places(buf)?,
             laggards: read_laggards(buf)?,
             joined: read_list(buf, "joined", read_client_epoch)?,
+        }),
+        kind::SEEN => Ok(Record::Seen {
+            client: read_client(buf)?,
+            at_ms: read_u64(buf, "wall clock")?,
+        }),
+        kind::ALIVE => Ok(Record::Alive {
+            at_ms: read_u64(buf, "wall clock")?,
+        }),
+        kind::DELETED => Ok(Record::Deleted {
+            client: read_client(buf)?,
         }),
         kind::REFUSE => Ok(Record::Refuse {
             life: read_life(buf, "refused stream")?,

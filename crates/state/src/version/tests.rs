@@ -474,7 +474,7 @@ fn is_unreadable(command: &Bytes) -> bool {
 #[test]
 fn a_record_of_the_next_version_stops_the_replica_whatever_is_around_it() {
     let known = of_record(&records()[2]);
-    for kind in (0..=u8::MAX).filter(|kind| !matches!(kind, 1..=17 | 20..=25)) {
+    for kind in (0..=u8::MAX).filter(|kind| !matches!(kind, 1..=17 | 20..=25 | 40..=42)) {
         let mut records = BytesMut::from(&known[..]);
         records.extend_from_slice(&[kind, 0, 0]);
         records.extend_from_slice(&known);

@@ -9,6 +9,7 @@ use magpie_admin::api::erase::Erased;
 use super::path;
 use crate::ctl::paged::{Paged, warn_missing};
 use crate::ctl::question::{can_be_asked, confirm};
+use crate::ctl::sessions::last_seen;
 use crate::ctl::table::Table;
 use crate::node_http::NodeHttp;
 
@@ -32,6 +33,7 @@ pub(super) fn list(
             "SUBSCRIPTIONS",
             "QUEUED",
             "BYTES",
+            "LAST SEEN",
         ]);
         let number = |of: Option<u64>| of.map_or_else(|| "-".to_owned(), |of| of.to_string());
         for it in devices {
@@ -46,6 +48,7 @@ pub(super) fn list(
                 &number(it.subscriptions.map(|count| count as u64)),
                 &format!("{at_least}{}", number(it.waiting_messages)),
                 &format!("{at_least}{}", number(it.waiting_bytes)),
+                &last_seen(it.last_seen_ms),
             ]);
         }
         table

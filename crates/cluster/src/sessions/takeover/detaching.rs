@@ -154,9 +154,9 @@ impl Takeover {
                 return;
             }
             let client = detach.client.clone();
-            let record = [detach.into_record()];
+            let records = detach.into_records();
             loop {
-                match takeover.stream_of(&client).commit(&record).await {
+                match takeover.stream_of(&client).commit(&records).await {
                     Ok(Done::Taken { .. }) | Err(_) => break,
                     // Retrying is harmless: a detach never removes a newer attachment.
                     Ok(Done::NotProposed | Done::Unknown) => {

@@ -113,6 +113,7 @@ mod tests {
             earlier: Vec::new(),
             cursors: Vec::new(),
             lost: 0,
+            last_seen_ms: None,
             owner: None,
         };
         let progress = SessionProgress {
@@ -150,6 +151,7 @@ mod tests {
             earlier: Vec::new(),
             cursors: Vec::new(),
             lost: 0,
+            last_seen_ms: None,
             owner: None,
         };
         let progress = SessionProgress {
@@ -176,6 +178,7 @@ mod tests {
             earlier: Vec::new(),
             cursors: Vec::new(),
             lost: 0,
+            last_seen_ms: None,
             owner: None,
         };
         let progress = SessionProgress {

@@ -54,6 +54,7 @@ pub(crate) fn detach(id: &str, attached: &Attached, is_clean: bool) -> Detach {
         },
         session_expiry_s: None,
         last: None,
+        last_seen_ms: None,
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes};
 
 use super::super::{Changed, table};
 use crate::record::{put_places, read_places};
-use crate::wire::{put_life, read_life};
+use crate::wire::{put_life, read_life, read_u64};
 use crate::{DecodeError, NodeLife, PartitionId, Position};
 
 #[derive(Debug, Default)]
@@ -20,6 +20,8 @@ struct Cohort {
     floors: Vec<(PartitionId, Position)>,
     /// Sessions attached to the node in this life, members or not. Follows from the Sessions.
     attached: usize,
+    /// When the node last reported, in Unix milliseconds; 0 if that is unknown. Since version 4.
+    alive_ms: u64,
 }
 
 impl Cohorts {
@@ -51,6 +53,19 @@ impl Cohorts {
                 Ok(at) => known[at].1 = known[at].1.max(*floor),
                 Err(at) => known.insert(at, (*partition, *floor)),
             }
+        }
+    }
+
+    pub(super) fn alive_ms(&self, life: NodeLife) -> u64 {
+        self.by_life.get(&life).map_or(0, |cohort| cohort.alive_ms)
+    }
+
+    /// Has no effect before the first floors, because the cohort has no row until then.
+    pub(super) fn set_alive_ms(&mut self, life: NodeLife, at_ms: u64, changed: &mut Changed) {
+        let cohort = self.by_life.get_mut(&life);
+        if let Some(cohort) = cohort.filter(|it| !it.floors.is_empty()) {
+            cohort.alive_ms = at_ms;
+            changed.insert(key(life));
         }
     }
 
@@ -96,12 +111,19 @@ impl Cohorts {
         let floors = self.floors(life);
         let mut out = Vec::new();
         put_places(&mut out, floors);
+        if self.alive_ms(life) > 0 {
+            out.put_u64_le(self.alive_ms(life));
+        }
         (!floors.is_empty()).then_some(out)
     }
 
     pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
         let life = read_life(&mut key, "cohort")?;
-        self.by_life.entry(life).or_default().floors = read_places(&mut value)?;
+        let cohort = self.by_life.entry(life).or_default();
+        cohort.floors = read_places(&mut value)?;
+        if !value.is_empty() {
+            cohort.alive_ms = read_u64(&mut value, "time of a report")?;
+        }
         Ok(())
     }
 }

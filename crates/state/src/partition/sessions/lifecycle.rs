@@ -259,6 +259,7 @@ impl Sessions {
         held.truncate(ENDED_AT_ONCE_MAX);
         for (_, number) in held {
             changed.insert(key(&self.table.at(number).client));
+            self.keep_last_seen(number);
             self.gone(number, Departure::Unclean, Happening::NodeLost, changed);
         }
         if is_last {
@@ -316,6 +317,10 @@ impl Sessions {
         let restored = previous.filter(|_| departure == Departure::Unused);
         if let Some(restored) = restored {
             session.expiry_s = restored.interval_s;
+            if restored.interval_s == 0 {
+                // The attach has ended any earlier session, and no connection has used the new one.
+                self.happened(number, Happening::Ended);
+            }
         }
         // [MQTT-3.1.2-10]: DISCONNECT with reason code 0x00 removes the Will Message.
         let will = self

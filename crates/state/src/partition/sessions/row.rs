@@ -26,6 +26,8 @@ const ANNOUNCED: u8 = 1;
 /// Since version 4. The fields of these two follow the flags.
 const PREVIOUS_EXPIRY: u8 = 2;
 const EARLIER_OPTIONS: u8 = 4;
+/// Since version 4. The time is the first field after the flags.
+const LAST_SEEN: u8 = 64;
 
 pub(super) fn encode(session: &Session) -> Vec<u8> {
     let mut out = Vec::with_capacity(128);
@@ -74,10 +76,14 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     let previous = attachment.and_then(|attachment| attachment.previous);
     let earlier = session.earlier_subscriptions();
     let more = flag(session.is_announced, ANNOUNCED)
+        | flag(session.last_seen_ms > 0, LAST_SEEN)
         | flag(previous.is_some(), PREVIOUS_EXPIRY)
         | flag(!earlier.is_empty(), EARLIER_OPTIONS);
     if more != 0 {
         out.put_u8(more);
+    }
+    if session.last_seen_ms > 0 {
+        out.put_u64_le(session.last_seen_ms);
     }
     if let Some(previous) = previous {
         out.put_u32_le(previous.interval_s);
@@ -143,9 +149,12 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
 
 /// Reads the fields that versions after the first have added.
 fn decode_more(session: &mut Session, buf: &mut Bytes) -> Result<(), DecodeError> {
-    let known = ANNOUNCED | PREVIOUS_EXPIRY | EARLIER_OPTIONS;
+    let known = ANNOUNCED | LAST_SEEN | PREVIOUS_EXPIRY | EARLIER_OPTIONS;
     let flags = read_flags(buf, "more session flags", known)?;
     session.is_announced = flags & ANNOUNCED != 0;
+    if flags & LAST_SEEN != 0 {
+        session.last_seen_ms = read_u64(buf, "last seen")?;
+    }
     if flags & PREVIOUS_EXPIRY != 0 {
         let attachment = session.attachment.as_mut();
         let attachment = attachment.ok_or(DecodeError::new("previous expiry", "no attachment"))?;

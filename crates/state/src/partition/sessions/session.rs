@@ -25,6 +25,8 @@ pub(super) struct Session {
     pub(super) attachment: Option<Box<Attachment>>,
     /// When it ends, in milliseconds of the partition's clock, while nothing is attached.
     pub(super) ends_at: u64,
+    /// When the client was last seen, in Unix milliseconds; 0 if that is unknown. Since version 4.
+    pub(super) last_seen_ms: u64,
     /// Ordered by filter.
     pub(super) subscriptions: Box<[Subscription]>,
     /// Of its own, by partition, ascending. A member of a cohort is at the cohort's floors, if they are higher.
@@ -102,6 +104,7 @@ impl Session {
             is_announced: false,
             attachment: None,
             ends_at: NEVER,
+            last_seen_ms: 0,
             subscriptions: Box::default(),
             cursors: Box::default(),
             rare: None,

@@ -351,3 +351,34 @@ fn a_client_that_connects_during_the_cooldown_is_not_named_at_its_end() {
     replica.pass_s(31);
     assert!(told(&mut replica).is_empty());
 }
+
+#[test]
+fn a_session_that_is_deleted_or_replaced_by_a_refused_connect_has_ended() {
+    let ended = [r#"{"events":[{"client":"phone","event":"ended"}]}"#];
+    let clean_start = Record::Attach {
+        client: client("phone"),
+        clean_start: true,
+        session_expiry_s: 0,
+        will: None,
+        owner: None,
+    };
+    let deleted = Record::Deleted {
+        client: client("phone"),
+    };
+    let with_a_session = || {
+        let mut replica = Replica::of_version(Version::FOURTH);
+        replica.connect(A1, "phone", false, 60, None);
+        replica.apply(&PartitionCommand::MakeEvents { is_on: true });
+        replica
+    };
+    let mut replica = with_a_session();
+    let outcome = replica.send(A1, &[clean_start.clone(), deleted]);
+    assert_eq!(told(&mut replica), ended, "before the detach");
+    replica.send(A1, &[refused::unused(outcome.attached[0].epoch)]);
+    assert_eq!(told(&mut replica), ended);
+
+    let mut replica = with_a_session();
+    let outcome = replica.send(A1, &[clean_start]);
+    replica.send(A1, &[refused::unused(outcome.attached[0].epoch)]);
+    assert_eq!(told(&mut replica), ended);
+}

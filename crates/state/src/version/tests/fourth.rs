@@ -58,6 +58,14 @@ fn commands() -> Vec<PartitionCommand> {
                 copy: 57,
             }],
         },
+        Record::Seen {
+            client: phone(),
+            at_ms: 1_700_000_000_123,
+        },
+        Record::Alive {
+            at_ms: 1_700_000_000_123,
+        },
+        Record::Deleted { client: phone() },
     ];
     let batches = records.map(|record| PartitionCommand::Append(batch(&[record])));
     let expire = PartitionCommand::ExpireRetained {

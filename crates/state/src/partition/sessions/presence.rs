@@ -1,0 +1,54 @@
+//! Records when clients were last seen, and that a session was deleted.
+//!
+//! A node reports a time with each attach and detach. A node that dies cannot detach, so each progress report also carries one time for all
+//! its connections. No decision depends on these times.
+
+use super::super::Changed;
+use super::super::events::Happening;
+use super::session::Session;
+use super::{Sessions, key};
+use crate::{ClientId, Epoch, NodeLife};
+
+impl Sessions {
+    /// Ignores a client that is not attached through `life`: its attach was refused, or a newer connection has brought a later time.
+    pub(in super::super) fn seen(
+        &mut self,
+        life: NodeLife,
+        client: &ClientId,
+        at_ms: u64,
+        changed: &mut Changed,
+    ) {
+        let Some(number) = self.table.find(&client.0) else {
+            return;
+        };
+        let session = self.table.at_mut(number);
+        if session.attached().is_some_and(|(_, holder)| holder == life) {
+            session.last_seen_ms = session.last_seen_ms.max(at_ms);
+            changed.insert(key(&client.0));
+        }
+    }
+
+    pub(in super::super) fn alive(&mut self, life: NodeLife, at_ms: u64, changed: &mut Changed) {
+        self.cohorts.set_alive_ms(life, at_ms, changed);
+    }
+
+    /// When a session's client was last known to be connected, in Unix milliseconds.
+    pub(super) fn last_seen_ms(&self, session: &Session) -> Option<u64> {
+        let holder = session.attached().map(|(_, holder)| holder);
+        let alive_ms = holder.map_or(0, |life| self.cohorts.alive_ms(life));
+        Some(session.last_seen_ms.max(alive_ms)).filter(|ms| *ms > 0)
+    }
+
+    /// Stores that time in a session whose node has died.
+    pub(super) fn keep_last_seen(&mut self, number: u32) {
+        let last_seen_ms = self.last_seen_ms(self.table.at(number));
+        self.table.at_mut(number).last_seen_ms = last_seen_ms.unwrap_or(0);
+    }
+
+    /// Replaces the event of the attach at `epoch`, unless that attach was refused.
+    pub(in super::super) fn deleted(&mut self, client: &ClientId, epoch: Epoch) {
+        if let Ok(number) = self.acting(client, epoch) {
+            self.happened(number, Happening::Ended);
+        }
+    }
+}
