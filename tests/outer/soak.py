@@ -53,7 +53,7 @@ def main():
     shape = LONG if arguments.long else SHORT
     shape = dataclasses.replace(shape, rounds=arguments.rounds or shape.rounds)
     with tempfile.NamedTemporaryFile("w", suffix=".toml") as config:
-        config.write(f'[cluster]\nevents = true\nlog_retain = "{shape.round_s}s"\n')
+        config.write(f'[cluster]\nevents = true\npush_filters = ["inbox/#"]\nlog_retain = "{shape.round_s}s"\n')
         config.flush()
         with Cluster(arguments.magpie, flags=("--config", config.name)) as cluster:
             soak(suite, cluster, arguments.magpie, shape, 1 if arguments.long else SHORT_ALLOWANCE)

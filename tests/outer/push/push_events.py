@@ -1,0 +1,122 @@
+"""Cases for `$events/push/N`."""
+
+import re
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+from nodes import http
+from report import check, wait_until
+from site_under_test import WITHIN_S
+
+INTERVAL_S = 2
+# The log is trimmed before a round reads it, and the smallest outbox splits a large round into many commands.
+SETTINGS = {"push_filters": "#", "push_interval": f"{INTERVAL_S}s", "push_payload_bytes": "8B", "log_retain": "1s", "outbox_bytes_max": "64KiB"}
+
+
+def of_topic(site, topic):
+    return [event for event in site.events("push") if event["topic"] == topic]
+
+
+def wait_for_id(site, topic, message_id):
+    wait_until(f"an event for {topic}", WITHIN_S, lambda: any(event["id"] == message_id for event in of_topic(site, topic)))
+
+
+def content(site):
+    site.call("POST", "users/removed", {"password": "removed-secret"})
+    site.device("offline", "chat/1").leave()
+    site.device("denied", "chat/1", user=("removed", "removed-secret")).leave()
+    site.subscribed("banned", "chat/1").disconnect()
+    site.subscribed("elsewhere", "chat/2").disconnect()
+    unresponsive = site.subscribed("unresponsive", "chat/+", site.nodes[1])
+    reading = site.device("reading", "chat/1", site.nodes[2])
+    site.call("POST", "acl", {"effect": "deny", "action": "all", "who": "user:removed", "pattern": "chat/1"})
+    site.call("PUT", "bans/client:banned", {})
+    # This session would be named if events caused events.
+    site.device("idle backend", "$events/#", user=("backend", "backend-secret")).leave()
+    site.publish("chat/1", "first", sender="ben")
+    newest = site.publish("chat/1", "안녕하세요", sender="ann")
+    wait_for_id(site, "chat/1", newest)
+    event = of_topic(site, "chat/1")[-1]
+    expected = {"sender": "ann", "payload": "안녕", "truncated": True, "payload_bytes": 15, "clients": {"offline": "people", "unresponsive": None}}
+    check(expected.items() <= event.items(), event)
+    check(sum(event["count"] for event in of_topic(site, "chat/1")) == 2, of_topic(site, "chat/1"))
+    # A failed wake-up does not suppress the next one, and a client that has caught up gets none.
+    woken = site.device("offline", "chat/1")
+    newest = site.publish("chat/1", "third")
+    wait_for_id(site, "chat/1", newest)
+    event = of_topic(site, "chat/1")[-1]
+    check({"sender": None, "count": 1, "payload": "third", "truncated": False, "clients": {"unresponsive": None}}.items() <= event.items(), event)
+    check({event["topic"] for event in site.events("push")} == {"chat/1"}, site.events("push"))
+    metrics = "".join(http(node.http, "/metrics", token=node.token)[1] for node in site.nodes)
+    counted = sum(map(int, re.findall(r"^magpie_push_events_total (\d+)$", metrics, re.MULTILINE)))
+    check(counted == len(site.events("push")), f"{counted} events are counted")
+    unresponsive.disconnect()
+    reading.leave()
+    woken.leave()
+
+
+def killed_leaders(site):
+    """The topics and the sessions cover all partitions, so each victim leads some of both."""
+    topics, phones = [f"room/{number}" for number in range(16)], [f"phone{number}" for number in range(16)]
+    for phone in phones:
+        site.subscribed(phone, "room/+").disconnect()
+    reading = site.device("reader", "room/+")
+    started, ids = time.monotonic(), {topic: [] for topic in topics}
+
+    def publish_to_all():
+        for topic, message_id in zip(topics, site.publish_to_all(topics, str(len(ids[topics[0]]))), strict=True):
+            ids[topic].append(message_id)
+
+    for victim in site.nodes[1:]:
+        for _ in range(12):
+            publish_to_all()
+            time.sleep(site.random.uniform(0.2, 1))
+        # The second time, these are the last messages, and their events are left to new leaders.
+        publish_to_all()
+        victim.kill()
+        for topic in topics:
+            wait_for_id(site, topic, ids[topic][-1])
+        site.restart(victim)
+    rounds_max = (time.monotonic() - started) / INTERVAL_S + 1
+    for topic in topics:
+        events = of_topic(site, topic)
+        check(all(sorted(event["clients"]) == sorted(phones) for event in events), f"{topic}: {events}")
+        # Each event continues exactly where the previous one ended.
+        upto = 0
+        for event in events:
+            upto += event["count"]
+            check(ids[topic][upto - 1:upto] == [event["id"]], f"{topic}: {events}")
+        check(len(events) <= rounds_max, f"{len(events)} events for {topic}")
+    reading.leave()
+    return f"{sum(map(len, ids.values()))} messages in {sum(len(of_topic(site, topic)) for topic in topics)} events"
+
+
+def large_group(site):
+    """The leader dies in the middle of a round."""
+    members = [f"{number:04}".ljust(1000, "x") for number in range(200)]
+    topics = [f"crowd/{number}" for number in range(6)]
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(lambda member: site.subscribed(member, "crowd/+").disconnect(), members))
+
+    def named():
+        return Counter((event["topic"], client) for event in site.events("push") if event["topic"] in topics for client in event["clients"])
+
+    site.publish_to_all(topics, "hello")
+    wait_until("the first events", WITHIN_S, lambda: len(named()) > len(members))
+    site.nodes[1].kill()
+    before = len(named())
+    wait_until("every member is named", WITHIN_S, lambda: len(named()) == len(members) * len(topics), every=0.5)
+    site.restart(site.nodes[1])
+    wait_for_id(site, topics[0], site.publish(topics[0], "again"))
+    check(all(times == 1 for (topic, _), times in named().items() if topic != topics[0]), "a member is named twice")
+    largest = max(len(message.payload) for message in list(site.watcher.got))
+    check(largest < 34 << 10, f"an event has {largest} bytes")
+    return f"killed after {before} of {len(members) * len(topics)} notifications"
+
+
+CASES = {
+    "a push event describes the newest message and names the clients that lack it": content,
+    "each message is in exactly one push event while leaders are killed": killed_leaders,
+    "a large group is named once, in bounded push events": large_group,
+}
