@@ -31,6 +31,8 @@ pub(crate) struct Connections {
     /// The connections that may be displaced, by their turn: the longest idle first.
     idle: Mutex<BTreeMap<u64, CancellationToken>>,
     next_turn: AtomicU64,
+    /// Held while a connection is admitted, so that one listener cannot take the slot that the other has freed.
+    admitting: tokio::sync::Mutex<()>,
 }
 
 /// One connection's share of the limit, which is released on drop.
@@ -58,11 +60,13 @@ impl Connections {
             idle: Mutex::default(),
             // Turn 0 means none yet.
             next_turn: AtomicU64::new(1),
+            admitting: tokio::sync::Mutex::default(),
         })
     }
 
     /// Admits a connection. At the limit, this waits until the displaced one has closed.
     pub(crate) async fn admit(self: &Arc<Self>) -> Arc<Connection> {
+        let _admitting = self.admitting.lock().await;
         if self.slots.available_permits() == 0
             && let Some((_, longest_idle)) = self.idle.lock().pop_first()
         {

@@ -1,6 +1,7 @@
-//! The listening socket and its connections, each bounded in what it may cost.
+//! The listening sockets and their connections, each bounded in what it may cost.
 
 use std::io;
+use std::iter::once;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -20,6 +21,8 @@ use hyper_util::service::TowerToHyperService;
 use magpie_audit::Audit;
 use magpie_broker::Node;
 use magpie_cluster::Cluster;
+use magpie_transport::Https;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
@@ -28,7 +31,6 @@ use tracing::{debug, warn};
 use crate::access::{self, Access};
 use crate::api;
 use crate::audit::Caller;
-use crate::config::Limits;
 use crate::connections::{self, Connection, Connections};
 use crate::error::ApiError;
 use crate::state::{SharedState, State};
@@ -55,27 +57,39 @@ pub enum Error {
 pub struct Server {
     state: SharedState,
     address: SocketAddr,
+    https_address: Option<SocketAddr>,
     stop: CancellationToken,
 }
 
 impl Server {
-    /// Listens and answers: alive, not ready.
+    /// Listens and answers: alive, not ready. With `https`, a second listener serves the same over TLS.
     ///
     /// # Errors
     /// [`Error::Bind`].
-    pub async fn bind(config: Config, metrics: Metrics, audit: Audit) -> Result<Self, Error> {
-        let failed = |error| Error::Bind(config.listen, error);
-        let listener = TcpListener::bind(config.listen).await.map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
+    pub async fn bind(
+        config: Config,
+        https: Option<Https>,
+        metrics: Metrics,
+        audit: Audit,
+    ) -> Result<Self, Error> {
+        let plain = listen(config.listen).await?;
+        let secure = match &https {
+            Some(https) => Some(listen(https.listen).await?),
+            None => None,
+        };
+        let (address, https_address) = (plain.1, secure.as_ref().map(|(_, address)| *address));
         let state = Arc::new(State::new(metrics));
         let stop = CancellationToken::new();
-        let router = router(Arc::clone(&state), &config, config.listen);
-        tokio::spawn(stop.clone().run_until_cancelled_owned(accept(
-            listener,
-            router,
-            config.limits,
-            audit,
-        )));
+        let connections = Connections::new(config.limits.max_connections);
+        for ((socket, address), https) in once((plain, None)).chain(secure.map(|it| (it, https))) {
+            let listener = Listener {
+                router: router(Arc::clone(&state), &config, address),
+                https,
+                header_timeout: config.limits.header_timeout,
+            };
+            let accepting = listener.accept(socket, Arc::clone(&connections), audit.clone());
+            tokio::spawn(stop.clone().run_until_cancelled_owned(accepting));
+        }
         // As long as the server lives.
         let run = |task: Pin<Box<dyn Future<Output = ()> + Send>>| {
             tokio::spawn(stop.clone().run_until_cancelled_owned(task));
@@ -89,6 +103,7 @@ impl Server {
         Ok(Self {
             state,
             address,
+            https_address,
             stop,
         })
     }
@@ -97,6 +112,12 @@ impl Server {
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// The bound address of the HTTPS listener, if there is one.
+    #[must_use]
+    pub const fn https_address(&self) -> Option<SocketAddr> {
+        self.https_address
     }
 
     /// Sets the reason why the node cannot start yet, in one line.
@@ -208,55 +229,78 @@ async fn in_time(limit: Duration, request: Request, next: Next) -> Response {
         })
 }
 
-/// Accepts connections until the task is cancelled.
-async fn accept(listener: TcpListener, router: Router, limits: Limits, audit: Audit) {
-    let connections = Connections::new(limits.max_connections);
-    loop {
-        let (stream, remote) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                warn!(%error, "an HTTP connection was not accepted");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        let admitted = connections.admit().await;
-        let caller = Caller {
-            remote,
-            audit: audit.clone(),
-        };
-        let router = router.clone();
-        tokio::spawn(serve(
-            stream,
-            router,
-            caller,
-            limits.header_timeout,
-            admitted,
-        ));
-    }
+/// Returns the socket and its address as bound.
+async fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
+    let failed = |error| Error::Bind(address, error);
+    let socket = TcpListener::bind(address).await.map_err(failed)?;
+    let bound = socket.local_addr().map_err(failed)?;
+    Ok((socket, bound))
 }
 
-async fn serve(
-    stream: TcpStream,
+/// How the connections of one socket are served.
+#[derive(Clone)]
+struct Listener {
     router: Router,
-    caller: Caller,
+    https: Option<Https>,
+    /// Also bounds the TLS handshake.
     header_timeout: Duration,
-    admitted: Arc<Connection>,
-) {
-    let displaced = admitted.displaced.clone();
-    let router = router.map_request(move |mut request: hyper::Request<Incoming>| {
-        admitted.mark_used();
-        request.extensions_mut().insert(Arc::clone(&admitted));
-        request.extensions_mut().insert(caller.clone());
-        request
-    });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(header_timeout)
-        .max_buf_size(64 * 1024)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
-    if let Some(Err(error)) = displaced.run_until_cancelled(connection).await {
-        debug!(%error, "an HTTP connection failed");
+}
+
+impl Listener {
+    /// Accepts connections until the task is cancelled.
+    async fn accept(self, socket: TcpListener, connections: Arc<Connections>, audit: Audit) {
+        loop {
+            let (stream, remote) = match socket.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    warn!(%error, "an HTTP connection was not accepted");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            let admitted = connections.admit().await;
+            let caller = Caller {
+                remote,
+                audit: audit.clone(),
+            };
+            let displaced = admitted.displaced.clone();
+            let serving = self.clone().open(stream, caller, admitted);
+            tokio::spawn(displaced.run_until_cancelled_owned(serving));
+        }
+    }
+
+    async fn open(self, stream: TcpStream, caller: Caller, admitted: Arc<Connection>) {
+        let Some(https) = &self.https else {
+            return self.serve(stream, caller, admitted).await;
+        };
+        let handshake = tokio::time::timeout(self.header_timeout, https.accept(stream)).await;
+        match handshake.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(stream) => self.serve(stream, caller, admitted).await,
+            Err(error) => debug!(%error, remote = %caller.remote, "an HTTPS handshake failed"),
+        }
+    }
+
+    async fn serve(
+        self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        caller: Caller,
+        admitted: Arc<Connection>,
+    ) {
+        let router = self.router;
+        let router = router.map_request(move |mut request: hyper::Request<Incoming>| {
+            admitted.mark_used();
+            request.extensions_mut().insert(Arc::clone(&admitted));
+            request.extensions_mut().insert(caller.clone());
+            request
+        });
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(self.header_timeout)
+            .max_buf_size(64 * 1024)
+            .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
+        if let Err(error) = connection.await {
+            debug!(%error, "an HTTP connection failed");
+        }
     }
 }
 

@@ -23,7 +23,7 @@ async fn with_limits(listen: &str, token: Option<&str>, limits: Limits) -> Serve
         tokens: Tokens::new(token),
         limits,
     };
-    Server::bind(config, Metrics::unused(), Audit::without_file("n1"))
+    Server::bind(config, None, Metrics::unused(), Audit::without_file("n1"))
         .await
         .unwrap()
 }
@@ -148,7 +148,7 @@ async fn who_has_no_token_is_in_the_audit_log_once_and_no_token_is() {
         tokens: Tokens::new(["secret"]),
         limits: Limits::default(),
     };
-    let server = Server::bind(config, Metrics::unused(), audit.clone())
+    let server = Server::bind(config, None, Metrics::unused(), audit.clone())
         .await
         .unwrap();
     for _ in 0..5 {

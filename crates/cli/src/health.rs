@@ -1,5 +1,6 @@
 //! `magpie health`: the health check for containers.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -11,9 +12,12 @@ use magpie_node::config::ConfigArgs;
 /// The flags of `magpie health`.
 #[derive(Args, Debug)]
 pub(crate) struct HealthArgs {
-    /// The node's HTTP address [default: `http_listen` of the node's configuration]
+    /// The node's HTTP address, or `https://HOST:PORT` [default: `http_listen` of the node's configuration]
     #[arg(long, value_name = "ADDR:PORT", env = "MAGPIE_HTTP_LISTEN")]
     http: Option<String>,
+    /// Use HTTPS, and trust the CA certificates in this PEM file instead of the system's
+    #[arg(long, value_name = "FILE", requires = "http")]
+    cafile: Option<PathBuf>,
     /// Check liveness instead of readiness; use this to decide on restarts. A node that has no quorum or is draining is alive but not ready
     #[arg(long)]
     live: bool,
@@ -29,7 +33,8 @@ impl HealthArgs {
             true => ("/livez", "alive", "not alive"),
             false => ("/readyz", "ready", "not ready"),
         };
-        let (is_good, why) = NodeHttp::new(&http, None, Duration::from_secs(3)).health(path)?;
+        let node = NodeHttp::open(&http, self.cafile.as_deref(), None, Duration::from_secs(3))?;
+        let (is_good, why) = node.health(path)?;
         if is_good {
             println!("{good}");
             return Ok(ExitCode::SUCCESS);

@@ -1,7 +1,9 @@
 //! A blocking client for the HTTP API of a node.
 
+mod https;
+
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -10,6 +12,7 @@ use magpie_admin::api::ErrorBody;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use ureq::http::Response;
+use ureq::tls::TlsConfig;
 use ureq::{Agent, RequestBuilder};
 
 /// The method of a request with a body.
@@ -22,7 +25,7 @@ pub(crate) enum Method {
 /// The address of the node, and the API token.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct HttpArgs {
-    /// The node's HTTP address
+    /// The node's HTTP address, or `https://HOST:PORT`
     #[arg(
         long,
         global = true,
@@ -39,6 +42,9 @@ pub(crate) struct HttpArgs {
         env = "MAGPIE_API_TOKEN_FILE"
     )]
     token_file: Option<PathBuf>,
+    /// Use HTTPS, and trust the CA certificates in this PEM file instead of the system's
+    #[arg(long, global = true, value_name = "FILE")]
+    cafile: Option<PathBuf>,
 }
 
 /// A client of one node's HTTP API.
@@ -46,6 +52,8 @@ pub(crate) struct HttpArgs {
 pub(crate) struct NodeHttp {
     address: String,
     token: Option<String>,
+    /// `None`: plain HTTP.
+    tls: Option<TlsConfig>,
     agent: Agent,
     /// How long it waits for an answer.
     timeout: Duration,
@@ -53,7 +61,7 @@ pub(crate) struct NodeHttp {
 
 impl HttpArgs {
     /// # Errors
-    /// If the token's file cannot be read.
+    /// If the token's file or the CA file cannot be read.
     pub(crate) fn node(&self) -> anyhow::Result<NodeHttp> {
         let text = match &self.token_file {
             Some(path) => magpie_config::read_text(path)
@@ -66,7 +74,8 @@ impl HttpArgs {
         if let Some(what) = token.as_deref().and_then(unfit) {
             bail!("the API token may only contain printable ASCII characters; {what}");
         }
-        Ok(NodeHttp::new(&self.http, token, Duration::from_secs(15)))
+        let cafile = self.cafile.as_deref();
+        NodeHttp::open(&self.http, cafile, token, Duration::from_secs(15))
     }
 }
 
@@ -78,16 +87,44 @@ fn unfit(token: &str) -> Option<String> {
 }
 
 impl NodeHttp {
+    /// A client for an address as a user gives it, over HTTP or HTTPS.
+    ///
+    /// # Errors
+    /// If the CA certificates cannot be read.
+    pub(crate) fn open(
+        address: &str,
+        cafile: Option<&Path>,
+        token: Option<String>,
+        timeout: Duration,
+    ) -> anyhow::Result<Self> {
+        let tls = https::config(address, cafile)?;
+        Ok(Self::with_tls(address, tls, token, timeout))
+    }
+
+    /// A client for plain HTTP.
     pub(crate) fn new(address: &str, token: Option<String>, timeout: Duration) -> Self {
+        Self::with_tls(address, None, token, timeout)
+    }
+
+    fn with_tls(
+        address: &str,
+        tls: Option<TlsConfig>,
+        token: Option<String>,
+        timeout: Duration,
+    ) -> Self {
         let config = Agent::config_builder()
+            .tls_config(tls.clone().unwrap_or_default())
+            // A node never redirects, and an agent for plain HTTP has no crypto provider to follow one to HTTPS.
+            .max_redirects(0)
             .timeout_global(Some(timeout))
             .http_status_as_error(false)
             // Nodes are near; a proxy of the environment is for the web.
             .proxy(None)
             .build();
         Self {
-            address: reachable(address),
+            address: reachable(address, if tls.is_some() { 9443 } else { 9883 }),
             token,
+            tls,
             agent: config.into(),
             timeout,
         }
@@ -95,15 +132,12 @@ impl NodeHttp {
 
     /// The same node with more time to answer.
     pub(crate) fn within(&self, timeout: Duration) -> Self {
-        Self::new(&self.address, self.token.clone(), timeout)
+        Self::with_tls(&self.address, self.tls.clone(), self.token.clone(), timeout)
     }
 
     /// The same credentials for another node.
     pub(crate) fn at(&self, address: &str) -> Self {
-        Self {
-            address: reachable(address),
-            ..self.clone()
-        }
+        Self::with_tls(address, self.tls.clone(), self.token.clone(), self.timeout)
     }
 
     /// Whether a health check, `/readyz` or `/livez`, answers 200, and what it says.
@@ -202,7 +236,8 @@ impl NodeHttp {
     }
 
     fn url(&self, path: &str) -> String {
-        format!("http://{}{path}", self.address)
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        format!("{scheme}://{}{path}", self.address)
     }
 
     fn has_key(&self) -> bool {
@@ -240,14 +275,26 @@ impl NodeHttp {
     fn unreachable(&self, error: &ureq::Error) -> anyhow::Error {
         if matches!(error, ureq::Error::Timeout(_)) {
             return anyhow::anyhow!(
-                "http://{} has not answered within {} s: the request may still be running, or no node listens there",
-                self.address,
+                "{} has not answered within {} s: the request may still be running, or no node listens there",
+                self.url(""),
                 self.timeout.as_secs()
             );
         }
+        if self.tls.is_some() && https::is_failure(error) {
+            return anyhow::anyhow!(
+                "TLS with {} failed ({error}); is this the node's https_listen, under a name in its certificate, and is its CA trusted (--cafile)?",
+                self.address
+            );
+        }
+        if self.tls.is_none() && matches!(error, ureq::Error::Protocol(_)) {
+            return anyhow::anyhow!(
+                "{0} does not speak plain HTTP ({error}); if it is the node's https_listen, use --http https://{0}",
+                self.address
+            );
+        }
         anyhow::anyhow!(
-            "no node answers at http://{} ({error}); is it running, and is --http its address?",
-            self.address
+            "no node answers at {} ({error}); is it running, and is --http its address?",
+            self.url("")
         )
     }
 }
@@ -267,9 +314,16 @@ pub(crate) fn segment(text: &str) -> String {
 }
 
 /// Where a node that listens on all addresses is reached from its own machine.
-fn reachable(address: &str) -> String {
+fn reachable(address: &str, default_port: u16) -> String {
+    // As in any URL.
+    let default_port = if address.starts_with("https://") {
+        443
+    } else {
+        default_port
+    };
     let address = address
         .strip_prefix("http://")
+        .or_else(|| address.strip_prefix("https://"))
         .unwrap_or(address)
         .trim_end_matches('/');
     let address = address
@@ -278,7 +332,7 @@ fn reachable(address: &str) -> String {
     if address.contains(':') {
         address
     } else {
-        format!("{address}:9883")
+        format!("{address}:{default_port}")
     }
 }
 
@@ -288,10 +342,11 @@ mod tests {
 
     #[test]
     fn an_address_is_completed() {
-        assert_eq!(reachable("0.0.0.0:9884"), "127.0.0.1:9884");
-        assert_eq!(reachable("[::]:9884"), "[::1]:9884");
-        assert_eq!(reachable("http://n1:1/"), "n1:1");
-        assert_eq!(reachable("n1"), "n1:9883");
+        assert_eq!(reachable("0.0.0.0:9884", 9883), "127.0.0.1:9884");
+        assert_eq!(reachable("[::]:9884", 9883), "[::1]:9884");
+        assert_eq!(reachable("http://n1:1/", 9883), "n1:1");
+        assert_eq!(reachable("n1", 9883), "n1:9883");
+        assert_eq!(reachable("https://n1/", 9443), "n1:443");
     }
 
     #[test]

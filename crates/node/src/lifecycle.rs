@@ -11,6 +11,7 @@ use magpie_admin::{Metrics, Server};
 use magpie_audit::Audit;
 use magpie_broker::Node as Broker;
 use magpie_cluster::{Cluster, Events, Readiness, StartError};
+use magpie_transport::Https;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -44,6 +45,7 @@ const LISTEN_PAUSE: Duration = Duration::from_secs(1);
 pub struct Node {
     config: NodeConfig,
     server: Server,
+    https: Option<Https>,
     audit: Audit,
     channels: Channels,
     /// Aborted when the node is dropped.
@@ -58,7 +60,9 @@ impl Node {
     pub async fn bind(config: NodeConfig, metrics: Metrics) -> Result<(Self, Handle), Error> {
         let audit = Audit::start(&config.cluster.node_name, config.audit_log.as_deref());
         let audit = audit.map_err(Error::start)?;
-        let server = Server::bind(config.http.clone(), metrics, audit.clone()).await;
+        let https = Https::load(&config.broker.listener)
+            .map_err(|problems| Error::Start(reload::in_one_line(&problems)))?;
+        let server = Server::bind(config.http.clone(), https.clone(), metrics, audit.clone()).await;
         let server = server.map_err(Error::start)?;
         let listeners = config.broker.listener.addresses().into_iter();
         let mut listeners = listeners.filter_map(|(_, address)| address);
@@ -67,6 +71,7 @@ impl Node {
         let node = Self {
             config,
             server,
+            https,
             audit,
             channels,
             tasks: JoinSet::new(),
@@ -81,6 +86,9 @@ impl Node {
     pub async fn run(mut self) -> Result<(), Error> {
         let audit = self.audit.clone();
         self.on_reload(move || audit.reopen());
+        if let Some(https) = self.https.clone() {
+            self.on_reload(move || reload::https(&https));
+        }
         let result = Box::pin(self.run_cluster()).await;
         // An error that asks for a restart gives way to a request to stop.
         let stops = &mut self.channels.stops;
@@ -178,6 +186,7 @@ impl Node {
             node_name = config.node_name,
             mqtt = config.mqtt_addr,
             http = %self.server.address(),
+            https = self.server.https_address().map(tracing::field::display),
             cluster = config.cluster_listen,
             advertised = config.cluster_advertise,
             data_dir = config.data_dir.display().to_string(),

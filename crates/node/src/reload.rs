@@ -1,6 +1,8 @@
 //! Reloads what can change while a node runs, on [`Handle::reload`](crate::Handle::reload).
 
 use magpie_cluster::Cluster;
+use magpie_config::Problem;
+use magpie_transport::Https;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
@@ -42,4 +44,17 @@ pub(crate) fn cluster_tls(cluster: &Cluster) {
     if let Err(problem) = cluster.reload_tls() {
         error!("{problem}; the certificate from before stays");
     }
+}
+
+/// Reloads the certificate of the HTTPS listener, which runs before the broker does. The broker reports the validity and the metrics of these files.
+pub(crate) fn https(https: &Https) {
+    match https.reload().map_err(|problems| in_one_line(&problems)) {
+        Ok(()) => info!("reloaded the HTTPS certificate"),
+        Err(problems) => error!("{problems}; HTTPS keeps the previous certificate"),
+    }
+}
+
+pub(crate) fn in_one_line(problems: &[Problem]) -> String {
+    let lines = problems.iter().map(|it| format!("{}: {}", it.key, it.what));
+    lines.collect::<Vec<_>>().join("; ")
 }

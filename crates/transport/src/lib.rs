@@ -3,6 +3,7 @@
 //!
 //! What comes out is a [`Stream`] of MQTT's bytes, and the [`Peer`] at its other end. Who is admitted, and what a client may do, is the broker's affair.
 
+mod https;
 mod listener_config;
 mod network;
 mod opening;
@@ -13,6 +14,7 @@ mod tls;
 mod websocket;
 mod websocket_config;
 
+pub use https::Https;
 pub use listener_config::{ClientCertificate, ListenerConfig};
 pub use magpie_framing::upgrade::Refusal as UpgradeRefusal;
 pub use network::TrustedNetwork;

@@ -38,6 +38,9 @@ pub struct ListenerConfig {
     /// Address and port for MQTT over WebSocket with TLS, usually port 8084. Clients connect to `wss://HOST:PORT/mqtt`. Requires `tls_cert` and
     /// `tls_key`.
     pub wss_listen: Option<SocketAddr>,
+    /// Address and port for the dashboard, the HTTP API, metrics and health checks over HTTPS, usually port 9443. Requires `tls_cert` and `tls_key`.
+    /// `tls_client_ca` and `proxy_protocol` do not apply to it.
+    pub https_listen: Option<SocketAddr>,
     /// PEM file with the server certificate, followed by any intermediate CA certificates. Reloaded on SIGHUP.
     pub tls_cert: Option<PathBuf>,
     /// PEM file with the private key for `tls_cert`, without a passphrase. Reloaded on SIGHUP.
@@ -46,7 +49,7 @@ pub struct ListenerConfig {
     pub tls_client_ca: Option<PathBuf>,
     /// Whether a client certificate is `required` or `optional`. Applies only with `tls_client_ca`.
     pub tls_client_cert: ClientCertificate,
-    /// Expect a PROXY protocol header, version 1 or 2, on all listeners except `mqtt_plain_listen`. Set it if and only if a load balancer sends that
+    /// Expect a PROXY protocol header, version 1 or 2, on all MQTT listeners except `mqtt_plain_listen`. Set it if and only if a load balancer sends that
     /// header.
     pub proxy_protocol: bool,
     /// Whether anonymous clients are accepted. If not set, they are accepted only on loopback, and only while there are no users, ACL rules or
@@ -80,6 +83,7 @@ impl Default for ListenerConfig {
             mqtts_listen: None,
             ws_listen: None,
             wss_listen: None,
+            https_listen: None,
             tls_cert: None,
             tls_key: None,
             tls_client_ca: None,
@@ -97,7 +101,7 @@ impl Default for ListenerConfig {
 }
 
 impl ListenerConfig {
-    /// The addresses, with their keys.
+    /// The MQTT addresses, with their keys.
     #[must_use]
     pub const fn addresses(&self) -> [(&'static str, Option<SocketAddr>); 5] {
         [
@@ -111,7 +115,7 @@ impl ListenerConfig {
 
     /// Whether any listener uses TLS.
     pub const fn has_tls(&self) -> bool {
-        self.mqtts_listen.is_some() || self.wss_listen.is_some()
+        self.mqtts_listen.is_some() || self.wss_listen.is_some() || self.https_listen.is_some()
     }
 
     /// Adds the problems of these settings to `problems`.

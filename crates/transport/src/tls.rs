@@ -55,9 +55,9 @@ impl Tls {
         self.http.store(loaded.http);
     }
 
-    /// For MQTT in TLS, or for WebSocket in TLS.
-    pub(crate) fn config(&self, is_websocket: bool) -> Arc<ServerConfig> {
-        match is_websocket {
+    /// For MQTT in TLS, or for HTTP in TLS, which includes WebSocket.
+    pub(crate) fn config(&self, is_http: bool) -> Arc<ServerConfig> {
+        match is_http {
             false => self.mqtt.load_full(),
             true => self.http.load_full(),
         }

@@ -52,7 +52,7 @@ impl TraceArgs {
             eprintln!("tracing on all nodes for {seconds} s; Ctrl-C ends it");
         }
         for line in lines.lines() {
-            let line = line.context("the node has closed the connection")?;
+            let line = line.context("the node has closed the connection: it has stopped, or no longer accepts this token or key")?;
             let written = if json {
                 writeln!(out, "{}", escape(&line))
             } else {

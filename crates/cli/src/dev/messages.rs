@@ -48,6 +48,7 @@ pub(super) fn ready(plan: &Plan, victim: Option<u32>, took: Duration, colours: C
             text += &match flag.as_str() {
                 "--ws-listen" => format!("   ws://{address}/mqtt"),
                 "--wss-listen" => format!("   wss://{address}/mqtt"),
+                "--https-listen" => format!("   https://{address}/"),
                 flag => format!("   {flag} {address}"),
             };
         }

@@ -276,6 +276,7 @@ fn address_clashes(settings: &Settings) -> Vec<(&'static str, String)> {
         mqtt,
         ("cluster_listen", Some(settings.cluster_listen)),
         ("http_listen", Some(settings.http_listen)),
+        ("https_listen", settings.listener.https_listen),
     ];
     let listeners = listeners.into_iter().chain(others);
     let mut taken: BTreeMap<(u16, IpAddr), &str> = BTreeMap::new();
