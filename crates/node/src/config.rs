@@ -14,6 +14,7 @@ mod node_config;
 mod problem;
 mod reference;
 mod retired;
+pub(crate) mod rotation;
 mod secrets;
 mod settings;
 mod toml_file;

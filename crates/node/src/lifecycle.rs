@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{debug, error, info, warn};
 
-use crate::config::{NodeConfig, cluster_secret};
+use crate::config::NodeConfig;
 use crate::handle::Channels;
 use crate::{Addresses, Error, Handle, Status, Stop, reload};
 
@@ -86,6 +86,11 @@ impl Node {
     pub async fn run(mut self) -> Result<(), Error> {
         let audit = self.audit.clone();
         self.on_reload(move || audit.reopen());
+        let (sources, tokens) = (
+            self.config.api_token.clone(),
+            self.config.http.tokens.clone(),
+        );
+        self.on_reload(move || reload::api_tokens(&sources, &tokens));
         if let Some(https) = self.https.clone() {
             self.on_reload(move || reload::https(&https));
         }
@@ -192,7 +197,7 @@ impl Node {
             data_dir = config.data_dir.display().to_string(),
             "magpie starts"
         );
-        for (key, what) in cluster_secret::warnings_of(config) {
+        for (key, what) in &self.config.short_secrets {
             warn!("{key}: {what}");
         }
         if config.seeds.len() == 2 {

@@ -1,5 +1,6 @@
 //! Reloads what can change while a node runs, on [`Handle::reload`](crate::Handle::reload).
 
+use magpie_admin::Tokens;
 use magpie_cluster::Cluster;
 use magpie_config::Problem;
 use magpie_transport::Https;
@@ -7,6 +8,7 @@ use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 use crate::config::cluster_secret::{self, SecretFiles};
+use crate::config::rotation::Sources;
 
 /// Calls `reload`, which may block, after each request; at once if a request is pending.
 pub(crate) async fn on_request(
@@ -43,6 +45,30 @@ pub(crate) fn cluster_secrets(cluster: &Cluster, files: &SecretFiles, at_start: 
 pub(crate) fn cluster_tls(cluster: &Cluster) {
     if let Err(problem) = cluster.reload_tls() {
         error!("{problem}; the certificate from before stays");
+    }
+}
+
+/// Reloads both API tokens, or neither if a file is unusable.
+pub(crate) fn api_tokens(sources: &Sources, tokens: &Tokens) {
+    if !sources.has_files() {
+        return;
+    }
+    match sources.read() {
+        // A blank token matches nothing, and would lock the operator out.
+        Ok(values) if values.first.iter().any(|it| it.trim_ascii().is_empty()) => {
+            error!("api_token_file: the token is blank; the previous API tokens stay in use");
+        }
+        Ok(values) => {
+            tokens.replace(values.iter());
+            info!(
+                has_second = values.second.is_some(),
+                "reloaded the API token"
+            );
+            for (key, what) in values.warnings {
+                warn!("{key}: {what}");
+            }
+        }
+        Err((key, what)) => error!("{key}: {what}; the previous API tokens stay in use"),
     }
 }
 

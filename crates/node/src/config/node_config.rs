@@ -11,6 +11,7 @@ use super::cluster_settings::ClusterSettings;
 use super::layers::{self, Layers, Merged};
 use super::log_level;
 use super::problem::{Problem, Problems};
+use super::rotation::{Finding, Sources, Values};
 use super::secrets::{self, Secret};
 use super::settings::TlsMode;
 use super::{LogFormat, Settings};
@@ -24,6 +25,9 @@ pub struct NodeConfig {
     pub broker: magpie_broker::Config,
     /// The HTTP server.
     pub http: magpie_admin::Config,
+    pub(crate) api_token: Sources,
+    /// Warnings about short secrets, which the node logs at its start.
+    pub(crate) short_secrets: Vec<Finding>,
     /// The file of the audit log, if there is one.
     pub audit_log: Option<PathBuf>,
     /// For the caller, which installs the log subscriber.
@@ -68,11 +72,14 @@ impl NodeConfig {
             &settings.cluster_secret_file,
             "MAGPIE_CLUSTER_SECRET",
         );
-        let api_token = secret(
-            "api_token_file",
-            &settings.api_token_file,
-            "MAGPIE_API_TOKEN",
-        );
+        let mut read = |sources: Sources| {
+            let values = sources.read().unwrap_or_else(|(key, what)| {
+                problems.push(merged.locate(key, what));
+                Values::default()
+            });
+            (sources, values)
+        };
+        let api_token = read(Sources::api_token(settings, &layers.variables));
         let secret_failed = problems
             .iter()
             .any(|problem| problem.key == "cluster_secret_file");
@@ -100,11 +107,12 @@ impl NodeConfig {
             let broker = broker.map(|it| merged.locate(&it.key, it.what));
             let cluster = config.cluster.warnings().into_iter();
             let cluster = cluster.map(|it| merged.locate(it.key, it.problem));
-            config.warnings = broker.chain(cluster).collect();
-            let short = cluster_secret::warnings_of(&config.cluster).into_iter();
             config
-                .warnings
-                .extend(short.map(|(key, what)| merged.locate(key, what)));
+                .short_secrets
+                .extend(cluster_secret::warnings_of(&config.cluster));
+            let short = config.short_secrets.iter();
+            let short = short.map(|(key, what)| merged.locate(key, what));
+            config.warnings = broker.chain(cluster).chain(short).collect();
             config.adjusted = adjusted
                 .into_iter()
                 .map(|time| merged.locate(&format!("cluster.{}", time.key), time.problem))
@@ -119,7 +127,7 @@ impl NodeConfig {
     fn new(
         settings: &Settings,
         cluster_secret: Option<&Secret>,
-        api_token: Option<Secret>,
+        (api_token, tokens): (Sources, Values),
     ) -> (Self, Vec<ConfigError>) {
         let advertise = settings
             .cluster_advertise
@@ -172,9 +180,11 @@ impl NodeConfig {
             },
             http: magpie_admin::Config {
                 listen: settings.http_listen,
-                tokens: magpie_admin::Tokens::new(api_token.as_ref().map(Secret::reveal)),
+                tokens: magpie_admin::Tokens::new(tokens.iter()),
                 limits: settings.http.clone(),
             },
+            api_token,
+            short_secrets: tokens.warnings,
             audit_log: settings.audit_log.clone(),
             log_format: settings.log_format,
             log_level: log_level::filter(&settings.log_level).unwrap_or_default(),

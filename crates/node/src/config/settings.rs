@@ -47,8 +47,11 @@ pub(crate) struct Settings {
     /// Address and port for the dashboard, the HTTP API, metrics and health checks.
     pub(crate) http_listen: SocketAddr,
     /// File with the bearer token for the HTTP API and the dashboard. Alternatively, set the environment variable `MAGPIE_API_TOKEN`. Without a
-    /// token, they are served on loopback only.
+    /// token, they are served on loopback, and elsewhere only with an API key. The file is reloaded on SIGHUP.
     pub(crate) api_token_file: Option<PathBuf>,
+    /// File with a second API token that is also accepted, for a rotation without downtime. If the file is absent or empty, there is no second token.
+    /// Reloaded on SIGHUP.
+    pub(crate) second_api_token_file: Option<PathBuf>,
     /// Topic filters whose QoS 1 and 2 messages bypass replication. Such a message is acknowledged when every node with a subscriber has received it,
     /// and is not queued for offline clients. Fixed when the cluster forms.
     #[serde(deserialize_with = "magpie_config::list")]
@@ -110,6 +113,7 @@ impl Default for Settings {
             cluster_tls_mode: TlsMode::Required,
             http_listen: SocketAddr::from(([127, 0, 0, 1], 9883)),
             api_token_file: None,
+            second_api_token_file: None,
             direct_filters: Vec::new(),
             partitions: cluster.partitions,
             replication_factor: cluster.replication_factor,
