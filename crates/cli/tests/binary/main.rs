@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod api_access;
 mod api_surface;
 mod clients;
 mod cluster;

@@ -185,6 +185,12 @@ fn access_control(api: &mut Api) {
     );
     api.list("GET /bans", "bans");
     api.delete("/bans/user:eve", 204);
+    let key = json!({ "name": "feed", "scope": "publish", "topics": ["a/#"], "for_s": 600 });
+    api.call("POST /api-keys", &key, 201);
+    api.call("POST /api-keys", &key, 409);
+    api.list("GET /api-keys", "keys");
+    api.delete("/api-keys/feed", 204);
+    api.call("GET /whoami", &NO_BODY, 200);
 }
 
 fn messages(api: &mut Api) {

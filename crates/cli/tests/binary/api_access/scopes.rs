@@ -1,0 +1,290 @@
+//! What each scope may do, and what it must not see.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead as _, BufReader};
+
+use serde_json::{Value, json};
+
+use super::node::{Node, TOKEN, until};
+use crate::common::Process;
+
+const SCOPES: [&str; 4] = ["read", "publish", "backend", "admin"];
+
+/// Every route, by the scopes that may call it. This is written from the manual, not derived from the declarations.
+const EXPECTED: [(&str, &[&str]); 6] = [
+    (
+        "read publish backend admin",
+        &["GET /whoami", "GET /openapi.json"],
+    ),
+    ("publish backend admin", &["POST /publish"]),
+    (
+        "read admin",
+        &[
+            "GET /status",
+            "GET /alarms",
+            "GET /history",
+            "GET /resources",
+            "GET /nodes",
+            "GET /upgrade",
+            "GET /clients",
+            "GET /sessions",
+            "GET /trace",
+            "GET /retained",
+            "GET /topics",
+            "GET /receivers",
+            "GET /users",
+            "GET /users/{name}",
+            "GET /acl",
+            "GET /explain",
+            "GET /bans",
+            "GET /bans/{target}/preview",
+            "GET /users/{name}/removal/preview",
+            "GET /drain",
+        ],
+    ),
+    (
+        "read backend admin",
+        &[
+            "GET /clients/{id}",
+            "GET /clients/{id}/subscriptions",
+            "GET /sessions/{id}",
+            "GET /users/{name}/devices",
+            "POST /online",
+        ],
+    ),
+    (
+        "backend admin",
+        &[
+            "DELETE /clients/{id}",
+            "DELETE /sessions/{id}",
+            "PUT /users/{name}/subscriptions/{filter}",
+            "DELETE /users/{name}/subscriptions/{filter}",
+            "DELETE /users/{name}/data",
+        ],
+    ),
+    (
+        "admin",
+        &[
+            "GET /retained/{topic}",
+            "DELETE /retained/{topic}",
+            "POST /users/{name}",
+            "PUT /users/{name}",
+            "DELETE /users/{name}",
+            "PUT /users/{name}/password",
+            "PUT /users/{name}/superuser",
+            "PUT /users/{name}/limits",
+            "POST /acl",
+            "DELETE /acl/{id}",
+            "POST /acl/preview",
+            "PUT /bans/{target}",
+            "DELETE /bans/{target}",
+            "GET /api-keys",
+            "POST /api-keys",
+            "DELETE /api-keys/{name}",
+            "DELETE /nodes/{id}",
+            "POST /upgrade",
+            "DELETE /upgrade",
+            "DELETE /drain",
+            "POST /drain",
+        ],
+    ),
+];
+
+fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let groups = EXPECTED.into_iter();
+    groups.flat_map(|(scopes, routes)| routes.iter().map(move |route| (*route, scopes)))
+}
+
+/// The request with `value` for each parameter of its path.
+fn filled(route: &str, value: &str) -> String {
+    let segments = route.split('/');
+    let segments = segments.map(|it| if it.starts_with('{') { value } else { it });
+    segments.collect::<Vec<_>>().join("/")
+}
+
+#[test]
+fn every_route_accepts_exactly_its_scopes() {
+    let node = Node::alone();
+    let keys = SCOPES.map(|scope| node.add_key(&format!("{scope} --scope {scope}")));
+    let unknown = format!("{}x", keys[3]);
+    for (route, expected) in routes() {
+        let request = filled(route, "x");
+        node.expect("", &request, "", 401);
+        node.expect(&unknown, &request, "", 401);
+        let is_accepted = |credential: &str| {
+            let (status, body) = node.call(credential, &request, "");
+            let is_routed = status != 405 && !body.contains("/ is the dashboard");
+            assert!(
+                is_routed && status != 401 && status < 500,
+                "{route}: {status} {body}"
+            );
+            status != 403
+        };
+        let accepted = SCOPES
+            .into_iter()
+            .zip(&keys)
+            .filter(|(_, key)| is_accepted(key));
+        let accepted: Vec<_> = accepted.map(|(scope, _)| scope).collect();
+        assert_eq!(accepted.join(" "), expected, "{route}");
+        assert!(is_accepted(TOKEN), "{route}");
+    }
+
+    // The table is complete, and the document agrees with it.
+    let document = node.expect(TOKEN, "GET /openapi.json", "", 200);
+    let mut documented = BTreeSet::new();
+    for (path, operations) in document["paths"].as_object().unwrap() {
+        for (method, operation) in operations.as_object().unwrap() {
+            let scopes = operation["x-scopes"].as_array().into_iter().flatten();
+            let scopes: Vec<_> = scopes.filter_map(Value::as_str).collect();
+            documented.insert(format!(
+                "{} {path}: {}",
+                method.to_uppercase(),
+                scopes.join(" ")
+            ));
+        }
+    }
+    let expected = routes()
+        .map(|(route, scopes)| format!("{route}: {scopes}"))
+        .collect();
+    let differences: Vec<_> = documented.symmetric_difference(&expected).collect();
+    assert!(
+        differences.is_empty(),
+        "EXPECTED and the OpenAPI document differ in {differences:#?}"
+    );
+}
+
+#[test]
+fn a_read_key_sees_no_payloads_and_no_secrets() {
+    let node = Node::alone();
+    let key = node.add_key("grafana --scope read");
+    node.expect(TOKEN, "POST /users/x", r#"{"password": "CANARY"}"#, 201);
+    let trace = node.begin(&key, "GET /trace?client=x", "", 200);
+    // The user, the client and the topic are all called x. It has a will, a retained message and a queued one.
+    let client = "sub -i x -u x -P CANARY -c -x 600 -q 1 -t x --will-topic x --will-payload CANARY";
+    let mut client = Process::start(node.client(client));
+    until(|| {
+        node.call(&key, "GET /receivers?topic=x", "")
+            .1
+            .contains(r#""client":"x""#)
+    });
+    let message = r#"{"topic": "x", "payload": "CANARY", "retain": true}"#;
+    node.expect(TOKEN, "POST /publish", message, 200);
+    client.wait_for("CANARY");
+    let mut lines = BufReader::new(trace).lines().map(Result::unwrap);
+    let mut seen = String::new();
+    while !seen.contains("PUBLISH") {
+        seen += &lines.next().unwrap();
+    }
+    assert!(seen.contains("CONNECT"), "{seen}");
+
+    let queries = BTreeMap::from([
+        ("GET /receivers", "?topic=x"),
+        ("GET /explain", "?action=publish&topic=x&user=x"),
+        ("GET /trace", "?topic=x&seconds=1"),
+    ]);
+    let readable =
+        routes().filter(|(route, scopes)| route.starts_with("GET") && scopes.contains("read"));
+    let requests =
+        readable.map(|(route, _)| filled(route, "x") + queries.get(route).unwrap_or(&""));
+    let requests = requests.map(|it| it.replace("/bans/x", "/bans/user:x"));
+    let requests: Vec<_> = requests.filter(|it| !it.contains("openapi")).collect();
+    for request in &requests {
+        seen += &node.expect(&key, request, "", 200).to_string();
+    }
+    drop(client);
+    until(|| node.call(&key, "GET /clients/x", "").0 == 404);
+    node.expect(TOKEN, "POST /publish", message, 200);
+    until(|| node.expect(&key, "GET /sessions/x", "", 200)["waiting_messages"] != 0);
+    seen.extend(
+        requests
+            .iter()
+            .map(|request| node.call(&key, request, "").1),
+    );
+    for secret in ["CANARY", "Q0FOQVJZ", "$argon2", TOKEN, &key] {
+        assert!(!seen.contains(secret), "{secret} is in {seen}");
+    }
+
+    let refusal = node.expect(&key, "GET /trace?topic=x&payload=true", "", 403);
+    assert_eq!(refusal["field"], "payload");
+    let retained = node.expect(TOKEN, "GET /retained/x", "", 200);
+    assert_eq!(retained["payload_base64"], "Q0FOQVJZ");
+}
+
+#[test]
+fn a_publish_key_stays_within_its_topics_and_names_no_sender() {
+    let node = Node::alone();
+    let key = node.add_key("feed --scope publish --topic news/# --topic +/feed --topic $own/a");
+    let everywhere = node.add_key("all --scope publish --topic #");
+    let backend = node.add_key("app --scope backend");
+    let message = |topic: &str| json!({ "topic": topic, "payload": "x", "retain": true });
+    let publish = |key: &str, body: &Value, status| {
+        node.expect(key, "POST /publish", &body.to_string(), status)
+    };
+    let outside = [
+        "chat/1",
+        "newsletter",
+        "a/b/feed",
+        "$own/feed",
+        "$events/feed",
+        "$SYS/feed",
+    ];
+    for topic in outside {
+        assert_eq!(publish(&key, &message(topic), 403)["field"], "topic");
+    }
+    publish(&everywhere, &message("$own/b"), 403);
+    publish(&backend, &message("$SYS/a"), 400);
+
+    let topics = ["news/1", "chat/1", "a/feed", "$own/feed", "$own/a"];
+    let results = publish(&key, &json!({ "messages": topics.map(message) }), 207);
+    let statuses = results["results"].as_array().unwrap().iter();
+    let statuses: Vec<_> = statuses
+        .map(|it| it["status"].as_u64().unwrap_or(200))
+        .collect();
+    assert_eq!(statuses, [200, 403, 200, 403, 200]);
+    for (topic, status) in topics.into_iter().zip([200, 404, 200, 404, 200]) {
+        node.expect(
+            TOKEN,
+            &format!("GET /retained/{}", topic.replace('/', "%2F")),
+            "",
+            status,
+        );
+    }
+    // An empty retained message would delete one.
+    publish(&backend, &message("chat/1"), 200);
+    publish(&key, &json!({ "topic": "chat/1", "retain": true }), 403);
+    node.expect(TOKEN, "GET /retained/chat%2F1", "", 200);
+
+    let signed = json!({ "topic": "news/1", "sender": "ann" });
+    assert_eq!(publish(&key, &signed, 403)["field"], "sender");
+    assert_eq!(
+        publish(&key, &json!({ "messages": [&signed] }), 207)["results"][0]["status"],
+        403
+    );
+    publish(&backend, &signed, 200);
+    node.audited(&[r#""user":"feed""#, "outside the topics", "chat/1"]);
+    let caller = json!({ "name": "feed", "scope": "publish", "topics": ["news/#", "+/feed", "$own/a"], "expires_ms": null });
+    assert_eq!(node.expect(&key, "GET /whoami", "", 200), caller);
+}
+
+#[test]
+fn an_invalid_key_is_refused_by_field() {
+    let node = Node::alone();
+    for (field, value) in [
+        ("name", json!("a/b")),
+        ("scope", json!("root")),
+        ("topics", json!(["a/#/b"])),
+        ("for_s", json!(0)),
+        ("expires_ms", json!(1)),
+    ] {
+        let mut key = json!({ "name": "a", "scope": "publish" });
+        key[field] = value;
+        assert_eq!(
+            node.expect(TOKEN, "POST /api-keys", &key.to_string(), 400)["field"],
+            field
+        );
+    }
+    assert_eq!(
+        node.expect(TOKEN, "GET /api-keys", "", 200)["keys"],
+        json!([])
+    );
+}
