@@ -54,6 +54,7 @@ fn report_access(cluster: &Cluster) {
     gauge!("magpie_users").set(tables.user_count() as f64);
     gauge!("magpie_acl_rules").set(tables.rules().len() as f64);
     gauge!("magpie_bans").set(tables.ban_count() as f64);
+    gauge!("magpie_api_keys").set(tables.api_keys().count() as f64);
     gauge!("magpie_access_revision").set(tables.revision() as f64);
     for (node, depth) in cluster.link_depths() {
         gauge!("magpie_link_queued_messages", "node" => node.to_string()).set(depth as f64);
@@ -241,6 +242,10 @@ fn describe_cluster() {
     describe_gauge!(
         "magpie_foreign_seeds",
         "Seeds of this node that belong to another cluster."
+    );
+    describe_gauge!(
+        "magpie_api_keys",
+        "API keys of the cluster; expired ones count until the next key is added."
     );
     describe_gauge!("magpie_users", "Users of the cluster.");
     describe_gauge!("magpie_acl_rules", "ACL rules of the cluster.");
