@@ -48,8 +48,10 @@ pub struct Status {
     pub subscriptions: usize,
     /// The distinct topic filters of those subscriptions.
     pub filters: usize,
-    /// The WebSocket listener; null if there is none.
+    /// The WebSocket listener, the one without TLS if there are both; null if there is none.
     pub websocket: Option<WebSocket>,
+    /// The WebSocket listener with TLS, which a page that uses HTTPS needs; null if there is none.
+    pub websocket_tls: Option<WebSocket>,
     /// The id of the cluster, once it is formed.
     pub cluster_id: Option<String>,
     /// The id of this node, as 16 hexadecimal digits.
@@ -191,7 +193,8 @@ async fn show(State(state): State<SharedState>) -> Result<Json<Status>, ApiError
         clients: count(|totals| totals.clients),
         subscriptions: count(|totals| totals.subscriptions),
         filters: count(|totals| totals.filters),
-        websocket: state.node().ok().and_then(websocket),
+        websocket: websocket(&state, false).or_else(|| websocket(&state, true)),
+        websocket_tls: websocket(&state, true),
         cluster_id: status.cluster_id,
         node_id: status.node_id,
         node_name: status.node_name,
@@ -243,11 +246,10 @@ impl From<GroupStatus> for Group {
     }
 }
 
-/// The listener without TLS, if there are both: the dashboard is served without TLS too.
-fn websocket(node: &Node) -> Option<WebSocket> {
+fn websocket(state: &SharedState, tls: bool) -> Option<WebSocket> {
+    let node = state.node().ok()?;
     let Listening { ws, wss, .. } = node.listening();
-    let plain = ws.map(|address| (address, false));
-    let (address, tls) = plain.or_else(|| wss.map(|address| (address, true)))?;
+    let address = if tls { wss } else { ws }?;
     Some(WebSocket {
         address,
         path: node.config().websocket.path.clone(),

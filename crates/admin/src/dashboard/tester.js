@@ -13,7 +13,10 @@ const QOS = [['0', '0: at most once'], ['1', '1: at least once'], ['2', '2: exac
 const state = { client: null, told: ['Not connected.', 'soft'], filters: new Map(), messages: [], count: 0, changed: () => {}, came: () => {} };
 
 export async function show(main, { signal }) {
-  const { websocket } = await ask('status', { signal });
+  const { websocket: any, websocket_tls: secure } = await ask('status', { signal });
+  // A browser refuses ws:// on a page that uses HTTPS.
+  const isSecure = location.protocol === 'https:';
+  const websocket = isSecure ? secure : any;
   const status = make('p', { role: 'status' });
   const subscriptions = make('ul', { class: 'messages' });
   const messages = make('ol', { class: 'messages', 'aria-label': 'Messages', tabindex: '0' });
@@ -61,7 +64,7 @@ export async function show(main, { signal }) {
   });
 
   main.append(make('h1', {}, 'Test client'),
-    websocket ? '' : make('p', { class: 'note warn' }, make('span', {}, 'This node has no WebSocket listener. Start it with --ws-listen ADDRESS:8083, or enter the address of another node.')),
+    websocket ? '' : make('p', { class: 'note warn' }, make('span', {}, `This node has no WebSocket listener${isSecure ? ' with TLS' : ''}. Start it with ${isSecure ? '--wss-listen ADDRESS:8084' : '--ws-listen ADDRESS:8083'}, or enter the address of another node.`)),
     make('div', { class: 'columns' },
       make('div', {}, section('Connection', status, connecting, disconnect), section('Subscribe', subscribing, subscriptions), section('Publish', publishing)),
       make('section', {}, make('div', { class: 'row spread' }, make('h2', {}, 'Messages ', counted), button('Clear', clear)), make('div', { class: 'card' }, messages))));
