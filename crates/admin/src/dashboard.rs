@@ -18,7 +18,7 @@ macro_rules! files {
 }
 
 /// What the page consists of, below `/dashboard/`.
-const FILES: [(&str, &str); 21] = files![
+const FILES: &[(&str, &str)] = &files![
     "style.css",
     "main.js",
     "api.js",
@@ -40,6 +40,15 @@ const FILES: [(&str, &str); 21] = files![
     "tester.js",
     "topics.js",
     "mqtt.js",
+    "axes.js",
+    "groups.js",
+    "json.js",
+    "keys.js",
+    "login.js",
+    "nodes.js",
+    "preview.js",
+    "resources.js",
+    "trace.js",
 ];
 
 /// Nothing but the page's own files runs, and nobody may frame it. The test client connects to whichever port speaks MQTT over WebSocket.

@@ -1,8 +1,9 @@
-// Questions to the node that the page comes from. Where it wants the API token, the page asks for it, and keeps it for this tab only.
+// Questions to the node that the page comes from. The API key or token is kept for this tab only.
 
-import { askToken } from './dialog.js';
+import { parse } from './json.js';
 
 const KEPT = 'magpie-token';
+const REFUSED = 'magpie-refused';
 /** Longer than the node takes for anything. */
 const ANSWER_WITHIN_MS = 20_000;
 /** What `magpie ctl` has for a request, by its method and its path without the name. */
@@ -12,27 +13,44 @@ const COMMANDS = {
   'GET retained': 'retained show NAME', 'DELETE retained': 'retained clear NAME',
   'GET users/devices': 'user devices NAME', 'POST users': 'user add NAME', 'DELETE users': 'user remove NAME',
   'PUT users/password': 'user passwd NAME', 'PUT users/superuser': 'user superuser NAME true|false',
+  'GET users/removal/preview': 'user remove NAME', 'GET users/memberships': 'membership list --user NAME', 'DELETE api-keys': 'api-key remove NAME',
 };
-let asking = null;
 
 /** What the node answers to a path below `/api/v1/`; `null` if there is nothing to say. Throws an Error with a sentence for people. */
-export async function ask(path, { method = 'GET', body, signal } = {}) {
-  refuseDots(method, path);
-  for (;;) {
-    const token = sessionStorage.getItem(KEPT);
-    const headers = { 'magpie-dashboard': '1' };
-    if (token !== null) headers.authorization = `Basic ${base64(`dashboard:${token}`)}`;
-    if (body !== undefined) headers['content-type'] = 'application/json';
-    const limited = AbortSignal.any([signal, AbortSignal.timeout(ANSWER_WITHIN_MS)].filter(Boolean));
-    const answer = await reach(`api/v1/${path}`, { method, headers, signal: limited, body: body === undefined ? undefined : JSON.stringify(body) });
-    if (answer.status === 401) {
-      await newToken(token);
-      continue;
+export async function ask(path, { signal, ...options } = {}) {
+  const answer = await send(path, { ...options, signal: AbortSignal.any([signal, AbortSignal.timeout(ANSWER_WITHIN_MS)].filter(Boolean)) });
+  const told = await answer.text();
+  return told ? parse(told) : null;
+}
+
+/** Starts a request whose response is a stream of lines. Resolves to an iterator of the batches in which they arrive. */
+export async function lines(path, signal) {
+  const reader = (await send(path, { signal })).body.pipeThrough(new TextDecoderStream()).getReader();
+  const read = () => reader.read().catch(() => Promise.reject(new Error('The connection to the node was lost.')));
+  return (async function* batches() {
+    let rest = '';
+    for (let chunk = await read(); !chunk.done; chunk = await read()) {
+      const whole = (rest + chunk.value).split('\n');
+      rest = whole.pop();
+      if (whole.length) yield whole;
     }
-    const told = await answer.text();
-    if (answer.ok) return told ? JSON.parse(told) : null;
-    throw Object.assign(new Error(sentence(told) ?? `The node refused the request with status ${answer.status}.`), { status: answer.status });
+  })();
+}
+
+/** Returns a successful response. Outside the login, a 401 signs out. */
+async function send(path, { method = 'GET', body, signal, token = sessionStorage.getItem(KEPT), isLogin = false }) {
+  refuseDots(method, path);
+  const headers = { 'magpie-dashboard': '1' };
+  if (token !== null) headers.authorization = `Basic ${base64(`dashboard:${token}`)}`;
+  if (body !== undefined) headers['content-type'] = 'application/json';
+  const answer = await reach(`api/v1/${path}`, { method, headers, signal, body: body === undefined ? undefined : JSON.stringify(body) });
+  if (answer.ok) return answer;
+  if (answer.status === 401 && !isLogin) {
+    sessionStorage.setItem(REFUSED, '1');
+    signOut();
   }
+  const why = answer.status === 401 ? 'This key or token is unknown, expired or revoked.' : sentence(await answer.text());
+  throw Object.assign(new Error(why ?? `The node refused the request with status ${answer.status}.`), { status: answer.status });
 }
 
 /** A browser takes `.` and `..` out of a path, also if they are escaped: the request would go to another route. */
@@ -61,19 +79,25 @@ function sentence(told) {
   }
 }
 
-/** Several questions may find out at once that there is no good token. */
-async function newToken(refused) {
-  if (sessionStorage.getItem(KEPT) !== refused) return;
-  asking ??= askToken(refused !== null).then((token) => sessionStorage.setItem(KEPT, token)).finally(() => { asking = null; });
-  await asking;
+export function keepToken(token) {
+  sessionStorage.setItem(KEPT, token);
+}
+
+/** Whether the page was signed out because its key was refused. Returns true only once. */
+export function wasRefused() {
+  const was = sessionStorage.getItem(REFUSED) !== null;
+  sessionStorage.removeItem(REFUSED);
+  return was;
 }
 
 export function hasToken() {
   return sessionStorage.getItem(KEPT) !== null;
 }
 
-export function forgetToken() {
+/** The reload removes everything that was read with the key, and shows the login. */
+export function signOut() {
   sessionStorage.removeItem(KEPT);
+  location.reload();
 }
 
 function base64(text) {

@@ -2,8 +2,10 @@
 
 import { ask, one, query as path } from './api.js';
 import { dialog } from './dialog.js';
-import { button, field, make } from './dom.js';
-import { list, matching } from './list.js';
+import { field, make } from './dom.js';
+import { list, searching } from './list.js';
+import { adminButton } from './login.js';
+import { disconnected } from './preview.js';
 import { moment } from './words.js';
 
 /** Bans that are read at once when one is searched for. */
@@ -17,14 +19,14 @@ export function show(main, { query, signal }) {
     query,
     signal,
     find: [{ name: 'text', label: 'Target or reason contains' }],
-    actions: [button('Add a ban', () => editBan({}).then(bansChanged), { class: 'main' })],
+    actions: [adminButton('Add a ban', () => editBan({}).then(bansChanged), { class: 'main' })],
     columns: [
       { title: 'Target', cell: ({ target }) => target },
       { title: 'Expires', is: 'brief', cell: ({ until_ms: until }) => (until === null ? 'never' : moment(until)) },
       { title: 'Reason', cell: ({ reason }) => reason || '–' },
       { title: '', is: 'do', cell: (ban) => [
-        button('Edit', () => editBan(ban).then(bansChanged), { class: 'quiet', 'aria-label': `Edit the ban of ${ban.target}` }),
-        button('Lift', () => lift(ban), { class: 'quiet danger', 'aria-label': `Lift the ban of ${ban.target}` }),
+        adminButton('Edit', () => editBan(ban).then(bansChanged), { class: 'quiet', 'aria-label': `Edit the ban of ${ban.target}` }),
+        adminButton('Lift', () => lift(ban), { class: 'quiet danger', 'aria-label': `Lift the ban of ${ban.target}` }),
       ] },
     ],
     empty: 'There are no bans.',
@@ -33,8 +35,7 @@ export function show(main, { query, signal }) {
         const page = await ask(path('bans', { after: from, limit: most }), { signal: until });
         return { rows: page.bans, next: page.next };
       };
-      const contains = ({ target, reason }) => target.includes(text) || reason.includes(text);
-      return text ? matching(contains, (ban) => ban.target, after, limit, (from) => load(from, READ)) : load(after, limit);
+      return searching(text, ({ target, reason }) => [target, reason], (ban) => ban.target, after, limit, load, READ);
     },
   });
   const bansChanged = (isDone) => (isDone ? bans.show() : null);
@@ -50,20 +51,24 @@ export function show(main, { query, signal }) {
 }
 
 /** Bans somebody, or changes the reason and the end of a ban. */
-export function editBan({ target, reason, until_ms: until }) {
+export async function editBan({ target, reason, until_ms: until }) {
   // The ban of a client's page may be a new one.
-  const lengths = until === undefined ? LENGTHS : [['same', 'unchanged'], ...LENGTHS];
+  const isNew = until === undefined;
+  const lengths = isNew ? LENGTHS : [['same', 'unchanged'], ...LENGTHS];
   const who = target ? [] : [field('Type', { name: 'kind' }, KINDS), field('Value', { name: 'which', required: true })];
-  return dialog({
+  const draft = await dialog({
     title: target ? `Ban ${target}` : 'Add a ban',
     text: 'Matching clients are disconnected immediately, on all nodes.',
     fields: [...who, field('Duration', { name: 'length' }, lengths), field('Reason', { name: 'reason', maxlength: 256, value: reason, hint: 'Visible to operators only.' })],
-    yes: 'Ban',
-    isDangerous: true,
-    submit: (given) => ask(one('bans', target ?? `${given.kind}:${given.which}`), {
-      method: 'PUT', body: { reason: given.reason, ...end(given.length, until) },
-    }),
+    yes: isNew ? 'Preview' : 'Save',
+    submit: async (given) => {
+      const route = one('bans', target ?? `${given.kind}:${given.which}`);
+      const save = () => ask(route, { method: 'PUT', body: { reason: given.reason, ...end(given.length, until) } });
+      return isNew ? { save, preview: await ask(`${route}/preview`) } : save();
+    },
   });
+  if (!draft || !isNew) return draft;
+  return dialog({ title: `Ban ${draft.preview.target}?`, text: disconnected(draft.preview), yes: 'Ban', isDangerous: true, submit: draft.save });
 }
 
 /** What is chosen of `lengths`, as the node has it; nothing for a ban that never ends. */

@@ -3,8 +3,9 @@
 import { ask, one, query as path } from './api.js';
 import { editBan } from './bans.js';
 import { dialog } from './dialog.js';
-import { button, facts, make, wrong } from './dom.js';
+import { facts, make, wrong } from './dom.js';
 import { table } from './list.js';
+import { adminButton } from './login.js';
 import { besideShared, isStored } from './sessions.js';
 import { linkToUser } from './users.js';
 import { ago, bytes, count, expiry, moment, some } from './words.js';
@@ -68,10 +69,11 @@ function parts(id, { client, missing }, session, { subscriptions, whyUnknown }, 
     submit: () => ask(one('sessions', id), { method: 'DELETE' }),
   };
   return [
-    make('div', { class: 'row' },
-      client ? button('Disconnect', () => act(() => dialog(disconnect))) : null,
-      session ? button('Delete the session', () => act(() => dialog(end))) : null,
-      button('Ban', () => act(() => ban(id)))),
+    make('div', { class: 'row middle' },
+      client ? adminButton('Disconnect', () => act(() => dialog(disconnect))) : null,
+      session ? adminButton('Delete the session', () => act(() => dialog(end))) : null,
+      adminButton('Ban', () => act(() => ban(id))),
+      make('a', { href: path('#/trace', { client: id }) }, 'Trace this client')),
     make('div', { class: 'columns' }, make('section', {}, make('h2', {}, 'Connection'), make('div', { class: 'card pad' }, client ? connection(client) : absent(missing))),
       make('section', {}, make('h2', {}, 'Session'), make('div', { class: 'card pad' }, session ? session.whyUnknown ?? stored(session) : 'No persistent session.'))),
     make('h2', {}, `Subscriptions (${count(whyUnknown ? client?.subscriptions : Math.max(subscriptions?.length ?? 0, client?.subscriptions ?? 0))})`),
@@ -94,7 +96,7 @@ function connection(client) {
   return facts([
     ['Node', client.node ?? 'this node'], ['Address', client.remote], ['User', client.user === null ? '–' : linkToUser(client.user)], ['Authenticated by', client.authenticated_by],
     ['MQTT version', client.version], ['Connected', `${moment(client.connected_at_ms)}, ${ago(client.connected_at_ms)} ago`],
-    ['Keep Alive', client.keep_alive_s ? `${client.keep_alive_s} s` : 'off'],
+    ['Epoch', String(client.epoch)], ['Keep Alive', client.keep_alive_s ? `${client.keep_alive_s} s` : 'off'],
     ['Published', `${some(client.messages_received, 'message')}, ${bytes(client.bytes_received)}`],
     ['Delivered', `${some(client.messages_sent, 'message')}, ${bytes(client.bytes_sent)}`],
     ['Queued on the node', some(client.waiting, 'message')],
@@ -103,6 +105,7 @@ function connection(client) {
 
 function stored(session) {
   return facts([
+    !session.node && session.last_seen_ms && ['Last seen', `${moment(session.last_seen_ms)}, ${ago(session.last_seen_ms)} ago`],
     ['Expires', expiry(session.expiry_s)],
     ['Queued', `${session.waiting_complete ? '' : 'more than '}${some(session.waiting_messages, 'message')}, ${bytes(session.waiting_bytes)}${besideShared(session)}`],
     ['In flight', some(session.inflight.length, 'message')],

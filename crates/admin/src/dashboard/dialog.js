@@ -1,16 +1,18 @@
 // Questions to the person in front of the page.
 
-import { make, field, whileDisabled, wrong } from './dom.js';
+import { make, whileDisabled, wrong } from './dom.js';
 
 /**
  * Shows a dialog until it is answered. `submit` gets the values of its fields, and may throw to keep it open; what it answers is the dialog's answer, `null` if it
  * was closed. One that `stays` is open until it is closed, one that `isNeeded` until it is answered, and one that `isOnlyShown` has nothing to cancel.
+ * One that `waits` cannot be closed while `submit` runs.
  */
-export function dialog({ title, text, fields = [], yes, isDangerous = false, isNeeded = false, isOnlyShown = false, stays = false, submit = () => true }) {
+export function dialog({ title, text, fields = [], yes, isDangerous = false, isNeeded = false, isOnlyShown = false, stays = false, waits = false, submit = () => true }) {
   return new Promise((resolve) => {
     const told = make('div', {});
     const confirm = make('button', { class: isDangerous ? 'danger' : 'main' }, yes);
     let answer = null;
+    const isHeld = () => isNeeded || (waits && confirm.disabled);
     const form = make('form', {
       submit: async (event) => {
         event.preventDefault();
@@ -25,10 +27,10 @@ export function dialog({ title, text, fields = [], yes, isDangerous = false, isN
         });
       },
     }, make('h2', {}, title), [text].flat().filter(Boolean).map((part) => (typeof part === 'string' ? make('p', {}, part) : part)), fields, told,
-    make('div', { class: 'row end' }, isNeeded || isOnlyShown ? null : make('button', { type: 'button', click: () => shown.close() }, stays ? 'Close' : 'Cancel'), confirm));
+    make('div', { class: 'row end' }, isNeeded || isOnlyShown ? null : make('button', { type: 'button', click: () => isHeld() || shown.close() }, stays ? 'Close' : 'Cancel'), confirm));
     const shown = make('dialog', {
       'aria-label': title,
-      cancel: (event) => isNeeded && event.preventDefault(),
+      cancel: (event) => isHeld() && event.preventDefault(),
       close: () => {
         shown.remove();
         resolve(answer);
@@ -43,20 +45,4 @@ export function dialog({ title, text, fields = [], yes, isDangerous = false, isN
 export function values(form) {
   const named = Array.from(form.elements).filter((control) => control.name);
   return Object.fromEntries(named.map((control) => [control.name, control.type === 'checkbox' ? control.checked : control.value]));
-}
-
-export async function askToken(wasWrong) {
-  let token;
-  await dialog({
-    title: 'API token',
-    text: [wasWrong ? 'Invalid token.' : null, 'This node requires its API token, which is set by api_token_file or MAGPIE_API_TOKEN. '
-      + 'The page keeps it until this tab is closed.'],
-    fields: [field('Token', { name: 'token', type: 'password', required: true, autofocus: true })],
-    yes: 'Continue',
-    isNeeded: true,
-    submit: (given) => {
-      token = given.token.trim();
-    },
-  });
-  return token;
 }

@@ -6,6 +6,10 @@ import { count } from './words.js';
 const ROWS = 50;
 /** Pages that are looked through for one page of a search that the node does not know. */
 const LOOKED_THROUGH = 20;
+/** Rows of such a page. */
+const SCANNED = 1000;
+/** A search that finds nothing pauses after this time, so that it does not read a huge list unasked. */
+const SEARCH_MS = 5000;
 
 /**
  * A list that is searched by `find`, a set of fields, and loaded by `load(search, after, limit, signal)`, which answers `{ rows, next }` and may add a
@@ -19,39 +23,47 @@ export function list({ name, columns, find = [], query, load, empty, hint = '', 
   // After which rows the pages before this one begin, this one, and the next.
   let [earlier, after, next] = [[], null, null];
   let loading = 0;
+  let isEmpty = false;
 
-  const back = button('Previous', () => show(earlier.slice(0, -1), earlier.at(-1)));
-  const on = button('Next', () => show([...earlier, after], next));
+  const back = button('Previous', () => show(earlier.slice(0, -1), earlier.at(-1)), { hidden: true });
+  const on = button('Next', () => (isEmpty ? show(earlier, after, next) : show([...earlier, after], next)), { hidden: true });
 
-  /** Shows a page. If it cannot be loaded, the one that is there stays. */
-  async function show(before = earlier, from = after) {
+  /** Shows a page. If it cannot be loaded, the one that is there stays. `resume` continues a search that has paused. */
+  async function show(before = earlier, from = after, resume = from) {
     loading += 1;
     const mine = loading;
     try {
-      let page = await load(search, from, ROWS, signal);
+      const deadline = performance.now() + SEARCH_MS;
+      let page = await load(search, resume, ROWS, signal);
       // What is looked for may begin on a later page.
-      while (mine === loading && !page.rows.length && page.next) page = await load(search, page.next, ROWS, signal);
+      while (mine === loading && !page.rows.length && page.next && performance.now() < deadline) page = await load(search, page.next, ROWS, signal);
       // Somebody typed on meanwhile.
       if (mine !== loading) return;
-      if (!page.rows.length && before.length) {
+      if (!page.rows.length && !page.next && before.length) {
         // What was on this page is gone.
         await show(before.slice(0, -1), before.at(-1));
         return;
       }
-      [earlier, after, next] = [before, from, page.next ?? null];
+      [earlier, after, next, isEmpty] = [before, from, page.next ?? null, !page.rows.length];
       told.replaceChildren(...(page.missing ?? []).map(({ node, error }) => make('p', { class: 'note warn' }, `${node} ${error}: its entries are missing from this list.`)));
-      renew(place, page.rows.length ? table(name, columns, page.rows) : make('p', { class: 'empty soft' }, isSearched() ? `No matches. ${hint}` : empty));
+      const nothing = next ? 'No matches so far. Next continues the search.' : isSearched() ? `No matches. ${hint}` : empty;
+      renew(place, isEmpty ? make('p', { class: 'empty soft' }, nothing) : table(name, columns, page.rows));
       const first = earlier.length * ROWS + 1;
       const isCounted = page.total !== undefined && page.rows.length > 0;
       const pageNumber = earlier.length || next ? `Page ${earlier.length + 1}` : '';
       about.textContent = isCounted ? `${count(first)} to ${count(first + page.rows.length - 1)} of ${count(page.total)}` : pageNumber;
       [back.hidden, on.hidden] = [!earlier.length, next === null];
     } catch (error) {
-      if (error.name !== 'AbortError' && mine === loading) told.replaceChildren(wrong(error));
+      if (error.name === 'AbortError' || mine !== loading) return;
+      told.replaceChildren(wrong(error));
+      if (error.status !== 400) return;
+      // The search is invalid, and the rows of the previous one would pass for its result.
+      for (const part of [place, about]) part.replaceChildren();
+      [back.hidden, on.hidden] = [true, true];
     }
   }
 
-  const isSearched = () => find.some((one) => !one.choices && search[one.name]);
+  const isSearched = () => find.some((one) => one.name !== 'order' && search[one.name]);
   let typing;
   const form = make('form', {
     class: 'row find',
@@ -61,35 +73,52 @@ export function list({ name, columns, find = [], query, load, empty, hint = '', 
       search[event.target.name] = event.target.value;
       [earlier, after] = [[], null];
       clearTimeout(typing);
-      typing = setTimeout(() => {
-        const given = new URLSearchParams(Object.entries(search).filter(([, value]) => value));
-        history.replaceState(null, '', `${location.hash.split('?')[0]}${given.size ? `?${given}` : ''}`);
-        show();
-      }, 250);
+      typing = setTimeout(() => signal.aborted || searchFor({}), 250);
     },
   }, find.map(({ label, choices, ...rest }) => field(label, { type: 'search', ...rest, value: search[rest.name] }, choices)),
   make('div', { class: 'row' }, actions, button('Refresh', show)));
 
+  /** Sets some of the search fields, and shows the first page. */
+  function searchFor(changed) {
+    for (const [key, value] of Object.entries(changed)) search[key] = form.elements[key].value = value;
+    const given = new URLSearchParams(Object.entries(search).filter(([, value]) => value));
+    history.replaceState(null, '', `${location.hash.split('?')[0]}${given.size ? `?${given}` : ''}`);
+    return show([], null);
+  }
+
   show();
-  return { element: make('div', {}, form, told, place, make('div', { class: 'row end pages' }, about, back, on)), show };
+  return { element: make('div', {}, form, told, place, make('div', { class: 'row end pages' }, about, back, on)), show, search, searchFor };
 }
 
 /** A table that becomes a stack of cards where there is no room; for screen readers it stays a table. */
 export function table(name, columns, rows) {
   return make('table', { role: 'table', 'aria-label': name },
     make('thead', { role: 'rowgroup' }, make('tr', { role: 'row' }, columns.map(({ title, is }) => make('th', { role: 'columnheader', scope: 'col', class: is }, title)))),
-    make('tbody', { role: 'rowgroup' }, rows.map((row) => make('tr', { role: 'row' },
-      columns.map(({ title, is, cell }) => make('td', { role: 'cell', class: is, 'data-title': title }, cell(row)))))));
+    make('tbody', { role: 'rowgroup' }, rows.map((item) => row(columns, item))));
 }
 
-/** For lists that the node only gives in order: those whose `key` begins with `prefix`. `load(after, limit)` gives a page of all. */
-export function beginningWith(prefix, key, after, limit, load) {
-  const judge = (row) => key(row).startsWith(prefix) || (compare(key(row), prefix) > 0 ? null : false);
-  return matching(judge, key, after ?? before(prefix), limit, (from) => load(from, limit));
+export function row(columns, item) {
+  return make('tr', { role: 'row' }, columns.map(({ title, is, cell }) => make('td', { role: 'cell', class: is, 'data-title': title }, cell(item))));
+}
+
+/** Whether one of `texts` contains `part`, in any letter case. */
+export function contains(texts, part) {
+  return texts.some((text) => text.toLowerCase().includes(part.toLowerCase()));
+}
+
+/** For lists that the node cannot search: the rows for which one of `texts(row)` contains `part`. `load(after, limit)` gives a page of all. */
+export function searching(part, texts, key, after, limit, load, scanned = SCANNED) {
+  return part ? matching((item) => contains(texts(item), part), key, after, limit, (from) => load(from, scanned)) : load(after, limit);
+}
+
+/** For lists that the node only gives in order: those whose `key` begins with `prefix`, and that pass `filter` if there is one. */
+export function beginningWith(prefix, key, after, limit, load, filter) {
+  const judge = (row) => (key(row).startsWith(prefix) ? filter?.(row) ?? true : compare(key(row), prefix) > 0 ? null : false);
+  return matching(judge, key, after ?? before(prefix), limit, (from) => load(from, filter ? SCANNED : limit));
 }
 
 /** Looks through a list for rows of which `judge` says `true`, until it says `null`: none after this one. */
-export async function matching(judge, key, after, limit, load) {
+async function matching(judge, key, after, limit, load) {
   const rows = [];
   let from = after;
   for (let pages = 0; pages < LOOKED_THROUGH; pages += 1) {

@@ -1,12 +1,15 @@
 // The frame of the dashboard: the menu, which view is shown, and how the cluster is.
 
-import { ask, every, forgetToken, hasToken } from './api.js';
+import { ask, every, hasToken, signOut } from './api.js';
 import { dialog } from './dialog.js';
 import { make, wrong } from './dom.js';
+import { isAdmin, signIn } from './login.js';
 import { some } from './words.js';
 import * as bans from './bans.js';
 import * as client from './client.js';
 import * as clients from './clients.js';
+import * as groups from './groups.js';
+import * as keys from './keys.js';
 import * as overview from './overview.js';
 import * as retained from './retained.js';
 import * as rules from './rules.js';
@@ -14,31 +17,36 @@ import * as sessions from './sessions.js';
 import * as subscriptions from './subscriptions.js';
 import * as tester from './tester.js';
 import * as topics from './topics.js';
+import * as trace from './trace.js';
 import * as user from './user.js';
 import * as users from './users.js';
 
 /** Each has `show(main, { id, query, signal })`, which fills the page until `signal`. */
-const VIEWS = { overview, clients, client, subscriptions, topics, retained, sessions, user, users, rules, bans, tester };
+const VIEWS = { overview, clients, client, subscriptions, topics, retained, sessions, user, users, groups, rules, bans, keys, trace, tester };
+const ADMIN_VIEWS = ['keys'];
 const MENU = [
   [null, [['overview', 'Overview']]],
   ['Messaging', [
     ['clients', 'Clients'], ['subscriptions', 'Subscriptions'], ['topics', 'Topics'], ['retained', 'Retained messages'], ['sessions', 'Sessions'],
   ]],
-  ['Access control', [['users', 'Users'], ['rules', 'ACL rules'], ['bans', 'Bans']]],
-  ['Tools', [['tester', 'Test client']]],
+  ['Access control', [['users', 'Users'], ['groups', 'Groups'], ['rules', 'ACL rules'], ['bans', 'Bans'], ['keys', 'API keys']]],
+  ['Tools', [['trace', 'Trace'], ['tester', 'Test client']]],
 ];
 /** Where the view of one thing belongs. */
 const OF = { client: 'clients', user: 'users' };
 const LOOK_EVERY_MS = 10_000;
+const RETRY_MS = 2000;
 
-const [main, menu, views, health, where, forget] = ['main', 'menu', 'views', 'health', 'where', 'forget'].map((id) => document.getElementById(id));
+const [main, menu, views, health, where, who, forget] = ['main', 'menu', 'views', 'health', 'where', 'who', 'forget'].map((id) => document.getElementById(id));
 let shown = null;
+
+const isPermitted = (view) => isAdmin() || !ADMIN_VIEWS.includes(view);
 
 /** The address is `#/view/id?search`. */
 async function go() {
   const [path, search] = location.hash.replace(/^#\/?/, '').split('?');
   const [name, id] = path.split('/');
-  const view = Object.hasOwn(VIEWS, name) ? name : 'overview';
+  const view = Object.hasOwn(VIEWS, name) && isPermitted(name) ? name : 'overview';
   shown?.abort();
   shown = new AbortController();
   const { signal } = shown;
@@ -71,31 +79,42 @@ async function look() {
     health.textContent = 'Unreachable';
     health.className = 'badge bad';
   }
-  forget.hidden = !hasToken();
+  health.hidden = false;
 }
 
-for (const [group, entries] of MENU) {
-  if (group) views.append(make('b', {}, group));
-  views.append(...entries.map(([view, text]) => make('a', { href: `#/${view}` }, text)));
+async function start() {
+  let identity;
+  try {
+    identity = await signIn();
+  } catch (error) {
+    main.replaceChildren(wrong(error));
+    setTimeout(start, RETRY_MS);
+    return;
+  }
+  who.textContent = identity.name === null ? '' : `${identity.name} (${isAdmin() ? 'admin' : 'read-only'})`;
+  forget.hidden = !hasToken();
+  for (const [group, entries] of MENU) {
+    if (group) views.append(make('b', {}, group));
+    views.append(...entries.filter(([view]) => isPermitted(view)).map(([view, text]) => make('a', { href: `#/${view}` }, text)));
+  }
+  window.addEventListener('hashchange', () => {
+    go();
+    main.focus();
+  });
+  go();
+  every(LOOK_EVERY_MS, new AbortController().signal, look);
 }
+
 menu.addEventListener('click', () => menu.setAttribute('aria-expanded', String(views.classList.toggle('open'))));
 document.querySelector('.skip').addEventListener('click', (event) => {
   event.preventDefault(); // The address says which view is shown.
   main.focus();
 });
-forget.addEventListener('click', () => {
-  forgetToken();
-  location.reload();
-});
-window.addEventListener('hashchange', () => {
-  go();
-  main.focus();
-});
+forget.addEventListener('click', signOut);
 // What a button does may fail outside of a dialog, too. A plain Error is a sentence for people; others are faults of the page, and stay in the console.
 window.addEventListener('unhandledrejection', (event) => {
   if (event.reason?.name !== 'Error') return;
   event.preventDefault();
   dialog({ title: 'The action failed', text: wrong(event.reason), yes: 'Close', isOnlyShown: true });
 });
-go();
-every(LOOK_EVERY_MS, new AbortController().signal, look);
+start();

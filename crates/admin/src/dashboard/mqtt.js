@@ -11,12 +11,13 @@ const PROPERTIES = {
   0x01: 1, 0x02: 4, 0x03: 0, 0x08: 0, 0x09: 0, 0x11: 4, 0x12: 0, 0x13: 2, 0x15: 0, 0x16: 0, 0x1a: 0, 0x1c: 0, 0x1f: 0, 0x21: 2, 0x22: 2, 0x24: 1, 0x25: 1, 0x27: 4, 0x28: 1, 0x29: 1, 0x2a: 1,
 };
 const [SUBSCRIPTION_ID, SERVER_KEEP_ALIVE, REASON_STRING, RECEIVE_MAXIMUM, USER_PROPERTY] = [0x0b, 0x13, 0x1f, 0x21, 0x26];
-const REASONS = {
+export const REASONS = {
   0x80: 'unspecified error', 0x82: 'protocol error', 0x83: 'implementation specific error', 0x84: 'unsupported protocol version', 0x85: 'client id not valid',
   0x86: 'bad user name or password', 0x87: 'not authorized', 0x88: 'server unavailable', 0x89: 'server busy', 0x8a: 'banned', 0x8b: 'server shutting down',
   0x8c: 'bad authentication method', 0x8d: 'keep alive timeout', 0x8e: 'session taken over', 0x8f: 'topic filter invalid',
   0x90: 'topic name invalid', 0x95: 'packet too large', 0x97: 'quota exceeded', 0x98: 'administrative action', 0x99: 'payload format invalid', 0x9a: 'retained messages are not supported',
   0x9e: 'shared subscriptions are not supported', 0x9f: 'connection rate exceeded',
+  0x10: 'no matching subscribers', 0x81: 'malformed packet', 0x93: 'receive maximum exceeded', 0x94: 'topic alias invalid', 0xa0: 'maximum connect time',
 };
 
 export class Client {

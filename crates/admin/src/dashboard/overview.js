@@ -1,14 +1,17 @@
 // The whole cluster at a glance: what is wrong, what is going on, and its nodes.
 
-import { ask, every, one } from './api.js';
+import { ask, every } from './api.js';
 import { chart } from './chart.js';
-import { dialog } from './dialog.js';
-import { button, make, renew, wrong } from './dom.js';
+import { make, wrong } from './dom.js';
 import { table } from './list.js';
-import { count, perSecond, span } from './words.js';
+import { showNodes } from './nodes.js';
+import { resources } from './resources.js';
+import { ago, count, moment, perSecond, some } from './words.js';
 
 const LIVE_EVERY_MS = 2000;
 const MINUTE_MS = 60_000;
+/** The interval of the node's recent history. */
+const RECENT_MS = 10_000;
 /** Nodes tell each other what they carry now and then: over a shorter time a rate would jump. */
 const RATE_OVER_MS = 10_000;
 const RATE_OVER_MS_MIN = 5000;
@@ -26,11 +29,12 @@ export async function show(main, { signal }) {
   const tiles = Object.fromEntries(TILES.map(([key]) => [key, make('b', {}, '–')]));
   const nodes = make('div', { class: 'card' });
   const groups = make('div', { class: 'card' });
-  const messages = chart('Messages / s', [{ key: 'received', title: 'in' }, { key: 'sent', title: 'out' }, { key: 'dropped', title: 'dropped' }], perSecond);
-  const clients = chart('Clients', [{ key: 'clients', title: 'connected' }], count);
+  const messages = chart('Messages', 'messages / s', [{ key: 'received', title: 'in' }, { key: 'sent', title: 'out' }, { key: 'dropped', title: 'dropped' }], perSecond);
+  const clients = chart('Clients', 'clients', [{ key: 'clients', title: 'connected' }], count);
+  const backup = make('span', { class: 'soft' });
   const samples = [];
   const live = [];
-  let [minutes, past] = [SPANS[0][1], []];
+  let [minutes, past, recent] = [SPANS[0][1], [], []];
   // Names of the nodes that did not answer when they were asked for alarms; `null` until they have been asked.
   let silent = null;
 
@@ -38,8 +42,9 @@ export async function show(main, { signal }) {
     const until = Date.now();
     const from = until - minutes * MINUTE_MS;
     const isLive = minutes === SPANS[0][1];
-    const before = isLive && live.length ? past.filter((point) => point.at < live[0].at) : past;
-    const points = [...before, ...(isLive ? live : [])].filter((point) => point.at >= from);
+    // Each series is finer than the one before, and replaces it from its first point on.
+    const series = isLive ? [past, recent, live] : [past];
+    const points = series.reduce((coarse, fine) => [...coarse.filter((point) => !fine.length || point.at < fine[0].at), ...fine]).filter((point) => point.at >= from);
     const gap = 2.5 * MINUTE_MS;
     messages.show(points, from, until, gap);
     clients.show(points, from, until, gap);
@@ -57,8 +62,8 @@ export async function show(main, { signal }) {
 
   main.append(make('h1', {}, 'Overview'), alarms,
     make('div', { class: 'tiles' }, TILES.map(([key, text]) => make('div', { class: 'card tile' }, tiles[key], make('span', {}, text)))),
-    make('div', { class: 'row end' }, choice), make('div', { class: 'columns' }, messages.element, clients.element),
-    make('h2', {}, 'Nodes'), nodes,
+    make('div', { class: 'row spread' }, backup, choice), make('div', { class: 'columns' }, messages.element, clients.element),
+    make('h2', {}, 'Nodes'), nodes, make('h2', {}, 'Resources'), resources(signal),
     make('details', {}, make('summary', {}, 'Partitions, as this node sees them'), groups));
 
   async function lookAtNodes() {
@@ -75,8 +80,8 @@ export async function show(main, { signal }) {
       const now = Object.fromEntries(TILES.map(([key]) => [key, sum(key)]));
       const isLong = sample.at - samples[0].at >= RATE_OVER_MS_MIN;
       const isWhole = members.every((node) => node.load || node.state === 'down');
-      // Until there is something to compare with, the last minute tells.
-      if (!isLong) for (const key of Object.keys(COUNTED)) now[key] = isWhole ? past.at(-1)?.[key] ?? null : null;
+      // Until there is something to compare with, the history tells.
+      if (!isLong) for (const key of Object.keys(COUNTED)) now[key] = isWhole ? (recent.at(-1) ?? past.at(-1))?.[key] ?? null : null;
       if (!isWhole || silent === null || !haveSameLeaders(samples)) for (const key of OF_LEADERS) now[key] = null;
       for (const [key, , say] of TILES) tiles[key].textContent = isWhole ? say(now[key]) : now[key] ? `≥ ${say(now[key])}` : '–';
       tiles.dropped.className = now.dropped > 0 ? 'warn' : '';
@@ -86,6 +91,7 @@ export async function show(main, { signal }) {
       if (minutes === SPANS[0][1]) drawCharts();
       showNodes(nodes, rows, status, lookAtNodes);
       showGroups(groups, status);
+      backup.textContent = lastBackup(status);
     } catch (error) {
       if (error.name !== 'AbortError') nodes.replaceChildren(wrong(error));
     }
@@ -93,11 +99,9 @@ export async function show(main, { signal }) {
 
   async function lookBack() {
     try {
-      const { minutes: known } = await ask('history', { signal });
-      const perSecondOf = (total) => total / 60;
-      past = known.map((minute) => ({
-        at: minute.at_ms + MINUTE_MS / 2, clients: minute.clients, received: perSecondOf(minute.received), sent: perSecondOf(minute.sent), dropped: perSecondOf(minute.dropped),
-      }));
+      const known = await ask('history', { signal });
+      past = known.minutes.map((interval) => pointOf(interval, MINUTE_MS));
+      recent = (known.recent ?? []).map((interval) => pointOf(interval, RECENT_MS));
       drawCharts();
     } catch {
       // The nodes are asked more often, and say what is wrong.
@@ -109,7 +113,7 @@ export async function show(main, { signal }) {
       const told = await ask('alarms', { signal });
       const unexplained = told.missing.filter(({ node }) => !told.alarms.some((it) => it.node === node));
       const all = [...told.alarms, ...unexplained.map(({ node, error }) => ({ severity: 'warning', node, text: `${error}.` }))];
-      alarms.replaceChildren(...(all.length ? [make('ul', { class: 'card alarms', 'aria-label': 'Active alarms' }, all.map(alarm))] : []));
+      alarms.replaceChildren(...(all.length ? [make('ul', { class: 'card alarms', 'aria-label': 'Active alarms' }, folded(all).map(alarm))] : []));
       const before = silent;
       silent = told.missing.filter(({ error }) => error === 'does not answer').map(({ node }) => node);
       if (silent.join() !== before?.join()) await lookAtNodes();
@@ -123,10 +127,33 @@ export async function show(main, { signal }) {
   every(5000, signal, lookForAlarms);
 }
 
-function alarm({ severity, node, text }) {
+/** A point of the charts for an interval of the history. */
+function pointOf({ at_ms: start, clients, received, sent, dropped }, lengthMs) {
+  const seconds = lengthMs / 1000;
+  return { at: start + lengthMs / 2, clients, received: received / seconds, sent: sent / seconds, dropped: dropped / seconds };
+}
+
+/** A node of 0.2.0 does not report it. */
+function lastBackup({ last_backup_ms: at }) {
+  if (at === undefined) return '';
+  return at === null ? 'Last backup: none' : `Last backup: ${ago(at)} ago (${moment(at)})`;
+}
+
+/** Without a quorum, each partition has the same alarm. Folding them keeps the cause in view. */
+function folded(alarms) {
+  const kinds = new Map();
+  for (const it of alarms) {
+    const kind = it.node ? it : it.text.replace(/^Partition \d+/, '');
+    if (kinds.has(kind)) kinds.get(kind).more += 1;
+    else kinds.set(kind, { ...it, more: 0 });
+  }
+  return [...kinds.values()];
+}
+
+function alarm({ severity, node, text, more }) {
   const goesOn = /^[a-z]/.test(text);
   return make('li', {}, make('b', { class: severity === 'critical' ? 'bad' : 'warn' }, severity === 'critical' ? 'Critical' : 'Warning'),
-    make('span', {}, node ? make('strong', {}, node) : null, node ? (goesOn ? ' ' : ': ') : '', text));
+    make('span', {}, node ? make('strong', {}, node) : null, node ? (goesOn ? ' ' : ': ') : '', text, more ? make('strong', {}, ` (also ${some(more, 'other partition')})`) : null));
 }
 
 /** It takes a majority to say that a node is down: until then a dead one is `up`. */
@@ -148,47 +175,9 @@ function rates(before, now, id) {
   return Object.fromEntries(Object.entries(COUNTED).map(([key, counted]) => [key, Math.max(0, load[counted] - then[counted]) / seconds]));
 }
 
-function showNodes(place, nodes, status, again) {
-  const leads = (id) => status.groups.filter((group) => group.leader === id && group.group !== 'control').length;
-  const columns = [
-    { title: 'Name', cell: (node) => (node.this || node.state !== 'up' ? make('strong', {}, node.name) : make('a', { href: `${location.protocol}//${reachable(node.http_addr)}/` }, node.name)) },
-    { title: 'State', is: 'brief', cell: (node) => state(node, status) },
-    { title: 'Version', cell: (node) => node.version ?? '–' },
-    { title: 'Uptime', is: 'brief', cell: (node) => (node.load ? span(node.load.uptime_s) : '–') },
-    { title: 'Clients', is: 'n', cell: (node) => count(node.load?.clients) },
-    { title: 'In / s', is: 'n', cell: (node) => perSecond(node.received) },
-    { title: 'Out / s', is: 'n', cell: (node) => perSecond(node.sent) },
-    { title: 'Partitions led', is: 'n', cell: (node) => (node.state === 'up' ? count(leads(node.id)) : '–') },
-    { title: 'MQTT', cell: (node) => node.mqtt_addr },
-    { title: '', is: 'do', cell: (node) => (node.state === 'down' ? button('Remove', () => remove(node).then(again), { class: 'quiet danger' }) : '') },
-  ];
-  renew(place, table('Nodes', columns, [...nodes].sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }))));
-}
-
-function state(node, status) {
-  if (node.this && !status.ready) return make('span', { class: 'bad', title: status.not_ready }, status.draining ? 'draining' : 'not ready');
-  return make('span', { class: node.state === 'up' ? 'good' : 'bad' }, node.state === 'silent' ? 'unreachable' : node.state);
-}
-
-/** A node that listens everywhere is where this page came from, on another port. */
-function reachable(address) {
-  const [, host, port] = /^(.*):(\d+)$/.exec(address) ?? [null, address, ''];
-  return `${host === '0.0.0.0' || host === '[::]' ? location.hostname : host}:${port}`;
-}
-
-function remove(node) {
-  return dialog({
-    title: `Remove ${node.name} from the cluster?`,
-    text: 'Other nodes take over its replicas, and its data directory can never be used again. If the node can be recovered, restart it instead.',
-    yes: 'Remove the node',
-    isDangerous: true,
-    submit: () => ask(one('nodes', node.id), { method: 'DELETE' }),
-  });
-}
-
 function showGroups(place, status) {
   const names = Object.fromEntries(status.members.map((member) => [member.id, member.name]));
-  const behind = (more, less) => count(Math.max(0, more - less));
+  const behind = (more, less) => count(more > less ? BigInt(more) - BigInt(less) : 0);
   place.replaceChildren(table('Partitions', [
     { title: 'Raft group', cell: ({ group }) => (group === 'control' ? 'control' : `partition ${group}`) },
     { title: 'Leader', cell: ({ leader, has_quorum }) => (leader && has_quorum ? names[leader] ?? leader : make('span', { class: 'bad' }, 'none')) },

@@ -3,8 +3,9 @@
 import { ask, one, query as path } from './api.js';
 import { linkTo } from './clients.js';
 import { dialog } from './dialog.js';
-import { button, facts, make } from './dom.js';
-import { list } from './list.js';
+import { facts, make } from './dom.js';
+import { list, searching } from './list.js';
+import { adminButton } from './login.js';
 import { receiversOf } from './topics.js';
 import { bytes, moment, payload, span } from './words.js';
 
@@ -13,24 +14,24 @@ export function show(main, { query, signal }) {
     name: 'Retained messages',
     query,
     signal,
-    find: [{ name: 'filter', label: 'Topic or filter', placeholder: 'chat/+/status' }],
+    find: [{ name: 'search', label: 'Topic contains' }, { name: 'filter', label: 'Topic or filter', placeholder: 'chat/+/status' }],
     columns: [
-      { title: 'Topic', cell: ({ topic }) => button(topic, () => look(topic), { class: 'quiet mono' }) },
+      { title: 'Topic', cell: ({ topic }) => adminButton(topic, () => look(topic), { class: 'quiet mono' }) ?? make('span', { class: 'mono' }, topic) },
       { title: 'Publisher', cell: ({ publisher }) => linkTo(publisher) },
       { title: 'QoS', is: 'brief', cell: ({ qos }) => qos },
       { title: 'Size', is: 'n', cell: (message) => bytes(message.payload_bytes) },
       { title: 'Published', is: 'brief', cell: (message) => moment(message.published_ms) },
       { title: '', is: 'do', cell: ({ topic }) => [
         receiversOf(topic),
-        button('Remove', () => remove(topic), { class: 'quiet danger', 'aria-label': `Remove the retained message of ${topic}` }),
+        adminButton('Remove', () => remove(topic), { class: 'quiet danger', 'aria-label': `Remove the retained message of ${topic}` }),
       ] },
     ],
     empty: 'There are no retained messages.',
-    hint: 'The whole topic must match: use home/# to find all topics under home.',
-    load: async ({ filter }, after, limit, until) => {
-      const page = await ask(path('retained', { filter, after, limit }), { signal: until });
+    hint: 'A filter must match the whole topic: use home/# to find all topics under home.',
+    load: ({ search, filter }, after, limit, until) => searching(search, ({ topic }) => [topic], ({ topic }) => topic, after, limit, async (from, most) => {
+      const page = await ask(path('retained', { filter, after: from, limit: most }), { signal: until });
       return { rows: page.messages, next: page.next };
-    },
+    }),
   });
 
   async function look(topic) {

@@ -3,14 +3,14 @@
 import { ask, one, query as path } from './api.js';
 import { dialog, values } from './dialog.js';
 import { button, field, make, wrong } from './dom.js';
-import { list, matching } from './list.js';
+import { list, searching } from './list.js';
+import { adminButton } from './login.js';
+import { losers, uncounted } from './preview.js';
 import { LOCKOUT } from './users.js';
 import { count, some } from './words.js';
 
 /** Rules that are read at once when one is searched for. */
 const READ = 5000;
-/** Clients that are named. */
-const NAMED = 20;
 const EFFECTS = [['allow', 'allow'], ['deny', 'deny']];
 const ACTIONS = [['all', 'publish and subscribe'], ['publish', 'publish'], ['subscribe', 'subscribe']];
 const WHO = [['everybody', 'all clients'], ['anonymous', 'anonymous clients'], ['user', 'one user'], ['client', 'one client id']];
@@ -23,7 +23,7 @@ export function show(main, { query, signal }) {
     query,
     signal,
     find: [{ name: 'text', label: 'Subject or topic filter contains' }],
-    actions: [button('Check access', explain), button('Add a rule', () => edit(null), { class: 'main' })],
+    actions: [button('Check access', explain), adminButton('Add a rule', () => edit(null), { class: 'main' })],
     columns: [
       { title: 'Rule', cell: ({ id }) => id },
       { title: 'Effect', cell: ({ effect }) => make('span', { class: effect === 'deny' ? 'bad' : 'good' }, effect) },
@@ -31,8 +31,8 @@ export function show(main, { query, signal }) {
       { title: 'Subject', cell: ({ who }) => who },
       { title: 'Topic filter', cell: ({ pattern }) => make('span', { class: 'mono' }, pattern) },
       { title: '', is: 'do', cell: (rule) => [
-        button('Edit', () => edit(rule), { class: 'quiet', 'aria-label': `Edit rule ${rule.id}` }),
-        button('Remove', () => remove(rule), { class: 'quiet danger', 'aria-label': `Remove rule ${rule.id}` }),
+        adminButton('Edit', () => edit(rule), { class: 'quiet', 'aria-label': `Edit rule ${rule.id}` }),
+        adminButton('Remove', () => remove(rule), { class: 'quiet danger', 'aria-label': `Remove rule ${rule.id}` }),
       ] },
     ],
     empty: 'There are no ACL rules, so all access is allowed. Once a rule exists, access is denied by default.',
@@ -42,8 +42,7 @@ export function show(main, { query, signal }) {
         about.textContent = page.total ? 'Access is denied by default. Deny rules take precedence over allow rules.' : '';
         return { rows: page.rules, next: page.next, total: page.total };
       };
-      const contains = ({ who, pattern }) => who.includes(text) || pattern.includes(text);
-      return text ? matching(contains, (rule) => rule.id, after, limit, (from) => load(from, READ)) : load(after, limit);
+      return searching(text, ({ who, pattern }) => [who, pattern], (rule) => rule.id, after, limit, load, READ);
     },
   });
 
@@ -105,14 +104,8 @@ function consequences({ closes, opens, locks_out_anonymous: locksOut, connected,
     away.losing ? `Of ${some(away.checked, 'offline client')}, ${count(away.losing)} would lose access to a subscription and its queued messages on reconnect:` : null,
     losers(away.clients, away.losing, ({ filter }) => filter),
     away.complete ? null : make('p', { class: 'note warn' }, 'Not all offline clients were checked.'),
-    ...(missing ?? []).map(({ node, error }) => make('p', { class: 'note warn' }, `${node} ${error}: its clients are not counted.`)),
+    ...uncounted(missing),
   ];
-}
-
-/** The first of so many clients, each with what it loses. */
-function losers(clients, losing, loss) {
-  const named = clients.slice(0, NAMED).map((client) => make('li', {}, make('strong', {}, client.id), client.user ? ` (${client.user}) ` : ' ', loss(client)));
-  return losing ? make('ul', {}, named, losing > named.length ? make('li', {}, `and ${count(losing - named.length)} more`) : null) : null;
 }
 
 /** Whether somebody may do something, and which rules say so. */
@@ -129,7 +122,8 @@ function explain() {
     submit: async (given) => {
       const answer = await ask(path('explain', given));
       const settled = answer.rules.map((rule) => make('li', {}, `Rule ${rule.id}: ${rule.effect} ${rule.who} ${rule.pattern}`));
-      told.replaceChildren(make('div', { class: `note ${answer.allowed ? 'good' : 'bad'}` }, make('span', {}, `${answer.allowed ? 'Allowed' : 'Denied'}: ${answer.why}.`), make('ul', {}, settled)));
+      const groups = (answer.memberships ?? []).map(({ filter, publish }) => make('li', {}, `Member of ${filter}${publish ? ', may publish' : ''}`));
+      told.replaceChildren(make('div', { class: `note ${answer.allowed ? 'good' : 'bad'}` }, make('span', {}, `${answer.allowed ? 'Allowed' : 'Denied'}: ${answer.why}.`), make('ul', {}, settled, groups)));
     },
   });
 }

@@ -1,29 +1,31 @@
 // The sessions of the cluster, those included whose client is away.
 
 import { ask, one, query as path } from './api.js';
-import { linkTo } from './clients.js';
+import { linkTo, nodeChoices } from './clients.js';
 import { make } from './dom.js';
-import { beginningWith, list } from './list.js';
-import { bytes, count, expiry, some } from './words.js';
+import { beginningWith, contains, list } from './list.js';
+import { ago, bytes, count, expiry, some } from './words.js';
 
-export function show(main, { query, signal }) {
+export async function show(main, { query, signal }) {
+  const nodes = await nodeChoices(query, signal);
   const sessions = list({
     name: 'Sessions',
     query,
     signal,
-    find: [{ name: 'prefix', label: 'Client id starts with' }],
+    find: [{ name: 'search', label: 'Client id contains' }, { name: 'prefix', label: 'Client id starts with' }, { name: 'node', label: 'Node', choices: nodes }],
     columns: [
       { title: 'Client id', cell: (session) => linkTo(session.client) },
       { title: 'State', is: 'brief', cell: (session) => (session.node ? make('span', { class: 'good' }, `on ${session.node}`) : make('span', { class: 'soft' }, 'offline')) },
+      { title: 'Last seen', is: 'brief', cell: (session) => (!session.node && session.last_seen_ms ? `${ago(session.last_seen_ms)} ago` : '–') },
       { title: 'Subscriptions', is: 'n', cell: (session) => (isStored(session) ? count(session.subscriptions) : '–') },
       { title: 'Queued', cell: (session) => (isStored(session) ? waiting(session, signal) : '–') },
       { title: 'Expires', cell: (session) => expiry(session.expiry_s) },
     ],
     empty: 'There are no sessions.',
-    load: ({ prefix }, after, limit, until) => beginningWith(prefix, (session) => session.client, after, limit, async (from, most) => {
+    load: ({ search, prefix, node }, after, limit, until) => beginningWith(prefix, (session) => session.client, after, limit, async (from, most) => {
       const page = await ask(path('sessions', { after: from, limit: most }), { signal: until });
       return { rows: page.sessions, next: page.next };
-    }),
+    }, search || node ? (session) => contains([session.client], search) && (!node || session.node === node) : null),
   });
   main.append(make('h1', {}, 'Sessions'), make('p', { class: 'soft' }, 'A persistent session stores the subscriptions of a client, and queues its messages while it is offline.'), sessions.element);
 }

@@ -3,7 +3,7 @@
 import { ask, one, query as path } from './api.js';
 import { linkTo } from './clients.js';
 import { make } from './dom.js';
-import { list } from './list.js';
+import { contains, list } from './list.js';
 
 /** Clients of a page, since each of them is asked for. */
 const CLIENTS = 20;
@@ -13,7 +13,7 @@ export function show(main, { query, signal }) {
     name: 'Subscriptions',
     query,
     signal,
-    find: [{ name: 'topic', label: 'Subscribers of topic', placeholder: 'chat/g/42' }, { name: 'prefix', label: 'Client id starts with' }],
+    find: [{ name: 'topic', label: 'Subscribers of topic', placeholder: 'chat/g/42' }, { name: 'search', label: 'Client id contains' }],
     columns: [
       { title: 'Client id', cell: (row) => linkTo(row.client) },
       { title: 'Filter', cell: (row) => row.whyUnknown ?? make('span', { class: 'mono' }, row.filter) },
@@ -22,21 +22,21 @@ export function show(main, { query, signal }) {
     ],
     empty: 'No connected client has a subscription.',
     hint: 'To find an offline client, search by topic or open Sessions.',
-    load: ({ topic, prefix }, after, limit, until) => (topic ? receivers(topic, prefix, after, limit, until) : ofClients(prefix, after, limit, until)),
+    load: ({ topic, search }, after, limit, until) => (topic ? receivers(topic, search, after, limit, until) : ofClients(search, after, limit, until)),
   });
   main.append(make('h1', {}, 'Subscriptions'), subscriptions.element);
 }
 
-async function receivers(topic, prefix, after, limit, signal) {
+async function receivers(topic, search, after, limit, signal) {
   const page = await ask(path('receivers', { topic, after, limit }), { signal });
-  return { ...page, rows: page.receivers.filter((row) => row.client.startsWith(prefix)) };
+  return { ...page, rows: page.receivers.filter((row) => contains([row.client], search)) };
 }
 
 /** A page of what clients have subscribed to, by client and filter. `after` is the last client, and if it has more its node and last filter. */
-async function ofClients(prefix, after, limit, signal) {
-  const page = await ask(path('clients', { nodes: 'all', prefix, after: after?.client, limit: CLIENTS }), { signal });
+async function ofClients(search, after, limit, signal) {
+  const page = await ask(path('clients', { nodes: 'all', search, after: after?.client, limit: CLIENTS }), { signal });
   const begun = after?.filter === undefined ? [] : [{ id: after.client, node: after.node, after: after.filter }];
-  const clients = [...begun, ...page.clients.filter((client) => client.subscriptions)];
+  const clients = [...begun, ...page.clients.filter((client) => client.subscriptions && contains([client.id], search))];
   const found = await Promise.all(clients.map(async ({ id, node, after: from }) => {
     try {
       // One more, to know whether there are more.

@@ -10,7 +10,7 @@ export function show(main, { query, signal }) {
     name: 'Topics',
     query,
     signal,
-    find: [{ name: 'prefix', label: 'Starts with' }],
+    find: [{ name: 'search', label: 'Topic or filter contains' }],
     columns: [
       { title: 'Topic or filter', cell: ({ filter }) => make('span', { class: 'mono' }, filter) },
       { title: 'Subscribers', is: 'n', cell: ({ subscribers }) => count(subscribers) },
@@ -18,8 +18,8 @@ export function show(main, { query, signal }) {
       { title: '', is: 'do', cell: ({ filter }) => (isTopic(filter) ? receiversOf(filter) : '') },
     ],
     empty: 'No connected client has a subscription.',
-    load: async ({ prefix }, after, limit, until) => {
-      const { topics: rows, ...page } = await ask(path('topics', { prefix, after, limit }), { signal: until });
+    load: async ({ search }, after, limit, until) => {
+      const { topics: rows, ...page } = await ask(path('topics', { search, after, limit }), { signal: until });
       return { rows, ...page };
     },
   });

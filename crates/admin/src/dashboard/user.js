@@ -1,8 +1,9 @@
-// The devices of one user, with what waits for those that are away.
+// One user: the devices with their queued messages, and the groups.
 
 import { ask, one, query as path } from './api.js';
 import { linkTo } from './clients.js';
 import { make } from './dom.js';
+import { memberships } from './groups.js';
 import { list } from './list.js';
 import { ago, bytes, count, some } from './words.js';
 
@@ -25,7 +26,8 @@ export function show(main, { id, query, signal }) {
       return { rows, ...page };
     },
   });
-  main.append(make('h1', {}, `Devices of ${id}`), make('p', { class: 'soft' }, 'The queued messages exclude shared subscriptions.'), devices.element);
+  main.append(make('h1', {}, `User ${id}`), make('h2', {}, 'Devices'), make('p', { class: 'soft' }, 'The queued messages exclude shared subscriptions.'), devices.element,
+    make('h2', {}, 'Groups'), memberships({ query, signal }, id));
 }
 
 function waiting({ waiting_messages: messages, waiting_bytes: size, waiting_complete: isAll }) {

@@ -2,9 +2,13 @@
 
 import { ask, one, query as path } from './api.js';
 import { dialog } from './dialog.js';
-import { button, field, make, tick } from './dom.js';
-import { beginningWith, list } from './list.js';
+import { field, make, tick } from './dom.js';
+import { list, searching } from './list.js';
+import { adminButton } from './login.js';
+import { disconnected } from './preview.js';
 
+/** Users that are read at once when one is searched for. */
+const READ = 10_000;
 export const LOCKOUT = 'After this change, anonymous clients can no longer connect unless the nodes are started with --allow-anonymous.';
 const SCRAM = 'Also store SCRAM-SHA-256 credentials';
 const SUPERUSER = 'Superuser (bypasses ACL rules)';
@@ -21,26 +25,26 @@ export function show(main, { query, signal }) {
     name: 'Users',
     query,
     signal,
-    find: [{ name: 'prefix', label: 'Name starts with' }],
-    actions: [button('Add a user', add, { class: 'main' })],
+    find: [{ name: 'search', label: 'Name contains' }],
+    actions: [adminButton('Add a user', add, { class: 'main' })],
     columns: [
       { title: 'Name', cell: ({ name }) => linkToUser(name) },
       { title: 'Superuser', cell: ({ superuser }) => (superuser ? make('span', { class: 'warn' }, 'yes') : 'no') },
       { title: 'SCRAM-SHA-256', cell: ({ scram }) => (scram ? 'yes' : 'no') },
       { title: '', is: 'do', cell: (user) => [
-        button('Password', () => setPassword(user), { class: 'quiet', 'aria-label': `Set the password of ${user.name}` }),
-        button(user.superuser ? 'Revoke superuser' : 'Grant superuser', () => setSuperuser(user), { class: 'quiet', 'aria-label': `${user.superuser ? 'Revoke superuser from' : 'Grant superuser to'} ${user.name}` }),
-        button('Remove', () => remove(user), { class: 'quiet danger', 'aria-label': `Remove ${user.name}` }),
+        adminButton('Password', () => setPassword(user), { class: 'quiet', 'aria-label': `Set the password of ${user.name}` }),
+        adminButton(user.superuser ? 'Revoke superuser' : 'Grant superuser', () => setSuperuser(user), { class: 'quiet', 'aria-label': `${user.superuser ? 'Revoke superuser from' : 'Grant superuser to'} ${user.name}` }),
+        adminButton('Remove', () => remove(user), { class: 'quiet danger', 'aria-label': `Remove ${user.name}` }),
       ] },
     ],
     empty: 'There are no users. Clients can still authenticate by JWT, HTTP authenticator or client certificate.',
-    load: async ({ prefix }, after, limit, until) => {
+    load: async ({ search }, after, limit, until) => {
       const load = async (from, most) => {
         const page = await ask(path('users', { after: from, limit: most }), { signal: until });
         anonymous = page.anonymous;
         return { rows: page.users, next: page.next, total: page.total };
       };
-      return prefix ? beginningWith(prefix, (user) => user.name, after, limit, load) : load(after, limit);
+      return searching(search, ({ name }) => [name], ({ name }) => name, after, limit, load, READ);
     },
   });
 
@@ -78,9 +82,11 @@ export function show(main, { query, signal }) {
     });
   }
 
-  function remove({ name }) {
+  async function remove({ name }) {
+    const preview = await ask(`${one('users', name)}/removal/preview`);
+    const opens = preview.admits_anonymous && make('p', { class: 'note warn' }, 'This is the last user: without it, nodes on loopback accept anonymous clients again.');
     return change({
-      title: `Remove ${name}?`, text: 'All clients of this user are disconnected. ACL rules for the user name are kept.', yes: 'Remove', isDangerous: true,
+      title: `Remove ${name}?`, text: [...disconnected(preview), opens, 'ACL rules and memberships of the user name are kept.'], yes: 'Remove', isDangerous: true,
       submit: () => ask(one('users', name), { method: 'DELETE' }),
     });
   }

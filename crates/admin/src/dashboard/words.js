@@ -9,6 +9,11 @@ export function count(value) {
   return value === null || value === undefined ? '–' : number.format(value);
 }
 
+/** Sorts node2 before node10. */
+export function byName(a, b) {
+  return a.name.localeCompare(b.name, 'en', { numeric: true });
+}
+
 /** `1 client`, `2 clients`. */
 export function some(value, one, many = `${one}s`) {
   return `${count(value)} ${value === 1 ? one : many}`;
@@ -19,8 +24,9 @@ export function perSecond(value) {
   return value >= 10 || value === 0 ? count(Math.round(value)) : value.toFixed(1);
 }
 
-export function bytes(value) {
-  if (value === null || value === undefined) return '–';
+export function bytes(size) {
+  if (size === null || size === undefined) return '–';
+  const value = Number(size);
   if (value < 1024) return `${value} B`;
   const power = Math.min(4, Math.floor(Math.log2(value) / 10));
   return `${(value / 1024 ** power).toFixed(value / 1024 ** power < 10 ? 1 : 0)} ${['', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
@@ -39,7 +45,7 @@ export function ago(ms) {
 }
 
 export function moment(ms) {
-  return new Date(ms).toLocaleString([], { dateStyle: 'medium', timeStyle: 'short' });
+  return new Date(Number(ms)).toLocaleString([], { dateStyle: 'medium', timeStyle: 'short' });
 }
 
 /** A Session Expiry Interval. */
