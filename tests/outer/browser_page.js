@@ -2,14 +2,18 @@
 // by one line: null, or what was asked for, or what went wrong. Names are looked for inside `scope`, or in an open dialog.
 'use strict';
 
+const { X509Certificate, createHash } = require('crypto');
+const { readFile } = require('fs/promises');
 const readline = require('readline');
 const { chromium } = require('playwright-core');
 
 const WITHIN_MS = 15_000;
 
-async function main([url, scope]) {
+async function main([url, scope, certificate]) {
+  const key = certificate && new X509Certificate(await readFile(certificate)).publicKey.export({ type: 'spki', format: 'der' });
+  const trust = key ? [`--ignore-certificate-errors-spki-list=${createHash('sha256').update(key).digest('base64')}`] : [];
   // As root there is no sandbox.
-  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM || '/usr/bin/chromium', args: ['--no-sandbox', '--disable-dev-shm-usage'] });
+  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM || '/usr/bin/chromium', args: ['--no-sandbox', '--disable-dev-shm-usage', ...trust] });
   const page = await browser.newPage({ viewport: { width: 1280, height: 860 } });
   page.setDefaultTimeout(WITHIN_MS);
   const errors = [];
@@ -18,6 +22,9 @@ async function main([url, scope]) {
   page.on('console', (message) => message.type() === 'error' && !message.text().startsWith('Failed to load resource') && errors.push(message.text()));
   // A dialog of the browser's own would be markup that came to life.
   page.on('dialog', (dialog) => errors.push(`${dialog.type()}: ${dialog.message()}`) && dialog.dismiss());
+
+  const forbidden = [];
+  page.on('response', (response) => response.status() === 403 && forbidden.push(response.url()));
 
   const inside = () => page.locator('dialog[open]').or(page.locator(scope)).last();
   const commands = {
@@ -45,6 +52,17 @@ async function main([url, scope]) {
     lines: (selector) => page.locator(selector).allInnerTexts(),
     count: (selector) => page.locator(selector).count(),
     errors: () => errors,
+    forbidden: () => forbidden,
+    click: (selector) => page.locator(selector).click(),
+    tick: (label) => inside().getByLabel(label, { exact: true }).check(),
+    value: (label) => inside().getByLabel(label, { exact: true }).inputValue(),
+    attribute: (selector, name) => page.locator(selector).getAttribute(name),
+    contents: (selector) => page.locator(selector).allTextContents(),
+    markup: () => page.evaluate(() => document.documentElement.outerHTML + JSON.stringify([location.href, sessionStorage, localStorage])),
+    download: async (name) => {
+      const [download] = await Promise.all([page.waitForEvent('download'), commands.press(name)]);
+      return readFile(await download.path(), 'utf8');
+    },
   };
   for await (const line of readline.createInterface({ input: process.stdin })) {
     const [name, ...given] = JSON.parse(line);

@@ -6,19 +6,26 @@ What the page shows is looked for by the names that a screen reader would say.
 
 import argparse
 import contextlib
+import json
 import subprocess
 from pathlib import Path
 
+import dashboard_keys
+import dashboard_nodes
+import dashboard_pages
 import packets
 from browser import Page
 from clients import MosquittoSub, mosquitto_pub
+from dashboard_pages import MARKUP, QOS, ctl
 from doors import Doors
+from nodes import free_ports, http
 from report import Failure, Suite, check, wait_until
 
 PHONES = 60
-MARKUP = "<img src=x onerror=alert(1)>"
-QOS = ("0: at most once", "1: at least once", "2: exactly once")
-VIEWS = ("overview", "clients", "client/phone-00", "subscriptions", "topics", "retained", "sessions", "users", "rules", "bans", "tester")
+VIEWS = (
+    "overview", "clients", "client/phone-00", "subscriptions", "topics", "retained", "sessions", "users", "user/anna", "groups?user=anna", "rules", "bans", "keys",
+    "trace", "tester",
+)
 
 
 def phones(nodes):
@@ -35,22 +42,25 @@ def phones(nodes):
 def token(page, nodes):
     """The page asks for it, also after a wrong one."""
     page.open("overview")
-    page.fill("Token", "guessed")
-    page.press("Continue")
-    page.see("Invalid token.")
-    page.fill("Token", nodes[0].token)
-    page.press("Continue")
+    dashboard_keys.sign_in(page, "guessed")
+    page.see("This key or token is unknown")
+    for _ in range(2):
+        page.key("Escape")
+    dashboard_keys.sign_in(page, nodes[0].token)
     for node in nodes:
         page.see(node.name)
 
 
-def overview(page, nodes):
-    """Clients of all nodes are counted, and a node that dies is told in words."""
+def totals(page, _):
     page.open("overview")
     counted = f"{PHONES}\nclients\n"
     with contextlib.suppress(Failure):
         wait_until("the clients of all nodes are counted", 15, lambda: counted in page.text(), every=0.5)
     check(counted in page.text(), f"{counted!r} is not in {page.text()!r}")
+
+
+def overview(page, nodes):
+    """A node that dies is reported in words."""
     lasting = packets.connected(nodes[2].mqtt, "lasting", keep_alive_s=0, properties=packets.session_expiry(600))
     nodes[2].kill()
     # A client is not away as long as nobody knows.
@@ -64,11 +74,21 @@ def overview(page, nodes):
 
 def no_majority(page, nodes):
     """Nobody can say that the second dead node is down. The page neither calls it up, nor takes a part of the cluster for the whole."""
+    key = json.loads(ctl(nodes[0], "api-key", "add", "on-call", "--scope", "read", "--json"))["key"]
     nodes[1].kill()
     page.open("overview")
     wait_until("the silent node is told", 40, lambda: page.lines("[aria-label=Nodes] td:nth-child(2)")[1:2] == ["unreachable"], every=0.2)
     tiles = page.lines(".tile b")
     check(all(tile[0] in "≥–" for tile in tiles) and tiles[-2:] == ["–", "–"], f"one node of three counts {tiles}")
+    page.see("other partitions)")
+    page.open("clients")
+    page.see("node2 does not answer: its entries are missing")
+    page.open("overview")
+    dashboard_keys.switch_to(page, key)
+    page.see("unreachable")
+    wait_until("the resources are shown", 20, lambda: len(page.lines(dashboard_nodes.RESOURCES)) == 2)
+    usage = page.lines(dashboard_nodes.RESOURCES)
+    check("MiB" in usage[0] and "does not answer" in usage[1] and page.count("[role=alert]") == 0, f"the page shows {page.text()!r}")
 
 
 def lists(page, _):
@@ -76,7 +96,7 @@ def lists(page, _):
     page.see(f"1 to 50 of {PHONES}")
     page.press("Next")
     page.see(f"51 to {PHONES} of {PHONES}")
-    page.fill("Client id starts with", "phone-1")
+    page.fill("Client id or user contains", "ONE-1")
     page.rows(10)
     page.follow("phone-17")
     page.see("chat/g/17")
@@ -85,7 +105,7 @@ def lists(page, _):
     page.rows(1)
     page.see("phone-31")
     page.open("topics")
-    page.fill("Starts with", "chat/g/5")
+    page.fill("Topic or filter contains", "G/5")
     page.rows(10)
 
 
@@ -120,6 +140,9 @@ def as_text(page, nodes):
             page.open(view)
             page.see(MARKUP)
         page.open("retained")
+        for part, rows in (("nothing", 0), ("ONERROR", 1)):
+            page.fill("Topic contains", part)
+            page.rows(rows)
         page.press(MARKUP)
         page.see(f"{len(MARKUP)} B, text")
         check(page.count("img") == 0, "a topic became markup")
@@ -199,27 +222,43 @@ def users_and_bans(page, nodes):
     page.fill("Password", "secret")
     page.press("Add")
     page.rows(1)
-    page.press("Remove anna")
-    page.press("Remove")
+    device = ["mosquitto_sub", "-p", str(nodes[1].mqtt), "-i", MARKUP, "-u", "anna", "-P", "secret", "-t", "anna"]
+    wait_until("node2 knows the user", 15, lambda: http(nodes[1].http, "/api/v1/users/anna", token=nodes[1].token)[0] == 200)
+    with subprocess.Popen(device, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        try:
+            wait_until("the device is connected", 15, lambda: json.loads(ctl(nodes[1], "clients", "--user", "anna", "--json"))["total"])
+            page.press("Remove anna")
+            page.see(f"{MARKUP} (anna) on node2")
+            page.press("Remove")
+        finally:
+            process.kill()
     page.see("There are no users.")
     focus(page, "Refresh")
     banned = packets.connected(nodes[2].mqtt, "banned", keep_alive_s=0)
     page.open("bans")
     page.press("Add a ban")
     page.choose("Type", "IP address")
+    page.fill("Value", "127.0.0.1")
+    page.press("Preview")
+    page.see(f"{PHONES + 1} of {PHONES + 1} connected clients would be disconnected")
+    page.press("Cancel")
+    page.press("Add a ban")
+    page.choose("Type", "IP address")
     page.fill("Value", "banned")
-    page.press("Ban")
+    page.press("Preview")
     wait_until("what is no address is refused", 15, lambda: page.count("dialog [role=alert]"))
-    focus(page, "Ban")
+    focus(page, "Preview")
     page.choose("Type", "client id")
     page.choose("Duration", "1 hour")
+    page.press("Preview")
+    page.see("banned on node3")
     page.press("Ban")
     page.rows(1)
     check(banned.until_closed(10)[0] is not None, "who is banned stays connected")
     until = page.lines("main tbody td")[1]
     page.press("Edit the ban of client:banned")
     page.fill("Reason", "noise")
-    page.press("Ban")
+    page.press("Save")
     page.see("noise")
     focus(page, "Edit the ban of client:banned")
     check(page.lines("main tbody td")[1] == until != "never", "another reason has changed the end of a ban")
@@ -270,13 +309,18 @@ def main():
     parser.add_argument("--seed", type=int)
     arguments = parser.parse_args()
     suite = Suite("dashboard", arguments.seed)
-    with Doors(arguments.magpie.resolve(), ("ws",)) as doors, contextlib.closing(Page(f"http://127.0.0.1:{doors.cluster.nodes[0].http}/")) as page:
-        nodes = doors.cluster.nodes
+    doors = Doors(arguments.magpie.resolve(), ("ws", "wss"))
+    nodes = doors.cluster.nodes
+    for number, node in enumerate(nodes, 1):
+        node.arguments += ["--zone", f"zone-{number}"]
+    nodes[0].arguments += ["--https-listen", f"127.0.0.1:{free_ports(1)}"]
+    with doors, contextlib.closing(Page(f"http://127.0.0.1:{nodes[0].http}/")) as page:
         if not suite.step("the page asks for the token", token, page, nodes):
             return suite.end()
         connected = phones(nodes)
         for name, step in (
             ("clients are searched and paged, on all nodes", lists),
+            ("lists are filtered by substring, node and address", dashboard_pages.filters),
             ("what is not on the first page is counted and found", long_lists),
             ("topics, client ids and payloads stay text", as_text),
             ("what waits for a share group is not called nothing", shared),
@@ -284,7 +328,17 @@ def main():
             ("a rule is added and removed, and the page says before what that does", rules),
             ("users and bans are added and removed, and the focus stays", users_and_bans),
             ("the test client and stock clients talk", messages),
-            ("all nodes are counted, and one that dies is told", overview),
+            ("a client is traced on another node, and the trace is downloaded", dashboard_pages.trace),
+            ("members of a group are added, changed and removed", dashboard_pages.groups),
+            ("a key is shown once, works, and is revoked", dashboard_keys.add_and_revoke),
+            ("a read-only key gets no button that changes anything, and the login once it is revoked", dashboard_keys.read_only),
+            ("each node's CPU, memory, disk and zone are shown", dashboard_nodes.resources),
+            ("charts have labelled axes, and points ten seconds apart", dashboard_nodes.charts),
+            ("all nodes are counted", totals),
+            ("the last backup is shown, and the epochs of a restored cluster are not rounded", dashboard_nodes.restored),
+            ("the dashboard and its test client work over HTTPS", dashboard_nodes.https),
+            ("another node is drained and undrained, and a second drain needs force", dashboard_nodes.drain),
+            ("a node that dies is reported", overview),
             ("at 390 pixels nothing is cut off", narrow),
             ("without a majority, no dead node is up and no sum is wrong", no_majority),
         ):
