@@ -179,6 +179,33 @@ impl Policy {
         allowed - Modes::with_qos(QoS::AtMostOnce) != Modes::NONE
     }
 
+    /// The modes of an action that no rule denies, of the cluster or of the subject's own. A permission from elsewhere, such as a topic
+    /// membership, holds in these modes.
+    #[must_use]
+    pub fn undenied(&self, subject: &Subject, action: Action, filter: &str) -> Modes {
+        if subject.is_superuser {
+            return Modes::ALL;
+        }
+        if self.rules.verdict(subject, action, filter) == Some(Effect::Deny) {
+            return Modes::NONE;
+        }
+        let operation = match action {
+            Action::Publish => Operation::Publish,
+            Action::Subscribe | Action::All => Operation::Subscribe,
+        };
+        let own = subject.own_rules.as_ref();
+        Modes::ALL
+            - own.map_or(Modes::NONE, |own| {
+                own.modes(Effect::Deny, subject, operation, filter)
+            })
+    }
+
+    /// Whether a rule that names the subject's user or client id denies it a subscription with this Topic Filter.
+    #[must_use]
+    pub fn denies_by_name(&self, subject: &Subject, filter: &str) -> bool {
+        !subject.is_superuser && self.rules.denies_by_name(subject, filter)
+    }
+
     /// Whether any rule allows the subject to publish, whatever the topic.
     #[must_use]
     pub fn may_publish_somewhere(&self, subject: &Subject) -> bool {

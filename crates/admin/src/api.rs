@@ -15,6 +15,7 @@ pub mod erase;
 pub mod explain;
 pub(crate) mod history;
 pub mod kick;
+pub mod memberships;
 pub mod nodes;
 pub(crate) mod online;
 mod page;
@@ -83,6 +84,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
             join(&[
                 users::routes,
                 devices::routes,
+                memberships::routes,
                 user_subscriptions::routes,
                 erase::routes,
             ]),

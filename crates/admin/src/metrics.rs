@@ -71,6 +71,7 @@ impl Metrics {
 fn describe() {
     describe_access();
     describe_sessions();
+    describe_memberships();
     describe_messages();
     describe_push();
 }
@@ -108,7 +109,34 @@ fn describe_access() {
     describe_gauge!("magpie_http_connections", "Open HTTP connections.");
 }
 
+fn describe_memberships() {
+    describe_gauge!(
+        "magpie_memberships",
+        "Group memberships in a partition that this node leads."
+    );
+    describe_gauge!(
+        "magpie_membership_users_unconfirmed",
+        "Users whose changed memberships are not in effect on all nodes yet, in a partition that this node leads."
+    );
+    count(
+        "magpie_membership_changes_total",
+        "Group memberships that were added, changed or removed through this node.",
+    );
+    count(
+        "magpie_memberships_refused_total",
+        "Group memberships refused because of cluster.memberships_max or cluster.user_memberships_max.",
+    );
+    count(
+        "magpie_membership_requests_unconfirmed_total",
+        "Requests to change memberships that got status 503, because a node or a partition did not confirm them in time.",
+    );
+}
+
 fn describe_sessions() {
+    count(
+        "magpie_session_messages_denied_total",
+        "Queued messages dropped because their client connected without permission for them.",
+    );
     count(
         "magpie_sessions_refused_total",
         "CONNECT packets refused because of cluster.sessions_max.",

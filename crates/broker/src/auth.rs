@@ -5,6 +5,7 @@
 
 pub(crate) mod access;
 pub(crate) mod credentials;
+pub(crate) mod memberships;
 pub(crate) mod permissions;
 pub(crate) mod rehash;
 pub(crate) mod reserved_topics;

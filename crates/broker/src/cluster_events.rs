@@ -1,4 +1,4 @@
-//! Handles the cluster's requests to this node: session takeovers, direct messages from other nodes, and closing all clients.
+//! Handles the cluster's requests to this node: session takeovers, changed memberships, direct messages from other nodes, and closing all clients.
 //!
 //! For a direct message, this is the step between the peer link and `delivery::fan_out`. Replicated messages come through `delivery::tail` instead.
 
@@ -16,7 +16,7 @@ use crate::delivery::fan_out::{Deliverer, Published};
 use crate::delivery::subscribers::Subscribers;
 use crate::metrics::Metrics;
 use crate::registry::Registry;
-use crate::sessions::attach;
+use crate::sessions::{attach, memberships};
 use crate::task;
 
 /// The cache of subscriber lookups is large, because the direct messages of all nodes pass through it.
@@ -56,6 +56,14 @@ pub(crate) async fn run(
                 deliverer.flush();
                 // The sender may have stopped waiting.
                 let _ = taken.send(());
+            }
+            Event::MembershipsChanged { users, updated } => {
+                task::spawn(memberships::update(
+                    cluster.clone(),
+                    Arc::clone(&registry),
+                    users,
+                    updated,
+                ));
             }
             Event::CloseAll { why } => {
                 info!(why, "closing all client connections");

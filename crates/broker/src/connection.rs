@@ -12,6 +12,7 @@ mod buffer_pool;
 mod close;
 mod deliver;
 mod events;
+mod memberships;
 mod notices;
 mod outputs;
 mod oversized;

@@ -13,6 +13,7 @@ use magpie_codec::ProtocolVersion;
 use magpie_state::{ClientId, Epoch, ShareSession};
 use magpie_transport::{Peer, Transport};
 
+use crate::auth::memberships::UserMemberships;
 use crate::clock;
 use crate::mailbox::{Mailbox, MailboxConfig};
 
@@ -31,6 +32,8 @@ pub(crate) struct Handle {
     connect: OnceLock<ConnectInfo>,
     /// Set after authentication, and replaced by re-authentication.
     identity: ArcSwapOption<Identity>,
+    /// Set during the attach if the cluster uses topic memberships, and replaced when they change.
+    memberships: ArcSwapOption<UserMemberships>,
     /// 0 until attached.
     epoch: AtomicU64,
     /// Set at attach, if the session is persistent.
@@ -110,6 +113,7 @@ impl Handle {
             heard_ms: AtomicU64::new(clock::wall_ms()),
             connect: OnceLock::new(),
             identity: ArcSwapOption::empty(),
+            memberships: ArcSwapOption::empty(),
             epoch: AtomicU64::new(0),
             share_session: OnceLock::new(),
             is_paused: AtomicBool::new(false),
@@ -155,6 +159,15 @@ impl Handle {
     /// The client's identity, once it is authenticated.
     pub(crate) fn identity(&self) -> Option<Arc<Identity>> {
         self.identity.load_full()
+    }
+
+    pub(crate) fn set_memberships(&self, memberships: Arc<UserMemberships>) {
+        self.memberships.store(Some(memberships));
+    }
+
+    /// The topic memberships of the client's user.
+    pub(crate) fn memberships(&self) -> Option<Arc<UserMemberships>> {
+        self.memberships.load_full()
     }
 
     pub(crate) fn client(&self) -> Option<&ClientId> {

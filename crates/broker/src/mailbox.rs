@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use event::Outcome;
 pub(crate) use event::{
-    AttachResult, MailboxEvent, OutcomeSender, Resumed, Settled, Stored, Watched,
+    AttachResult, MailboxEvent, MembershipUpdate, OutcomeSender, Resumed, Settled, Stored, Watched,
 };
 pub(crate) use pending_appends::{HandoverSender, PendingAppend};
 

@@ -3,6 +3,7 @@
 //! Of two connections of one client, only the one with the higher epoch may act. The session's partition assigns the epochs; the registry evicts the
 //! older connections.
 
+mod by_user;
 pub(crate) mod last_seen;
 
 use std::hash::BuildHasher;
@@ -27,6 +28,7 @@ const SHARDS: usize = 32;
 pub(crate) struct Registry {
     shards: [Mutex<Shard>; SHARDS],
     hasher: RandomState,
+    by_user: by_user::ByUser,
 }
 
 type Shard = HashMap<ClientId, Entry, RandomState>;
@@ -43,6 +45,7 @@ impl Registry {
         Self {
             shards: std::array::from_fn(|_| Mutex::default()),
             hasher: RandomState::default(),
+            by_user: by_user::ByUser::new(),
         }
     }
 

@@ -4,5 +4,6 @@
 //! connection task and replies through the mailbox.
 
 pub(crate) mod attach;
+pub(crate) mod memberships;
 pub(crate) mod persistent;
 pub(crate) mod suspension;

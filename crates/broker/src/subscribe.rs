@@ -25,7 +25,7 @@ use magpie_cluster::{Cluster, Error};
 use magpie_codec::{ReasonCode, TopicFilter};
 use magpie_inbox::{Inbox, RetainedRead};
 use magpie_session::{Answer, Session, Subscription, Ticket};
-use magpie_state::Record;
+use magpie_state::{Basis, Record};
 
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
@@ -36,6 +36,7 @@ use crate::task;
 use context::Inserting;
 pub(crate) use context::SubscribeContext;
 pub(crate) use resumed::resume;
+pub(crate) use watch::concerned;
 use watch::{give_back, pass_all, watch_all};
 
 /// The pending operations of one connection. The session limits the number of SUBSCRIBE and UNSUBSCRIBE packets; the connection task limits the held
@@ -268,12 +269,19 @@ impl Subscribing {
         )
     }
 
-    /// Advances the first pending operation as far as possible. Call it until it returns `None`.
+    /// Whether the first pending operation has changed the node's table, but not yet the session.
+    pub(crate) fn is_half_done(&self) -> bool {
+        self.holds_deliveries() || matches!(self.pending.front(), Some(Pending::Leaving { .. }))
+    }
+
+    /// Advances the first pending operation as far as possible. Call it until it returns `None`. `basis_of` authorizes a subscription again
+    /// when it is inserted.
     pub(crate) fn next(
         &mut self,
         context: SubscribeContext<'_>,
         inbox: &mut Inbox,
         session: Option<&Session>,
+        basis_of: impl FnMut(&Subscription) -> Option<Basis>,
     ) -> Option<Next> {
         match self.pending.front_mut()? {
             Pending::Subscribe {
@@ -285,7 +293,7 @@ impl Subscribing {
                     return None;
                 };
                 let watched = std::mem::take(watched);
-                let inserting = context.insert_all(subscriptions, watched, inbox);
+                let inserting = context.insert_all(subscriptions, watched, inbox, basis_of);
                 let Inserting {
                     reasons,
                     new,
@@ -401,7 +409,10 @@ impl Subscribing {
                 let reasons: Vec<_> = if is_kept {
                     filters
                         .iter()
-                        .map(|filter| context.remove(filter, self.rejoins(filter), inbox))
+                        .map(|filter| match context.is_membership(filter) {
+                            true => ReasonCode::NotAuthorized,
+                            false => context.remove(filter, self.rejoins(filter), inbox),
+                        })
                         .collect()
                 } else {
                     vec![ReasonCode::UnspecifiedError; filters.len()]

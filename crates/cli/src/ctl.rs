@@ -12,6 +12,7 @@ mod explain;
 mod import;
 mod kick;
 mod lockout;
+mod membership;
 mod nodes;
 mod paged;
 mod preview;
@@ -76,9 +77,11 @@ enum Command {
     Retained(retained::RetainedArgs),
     /// Add, change, remove or list users
     User(user::UserArgs),
+    /// Add users to groups, remove them, or list memberships
+    Membership(membership::MembershipArgs),
     /// Add, remove or list ACL rules
     Acl(acl::AclArgs),
-    /// Check whether a user may publish or subscribe to a topic, and by which ACL rules
+    /// Check whether a user may publish or subscribe to a topic, and by which ACL rules or memberships
     ///
     /// Rules that come from a token or from the HTTP authenticator are not considered.
     Explain(explain::ExplainArgs),
@@ -113,6 +116,7 @@ impl CtlArgs {
             Command::Sessions(args) => args.run(&node, self.json),
             Command::Retained(args) => args.run(&node, self.json),
             Command::User(args) => args.run(&node, self.json),
+            Command::Membership(args) => args.run(&node, self.json),
             Command::Acl(args) => args.run(&node, self.json),
             Command::Explain(args) => args.run(&node, self.json),
             Command::Ban(args) => args.run(&node, self.json),

@@ -9,6 +9,7 @@ pub(crate) mod query_handler;
 mod retained;
 mod sessions;
 mod share;
+mod topic_memberships;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -37,6 +38,7 @@ use crate::partitions::query::{QueryContext, ReadContext};
 use crate::partitions::read_index::ReadIndexes;
 use crate::retained::write_behind::WriteBehind;
 use crate::sessions::takeover::Takeover;
+use crate::sessions::topic_memberships::TopicMemberships;
 use crate::status::fatal_switch::FatalSwitch;
 use crate::stream::{Records, Stream, answer_with};
 use crate::tail::barrier::TailBarrier;
@@ -93,6 +95,7 @@ pub(crate) struct Formed {
     pub(crate) tails: Vec<TailSlot>,
     pub(crate) barrier: TailBarrier,
     pub(crate) takeover: Takeover,
+    pub(crate) topic_memberships: Arc<TopicMemberships>,
 }
 
 /// Holds a tail's parts until its consumer takes them, and watches the index that it has passed.

@@ -11,9 +11,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use magpie_rpc::{NodeTls, TlsError, TlsFiles};
-use magpie_state::Version;
 use magpie_state::control::Settings;
 use magpie_state::partition::PartitionLimits;
+use magpie_state::{MembershipLimits, Version};
 
 /// Bounds the work of a retention round, which evaluates every rule.
 const RETENTION_RULES_MAX: usize = 64;
@@ -80,6 +80,10 @@ pub struct Config {
     pub sessions_max: u64,
     /// The limit on sessions per user in the cluster, including non-persistent ones. Zero means no limit. Default zero.
     pub user_sessions_max: u64,
+    /// The limit on topic memberships in the cluster, divided evenly among the partitions. Default 20,000,000.
+    pub memberships_max: u64,
+    /// The limit on topic memberships per user, at most 25,000. Default 10,000.
+    pub user_memberships_max: u64,
     /// The limit on retained messages in the cluster, divided evenly among the partitions. Default 1,000,000.
     pub retained_max: u64,
     /// The limit on bytes of retained records in the cluster, divided evenly among the partitions. Default 1 GiB.
@@ -121,6 +125,9 @@ pub struct RetentionRule {
     /// among the partitions.
     pub bytes: Option<u64>,
 }
+
+/// All memberships of a user must fit into one log entry.
+const USER_MEMBERSHIPS_MAX: u64 = 25_000;
 
 /// A smaller outbox could block Will Messages and session ends forever.
 const OUTBOX_BYTES_MIN: u64 = 64 << 10;
@@ -172,6 +179,8 @@ impl Default for Config {
             retention: Vec::new(),
             sessions_max: 5_000_000,
             user_sessions_max: 0,
+            memberships_max: 20_000_000,
+            user_memberships_max: 10_000,
             outbox_bytes_max: 64 << 20,
             retained_max: 1_000_000,
             retained_bytes_max: 1 << 30,
@@ -205,6 +214,14 @@ impl Config {
             retained_max: share(self.retained_max),
             retained_bytes_max: share(self.retained_bytes_max),
             keys_max: share(self.keys_max),
+        }
+    }
+
+    /// The limits on topic memberships in a cluster with `partitions` partitions.
+    pub(crate) fn membership_limits(&self, partitions: u16) -> MembershipLimits {
+        MembershipLimits {
+            user_max: self.user_memberships_max,
+            partition_max: self.memberships_max.div_ceil(u64::from(partitions.max(1))),
         }
     }
 
@@ -276,6 +293,9 @@ impl Config {
             problem(error.key, &error.problem);
         }
         push::check(self, &mut problem);
+        if !(1..=USER_MEMBERSHIPS_MAX).contains(&self.user_memberships_max) {
+            problem("user_memberships_max", "must be 1 to 25000");
+        }
         if self.share_window == 0 {
             problem("share_window", "must be at least 1");
         }

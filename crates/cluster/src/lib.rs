@@ -65,6 +65,7 @@ pub use operator::inspect::WaitingMessages;
 pub use operator::scan::OfflineSubscription;
 pub use retained::read::{RetainedItem, RetainedPage};
 pub use retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
+pub use sessions::topic_memberships::MembershipOutcome;
 pub use share::{AssignedMessage, AssignmentTail};
 pub use status::{
     ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, MemberStatus, PartitionContents,

@@ -117,6 +117,8 @@ struct LocalMember {
     /// The policy compiled from the locally applied users, ACL rules and bans.
     policy: watch::Sender<Arc<Policy>>,
     policy_confirmation: access::Confirmation,
+    /// A copy of the flag in the control state, which every CONNECT checks.
+    uses_topic_memberships: watch::Sender<bool>,
     readiness: watch::Sender<Readiness>,
     /// When this incarnation's announcement was committed.
     announced: watch::Sender<Option<Instant>>,
@@ -172,6 +174,7 @@ impl Membership {
                 settings: watch::Sender::new(None),
                 policy: watch::Sender::default(),
                 policy_confirmation: access::Confirmation::default(),
+                uses_topic_memberships: watch::Sender::new(false),
                 readiness: watch::Sender::new(Readiness::NotReady(String::from("starting"))),
                 announced: watch::Sender::new(None),
                 is_policy_current: AtomicBool::new(false),

@@ -2,8 +2,11 @@
 //!
 //! [`takeover`] attaches a connection to its session and closes the previous one. [`outbox`] sends wills, events and session ends to other
 //! partitions. [`queued_events`] finds the sessions for which a message was queued, and [`push`] publishes push events.
+//! [`topic_memberships`] subscribes users to groups, and [`denied`] suspends the subscriptions of offline sessions.
 
+pub(crate) mod denied;
 pub(crate) mod outbox;
 pub(crate) mod push;
 pub(crate) mod queued_events;
 pub(crate) mod takeover;
+pub(crate) mod topic_memberships;

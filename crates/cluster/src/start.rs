@@ -39,8 +39,10 @@ use crate::services::links::LinkService;
 use crate::services::operators::serve_operators;
 use crate::services::partitions::PartitionService;
 use crate::services::sessions::SessionService;
+use crate::sessions::denied;
 use crate::sessions::outbox::{self, OutboxParts, OutboxProgress};
 use crate::sessions::takeover::{Takeover, TakeoverParts};
+use crate::sessions::topic_memberships::TopicMemberships;
 use crate::sessions::{push, queued_events};
 use crate::share::{self, ShareParts};
 use crate::status::fatal_switch::FatalSwitch;
@@ -364,6 +366,27 @@ impl Parts {
             read_indexes.clone(),
             self.stop.clone(),
         ));
+        let topic_memberships = Arc::new(TopicMemberships {
+            membership: self.membership.clone(),
+            groups: self.groups.clone(),
+            channels: self.channels.clone(),
+            streams: streams.clone(),
+            read_indexes: read_indexes.clone(),
+            events: self.events.clone(),
+            sent: self.sent.clone(),
+            partitions: settings.partitions,
+            limits: self.config.membership_limits(settings.partitions),
+            deadline: self.config.publish_deadline,
+            is_enabled_everywhere: false.into(),
+            stop: self.stop.clone(),
+        });
+        magpie_task::spawn(Arc::clone(&topic_memberships).run());
+        magpie_task::spawn(denied::run(
+            self.groups.clone(),
+            self.membership.clone(),
+            streams.clone(),
+            self.stop.clone(),
+        ));
         let newest = streams.iter().zip(&read_indexes);
         let tails: Vec<_> = partitions().map(|partition| self.tail(partition)).collect();
         Formed {
@@ -377,6 +400,7 @@ impl Parts {
                 passed: tails.iter().map(|tail| tail.passed.clone()).collect(),
             },
             tails,
+            topic_memberships,
             takeover: Takeover::new(TakeoverParts {
                 life: self.life,
                 streams: streams.clone(),

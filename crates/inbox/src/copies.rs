@@ -147,6 +147,7 @@ impl Copies {
                 id: state.id,
                 // The partition keeps where it began.
                 since: Vec::new(),
+                basis: magpie_state::Basis::Own,
             })
         });
         stored.collect()

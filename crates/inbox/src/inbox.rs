@@ -326,6 +326,46 @@ impl Inbox {
         self.history.end(filter);
     }
 
+    /// Drops the unsent messages that match one of the `ended` filters, and no subscription that `session` still has. They count as done.
+    pub fn withdraw_unsubscribed(
+        &mut self,
+        queue: &impl QueueLock,
+        session: &Session,
+        ended: &[TopicFilter],
+    ) {
+        // Filters are matched outside the lock. The tails offer nothing more for the ended ones, so no topic is missed.
+        let topic_of = |delivery: &Delivery| delivery.message.topic.clone();
+        let mut topics: HashSet<_> =
+            queue.with_queue(|queue| queue.deliveries.iter().map(topic_of).collect());
+        topics.extend(self.batch.iter().map(topic_of));
+        topics.retain(|topic| {
+            ended.iter().any(|filter| filter.matches(topic))
+                && !session
+                    .subscriptions()
+                    .any(|(filter, _)| filter.matches(topic))
+        });
+        if topics.is_empty() {
+            return;
+        }
+        let mut stays = |delivery: &Delivery| {
+            let origin = Origin::from(delivery.token);
+            if !topics.contains(&delivery.message.topic) || matches!(origin, Origin::Dealt(_)) {
+                return true;
+            }
+            self.freed += Weight::of(delivery);
+            if let (Origin::Log(partition, position), true) = (origin, self.lasts) {
+                self.finished.push((partition, position));
+            }
+            false
+        };
+        self.batch.retain(&mut stays);
+        queue.with_queue(|queue| {
+            queue.deliveries.retain(stays);
+            queue.compacted = 0;
+        });
+        self.has_unread = true;
+    }
+
     /// Takes the first retained messages of a SUBSCRIBE that was answered. The inbox requests the remaining pages itself.
     pub fn handle_retained(&mut self, queue: &impl QueueLock, mut read: RetainedRead) {
         self.leave_out_live(queue, &mut read);

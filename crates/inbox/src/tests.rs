@@ -98,6 +98,7 @@ impl World {
             options,
             id,
             since,
+            basis: magpie_state::Basis::Own,
         };
         let old = self
             .subscriptions

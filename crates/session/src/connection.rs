@@ -11,6 +11,7 @@ use std::time::Instant;
 use magpie_codec::{
     ClusterMark, ConnAck, ConnAckProperties, Connect, DecodeError, Disconnect,
     DisconnectProperties, Packet, PacketId, PacketType, ProtocolVersion, QoS, ReasonCode, Text,
+    TopicFilter,
 };
 
 use crate::auth::fits;
@@ -20,8 +21,8 @@ use crate::reason::carried_by;
 use crate::ticket::Subject;
 use crate::violation::Violation;
 use crate::{
-    Answer, CloseCause, Delivery, Eviction, Limits, Output, Session, SubscriptionChange, Ticket,
-    will,
+    Answer, CloseCause, Delivery, Eviction, Limits, Output, Session, SubscriptionChange,
+    SubscriptionState, Ticket, will,
 };
 
 /// The server side of one MQTT connection.
@@ -207,6 +208,20 @@ impl Connection {
         established.change_subscription(number, change, now, &mut self.outputs);
         self.settle(Ok(()), now);
         true
+    }
+
+    /// Records a subscription that the node has already made, or with `None` removed. Limits are not checked, and the client is not notified.
+    pub fn set_subscription(&mut self, filter: &TopicFilter, state: Option<SubscriptionState>) {
+        if let State::Established(established) = &mut self.state {
+            established.set_subscription(filter, state);
+        }
+    }
+
+    /// Lets the client have `count` more subscriptions than the limits allow, because the node makes that many for it.
+    pub fn exempt_subscriptions(&mut self, count: usize) {
+        if let State::Established(established) = &mut self.state {
+            established.exempt_subscriptions = u32::try_from(count).unwrap_or(u32::MAX);
+        }
     }
 
     /// Handles the node's answer to the output that carried `ticket`. Late and duplicate answers are ignored.

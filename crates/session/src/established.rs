@@ -86,6 +86,8 @@ pub(crate) struct Established {
     asked: HashMap<TopicFilter, Asked>,
     /// What the session may grow by when `subscribes` are answered.
     asked_new: usize,
+    /// How many subscriptions do not count against the limit.
+    pub(crate) exempt_subscriptions: u32,
     /// Deliveries that wait for the window, oldest first, with their DUP flag: those of an earlier connection, and
     /// further copies of a message. One that the client acknowledges meanwhile is skipped.
     resends: VecDeque<(PacketId, bool)>,
@@ -128,6 +130,7 @@ impl Established {
             subscribes: InOrder::default(),
             asked: HashMap::new(),
             asked_new: 0,
+            exempt_subscriptions: 0,
             resends: VecDeque::new(),
             handshakes: None,
             exchange,

@@ -46,6 +46,7 @@ pub struct ControlState {
     founders: BTreeMap<PartitionId, Vec<NodeId>>,
     routes: RouteTable<NodeId>,
     access: Tables,
+    uses_topic_memberships: bool,
     /// Keys of rows changed since the last checkpoint.
     changed: HashSet<Vec<u8>, foldhash::fast::FixedState>,
 }
@@ -63,6 +64,7 @@ impl Default for ControlState {
             founders: BTreeMap::new(),
             routes: RouteTable::with_limits(ROUTE_LIMITS),
             access: Tables::default(),
+            uses_topic_memberships: false,
             changed: HashSet::default(),
         }
     }
@@ -116,6 +118,12 @@ impl ControlState {
     #[must_use]
     pub const fn access(&self) -> &Tables {
         &self.access
+    }
+
+    /// Whether a user has ever had a topic membership. Until then, a CONNECT does not look for any.
+    #[must_use]
+    pub const fn uses_topic_memberships(&self) -> bool {
+        self.uses_topic_memberships
     }
 
     /// Whether this life of a node is over, as far as this state knows: declared down, followed by another, or no member. A life that
@@ -207,6 +215,11 @@ impl StateMachine for ControlState {
                 changes,
             }) => self.change_routes(node, incarnation, &changes),
             Ok(ControlCommand::SetDirect { filters }) => self.set_direct(filters),
+            Ok(ControlCommand::UseTopicMemberships) => {
+                self.uses_topic_memberships = true;
+                self.changed.insert(rows::topic_memberships_key());
+                ControlAnswer::Done
+            }
             Ok(ControlCommand::Access(change)) => self.change_access(change),
             Err(error) => ControlAnswer::Unreadable(error),
         }

@@ -6,6 +6,7 @@
 //! inside `apply`.
 
 pub mod control;
+mod covering;
 mod ident;
 mod log_message;
 mod machine;
@@ -14,6 +15,7 @@ mod record;
 mod version;
 mod wire;
 
+pub use covering::any_covering;
 pub use ident::{
     ClientId, ClusterId, Epoch, Incarnation, MembershipId, NodeId, NodeLife, PartitionId, Position,
     ShareGroupId, partition_of, partitions_of,
@@ -21,9 +23,11 @@ pub use ident::{
 pub use log_message::LogMessage;
 pub use machine::{Carry, Row, RowValue, StateMachine};
 pub use record::{
-    Binding, Cursor, Dedup, Departure, Inflight, Laggard, LostTopic, Publish, PublishHead,
-    PublishKey, RECORDS_PER_BATCH_MAX, Record, SessionProgress, ShareSession, Stage,
-    StoredSubscription, StoredWill, encode_publish, published_ms,
+    Basis, Binding, Cursor, Dedup, Departure, Inflight, Laggard, LostTopic, MembershipChange,
+    MembershipLimits, MembershipOptions, MembershipStart, Publish, PublishHead, PublishKey,
+    RECORDS_PER_BATCH_MAX, Record, SessionProgress, ShareSession, Stage, StoredSubscription,
+    StoredWill, TopicMembership, TopicMembershipRecord, VisibleHistory, encode_publish,
+    published_ms,
 };
 pub use version::Version;
 pub use wire::DecodeError;

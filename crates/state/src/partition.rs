@@ -26,6 +26,7 @@ mod share_groups;
 mod skipped;
 mod stored_session;
 mod streams;
+mod topic_memberships;
 mod waiting;
 
 use std::collections::HashSet;
@@ -70,6 +71,7 @@ pub struct PartitionState {
     retained: retained::RetainedMessages,
     outbox: outbox::Outbox,
     kept: kept::Kept,
+    topic_memberships: topic_memberships::TopicMemberships,
     /// This partition's id, and the number of partitions.
     configured: Option<(PartitionId, u16)>,
     limits: PartitionLimits,
@@ -107,6 +109,8 @@ mod table {
     pub(super) const KEPT: u8 = b'm';
     pub(super) const TRIMMED: u8 = b't';
     pub(super) const VERSION: u8 = b'v';
+    pub(super) const TOPIC_MEMBERSHIP: u8 = b'M';
+    pub(super) const UNCONFIRMED_USER: u8 = b'U';
 }
 
 impl PartitionState {
@@ -178,6 +182,12 @@ impl PartitionState {
     #[must_use]
     pub fn owned_session_count(&self, owner: &str) -> u32 {
         self.sessions.owned_count(owner)
+    }
+
+    /// The client ids of a user's persistent sessions, in an order that differs between replicas.
+    #[must_use]
+    pub fn persistent_clients_of(&self, owner: &str) -> Vec<ClientId> {
+        self.sessions.persistent_clients_of(owner)
     }
 
     /// The number of entries dropped from session rows since this replica started, because they exceeded a limit that no correct node
@@ -451,6 +461,9 @@ impl StateMachine for PartitionState {
             PartitionCommand::Tell => self.tell(),
             PartitionCommand::Push(step) => self.push(*step),
             PartitionCommand::ExpireRetained { now_ms } => self.retained.expire(now_ms, changed),
+            PartitionCommand::ConfirmMemberships { upto } => {
+                self.topic_memberships.confirm(upto, changed)
+            }
             PartitionCommand::Compare { part, parts } => {
                 let value = self.digest_of(part, parts);
                 self.digest = Some(Digest { index, part, value });
@@ -532,6 +545,8 @@ impl StateMachine for PartitionState {
             table::SKIPPED => self.skipped.load(key, value),
             table::RETAINED => self.retained.load(value),
             table::OUTBOX => self.outbox.load(key, value),
+            table::TOPIC_MEMBERSHIP => self.topic_memberships.load(key, value),
+            table::UNCONFIRMED_USER => self.topic_memberships.load_unconfirmed(key, value),
             table::TRIMMED => self.kept.load_trimmed(&value),
             _ => Err(DecodeError::new("table of a row", "unknown")),
         }
@@ -563,6 +578,7 @@ impl PartitionState {
             .chain(self.limits_value().map(|_| vec![table::LIMITS]))
             .chain(self.version_value().map(|_| vec![table::VERSION]))
             .chain(self.fences.keys())
+            .chain(self.topic_memberships.keys())
             .chain(self.share_groups.keys())
             .chain(self.skipped.keys())
             .chain(self.retained.keys())
@@ -595,6 +611,8 @@ impl PartitionState {
             table::SKIPPED => self.skipped.value(key),
             table::RETAINED => self.retained.value(key),
             table::OUTBOX => self.outbox.value(key),
+            table::TOPIC_MEMBERSHIP => self.topic_memberships.value(key),
+            table::UNCONFIRMED_USER => self.topic_memberships.unconfirmed_value(key),
             table::TRIMMED => self.kept.trimmed_value(),
             _ => None,
         };

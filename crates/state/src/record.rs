@@ -7,6 +7,7 @@ mod publish;
 mod session;
 mod share;
 mod subscription;
+mod topic_membership;
 mod will;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -23,8 +24,12 @@ pub use publish::{Dedup, Publish, PublishHead, encode_publish, published_ms};
 pub(crate) use publish::{is_publish, skim, stamp};
 pub use share::ShareSession;
 pub(crate) use share::{put_session, read_membership, read_position, read_session};
-pub use subscription::StoredSubscription;
 pub(crate) use subscription::put_subscription;
+pub use subscription::{Basis, StoredSubscription};
+pub use topic_membership::{
+    MembershipChange, MembershipLimits, MembershipOptions, MembershipStart, TopicMembership,
+    TopicMembershipRecord, VisibleHistory,
+};
 pub use will::StoredWill;
 
 use crate::wire::{put_text, read_text, read_topic, read_u8};
@@ -291,6 +296,17 @@ pub enum Record {
         /// The user whose data is erased.
         owner: Text,
     },
+    /// A step in the change of a topic membership. Since version 4.
+    TopicMembership(Box<TopicMembershipRecord>),
+    /// Count the queued messages that a Session gives up because its client has connected without permission for them. Since version 4.
+    CountLost {
+        /// Client Identifier of the session.
+        client: ClientId,
+        /// The epoch of the connection; a superseded one changes nothing.
+        epoch: Epoch,
+        /// The number of messages.
+        messages: u64,
+    },
 }
 
 /// First byte of a record. Part of the stored format.
@@ -324,6 +340,8 @@ mod kind {
     pub(super) const SEEN: u8 = 40;
     pub(super) const ALIVE: u8 = 41;
     pub(super) const DELETED: u8 = 42;
+    pub(super) const TOPIC_MEMBERSHIP: u8 = 30;
+    pub(super) const COUNT_LOST: u8 = 31;
 }
 
 impl Record {
@@ -335,6 +353,12 @@ impl Record {
         match self {
             Self::Publish(publish) if publish.message.sender.is_some() => Version::FOURTH,
             Self::Publish(publish) if publish.head().has_more() => Version::SECOND,
+            Self::TopicMembership(_) | Self::CountLost { .. } => Version::FOURTH,
+            Self::Subscribe { subscriptions, .. } | Self::SubscribeAway { subscriptions, .. }
+                if subscriptions.iter().any(|it| it.basis != Basis::Own) =>
+            {
+                Version::FOURTH
+            }
             Self::SubscribeAway { .. } => Version::THIRD,
             Self::JoinShare { in_order: true, .. } => Version::THIRD,
             Self::Subscribe { subscriptions, .. }
@@ -385,6 +409,10 @@ impl Record {
                 put_text(out, topic.as_str());
                 put_text(out, owner);
             }
+            Self::TopicMembership(record) => {
+                out.put_u8(kind::TOPIC_MEMBERSHIP);
+                record.encode(out);
+            }
             _ => session::encode(self, out),
         }
     }
@@ -408,6 +436,9 @@ impl Record {
                 topic: read_topic(buf, "topic name")?,
                 owner: read_text(buf, "owner")?,
             }),
+            kind::TOPIC_MEMBERSHIP => {
+                TopicMembershipRecord::decode(buf).map(|it| Self::TopicMembership(Box::new(it)))
+            }
             kind::LOST => {
                 lost::decode(buf).map(|(partition, topics)| Self::Lost { partition, topics })
             }

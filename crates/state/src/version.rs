@@ -48,6 +48,7 @@ impl Version {
     /// Messages carry their sender.
     /// The control state has API keys.
     /// Partitions publish push events, and repeat `waiting` events after a cooldown. A session stores when its client was last seen.
+    /// Users may have topic memberships.
     pub const FOURTH: Self = Self(4);
 
     /// The newest that this binary reads and writes.

@@ -118,6 +118,7 @@ impl Phones {
                     },
                     id: None,
                     since: vec![(PartitionId(3), Position::end_of(7))],
+                    basis: magpie_state::Basis::Own,
                 }],
             }));
             phones.append(std::iter::once(Record::Progress {

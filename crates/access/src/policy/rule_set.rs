@@ -62,6 +62,23 @@ impl RuleSet {
         self.about(subject).any(|trie| trie.has(allow))
     }
 
+    pub(super) fn denies_by_name(&self, subject: &Subject, filter: &str) -> bool {
+        let by_name = subject
+            .username
+            .as_deref()
+            .and_then(|name| self.users.get(name));
+        let mut named = by_name
+            .into_iter()
+            .chain(self.clients.get(subject.client_id.as_str()));
+        named.any(|trie| {
+            trie.overlaps(
+                filter,
+                subject,
+                Effects::of(Effect::Deny, Action::Subscribe),
+            )
+        })
+    }
+
     fn about(&self, subject: &Subject) -> impl Iterator<Item = &Trie> {
         let by_name = match &subject.username {
             Some(name) => self.users.get(name.as_str()),

@@ -1,4 +1,4 @@
-//! `/users/{name}/data`: erases a user's sessions, connections and retained messages.
+//! `/users/{name}/data`: erases a user's memberships, sessions, connections and retained messages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::clients::client_id;
 use super::devices::UserSessionsQuery;
+use super::memberships;
 use crate::audit::Details;
 use crate::error::ApiError;
 use crate::extract::Path;
@@ -38,7 +39,7 @@ pub(super) fn routes() -> Vec<Route> {
             .audited("user.erase")
             .doc(
                 "eraseUserData",
-                "Erase a user's sessions, connections and retained messages. A user who can still authenticate can reconnect with a new session: remove \
+                "Erase a user's memberships, sessions, connections and retained messages. A user who can still authenticate can reconnect with a new session: remove \
                  or ban the user first.",
             )
             .parameter("name", "The user name.")
@@ -58,6 +59,9 @@ pub struct Erased {
     /// The number of retained messages that were deleted. Those stored in data format 1 have no owner, and stay. Null: the node is of an older
     /// release, and all stay.
     pub retained: Option<usize>,
+    /// The number of group memberships that were removed.
+    #[serde(default)]
+    pub memberships: usize,
     /// Nodes that did not close their connections.
     pub missing: Vec<MissingNode>,
 }
@@ -110,13 +114,16 @@ async fn erase(
     let erasing = tokio::spawn(erase_all(Arc::clone(&state), name));
     let erased = erasing.await;
     let erased = erased.unwrap_or_else(|error| Err(ApiError::unavailable(&error)))?;
-    let details = json!({ "sessions": erased.sessions, "connections": erased.connections, "retained": erased.retained });
+    let details = json!({ "sessions": erased.sessions, "connections": erased.connections, "retained": erased.retained, "memberships": erased.memberships });
     Ok((Extension(Details(details)), Json(erased)))
 }
 
 async fn erase_all(state: SharedState, user: String) -> Result<Erased, ApiError> {
     // Before connections are closed: with some of them their session ends, too.
     let mut clients = sessions(&state, &user).await?;
+    let memberships = memberships::remove_all(state.formed_cluster()?, &user).await;
+    let memberships = memberships
+        .map_err(|error| error.context("not all memberships were removed, repeat the request"))?;
     let kick = KickUserQuery { user: user.clone() };
     let kicked = peer_query::all(state.formed_cluster()?, &kick).await;
     let mut connections = 0;
@@ -152,6 +159,7 @@ async fn erase_all(state: SharedState, user: String) -> Result<Erased, ApiError>
         sessions: all,
         connections,
         retained: Some(retained),
+        memberships,
         missing: kicked.missing,
     })
 }

@@ -1,4 +1,4 @@
-//! `/explain`: whether a user may publish to a topic or subscribe to a filter, and which ACL rules decide it.
+//! `/explain`: whether a user may publish to a topic or subscribe to a filter, and which ACL rules or memberships decide it.
 
 use axum::Json;
 use axum::extract::State;
@@ -7,9 +7,11 @@ use magpie_access::{Action, Effect, Policy, Subject, check_name, needs_a_rule};
 use magpie_broker::Login;
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_failpoint::wall_ms;
+use magpie_state::{TopicMembership, any_covering};
 use serde::{Deserialize, Serialize};
 
 use super::acl;
+use super::memberships::Membership;
 use crate::error::ApiError;
 use crate::extract::Query;
 use crate::route::Route;
@@ -22,7 +24,7 @@ pub(super) fn routes() -> Vec<Route> {
             .with_query()
             .doc(
                 "explainAccess",
-                "Check whether a user may publish or subscribe, and by which rules. A user who is banned or cannot connect to this node may not. Rules \
+                "Check whether a user may publish or subscribe, and by which rules or memberships. A user who is banned or cannot connect to this node may not. Rules \
                  that come from a token or from the HTTP authenticator are not considered.",
             )
             .response(200, "The decision."),
@@ -61,6 +63,9 @@ pub struct Explanation {
     pub why: String,
     /// The rules that deny the action, or else those that allow it.
     pub rules: Vec<acl::AclRule>,
+    /// The user's memberships that allow the action. A rule that denies it wins over them.
+    #[serde(default)]
+    pub memberships: Vec<Membership>,
 }
 
 async fn explain(
@@ -75,6 +80,26 @@ async fn explain(
         subject.username = None;
     }
     let mut answer = by_rules(&policy, &subject, action, &filter);
+    let cluster = state.cluster()?;
+    if let (Some(user), true) = (&subject.username, cluster.uses_topic_memberships()) {
+        let (_, all) = cluster.memberships_of_user(user, "", u32::MAX).await?;
+        // The topic as it was given, because no membership covers a shared subscription.
+        any_covering(
+            &all,
+            |it| it.filter.as_str(),
+            &params.topic,
+            |it: &TopicMembership| {
+                let grants = action == Action::Subscribe || it.options.may_publish;
+                answer
+                    .memberships
+                    .extend(grants.then(|| Membership::new(cluster, it)));
+                false
+            },
+        );
+        if !answer.allowed && answer.rules.is_empty() && !answer.memberships.is_empty() {
+            (answer.allowed, answer.why) = (true, String::from("a membership allows it"));
+        }
+    }
     let ban = policy.name_ban(&subject.client_id, subject.username.as_deref(), wall_ms());
     let obstacle = match login {
         _ if ban.is_some() => Some("the user or the client id is banned"),
@@ -128,6 +153,7 @@ fn by_rules(policy: &Policy, subject: &Subject, action: Action, filter: &str) ->
         allowed,
         why: why.to_owned(),
         rules: Vec::new(),
+        memberships: Vec::new(),
     };
     if action == Action::Publish && filter.starts_with("$SYS/") {
         return decided(false, "only nodes and bridges publish below $SYS/");

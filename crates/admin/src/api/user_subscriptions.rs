@@ -371,7 +371,7 @@ impl ChangeReport {
 const fn why(reason: ReasonCode) -> &'static str {
     match reason {
         ReasonCode::NotAuthorized => {
-            "the client has no permission for this filter: magpie ctl explain says why"
+            "the client has no permission for this filter, or it is that of a membership: magpie ctl explain says why"
         }
         ReasonCode::QuotaExceeded => {
             "session.max_subscriptions_per_client is reached, or the cluster's routing table is full"

@@ -1,4 +1,4 @@
-//! Authorizes one connection: evaluates the ACL for its identity, and caches the decisions for the topics that it publishes to.
+//! Authorizes one connection: evaluates the ACL and the topic memberships for its identity, and caches the decisions for the topics that it publishes to.
 //!
 //! Every PUBLISH passes here before `publish`. The cache follows ACL changes by itself. Refusals are answered and audited by `connection::auth`.
 
@@ -7,13 +7,15 @@ use std::time::Instant;
 
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
-use magpie_access::{Modes, Policy};
+use magpie_access::{Action, Modes, Policy};
 use magpie_auth::Identity;
+use magpie_cluster::Watch;
 use magpie_codec::{QoS, TopicFilter, TopicName, Will};
 use magpie_failpoint::wall_clock;
-use magpie_state::StoredSubscription;
+use magpie_state::{Basis, StoredSubscription};
 
 use crate::auth::access::Access;
+use crate::auth::memberships::{UserMemberships, basis_of};
 use crate::auth::reserved_topics;
 
 /// The most topics in the cache. A full cache is cleared.
@@ -26,6 +28,9 @@ const CACHED_TOPIC_BYTES_MAX: usize = 256;
 pub(crate) struct Permissions {
     identity: Arc<Identity>,
     policy: Arc<Policy>,
+    memberships: Option<Arc<UserMemberships>>,
+    /// The watch of the filters that the connection has subscribed to for its memberships.
+    pub(crate) membership_watch: Watch,
     /// No ACL rule restricts this client.
     is_open: bool,
     /// The QoS levels and RETAIN flags with which the client may publish to each recently used topic.
@@ -48,6 +53,8 @@ impl Permissions {
             policy,
             publish_cache: HashMap::default(),
             will: None,
+            memberships: None,
+            membership_watch: Watch::default(),
             expires_at,
             suspended: Vec::new(),
             rules_changed: false,
@@ -63,6 +70,15 @@ impl Permissions {
 
     pub(crate) const fn identity(&self) -> &Arc<Identity> {
         &self.identity
+    }
+
+    pub(crate) const fn memberships(&self) -> Option<&Arc<UserMemberships>> {
+        self.memberships.as_ref()
+    }
+
+    pub(crate) fn set_memberships(&mut self, memberships: Arc<UserMemberships>) {
+        self.memberships = Some(memberships);
+        self.publish_cache.clear();
     }
 
     /// When the client's credentials expire.
@@ -89,9 +105,11 @@ impl Permissions {
         if let Some(modes) = self.publish_cache.get(topic) {
             return modes.contains(qos, retain);
         }
-        let modes = self
-            .policy
-            .publish_modes(&self.identity.subject, topic.as_str());
+        let (policy, subject) = (&self.policy, &self.identity.subject);
+        let mut modes = policy.publish_modes(subject, topic.as_str());
+        if let Some(memberships) = &self.memberships {
+            modes = modes | memberships.modes(policy, subject, Action::Publish, topic.as_str());
+        }
         if topic.as_str().len() <= CACHED_TOPIC_BYTES_MAX {
             if self.publish_cache.len() >= CACHED_TOPICS_MAX {
                 self.publish_cache.clear();
@@ -116,9 +134,44 @@ impl Permissions {
     ) -> bool {
         self.follow(access);
         self.is_open && !magpie_access::needs_a_rule(filter.filter())
-            || self
-                .policy
-                .may_subscribe_at(&self.identity.subject, filter.filter(), qos)
+            || self.basis(filter, qos).is_some()
+    }
+
+    /// The basis with which to insert a subscription that was authorized earlier; `None` if a membership that allowed it has ended since.
+    pub(crate) fn basis_at_insertion(
+        &mut self,
+        access: &Access,
+        filter: &TopicFilter,
+        qos: QoS,
+    ) -> Option<Basis> {
+        if self.memberships.is_none() {
+            return Some(Basis::Own);
+        }
+        self.follow(access);
+        self.basis(filter, qos)
+    }
+
+    /// Sets the basis of subscriptions that are about to be stored again.
+    pub(crate) fn set_bases(&mut self, access: &Access, subscriptions: &mut [StoredSubscription]) {
+        for it in subscriptions {
+            let basis = self.basis_at_insertion(access, &it.filter, it.granted_qos());
+            it.basis = basis.unwrap_or_default();
+        }
+    }
+
+    fn basis(&self, filter: &TopicFilter, qos: QoS) -> Option<Basis> {
+        let memberships = self.memberships.as_deref();
+        basis_of(
+            &self.policy,
+            &self.identity.subject,
+            memberships,
+            filter,
+            qos,
+        )
+    }
+
+    pub(crate) fn is_suspended(&self, filter: &TopicFilter) -> bool {
+        self.suspended.iter().any(|it| it.filter == *filter)
     }
 
     /// Records the session's suspended subscriptions.

@@ -43,9 +43,13 @@ impl Driver {
             return self.session.handle_answer(ticket, refused, now);
         };
         let access = &self.node.access;
-        if let Some(will) = &wanted.will
-            && !permissions.authorize_will(access, will)
-        {
+        let will = wanted.will.as_ref();
+        let denied = will.filter(|will| !permissions.authorize_will(access, will));
+        // The attach decides, once it has read the user's memberships.
+        let will_needs_membership = denied.is_some_and(|will| !will.topic.is_dollar())
+            && permissions.identity().subject.username.is_some()
+            && self.node.cluster.uses_topic_memberships();
+        if let Some(will) = denied.filter(|_| !will_needs_membership) {
             let subject = &permissions.identity().subject;
             let (client, user) = (&subject.client_id, subject.username.as_deref());
             let (remote, topic) = (self.handle.peer.remote, Some(will.topic.as_str()));
@@ -85,6 +89,7 @@ impl Driver {
             Arc::clone(&self.handle),
             older,
             attach,
+            will_needs_membership,
             ticket,
         ));
     }
@@ -95,7 +100,7 @@ impl Driver {
         result: Result<Box<AttachResult>, ReasonCode>,
         now: Instant,
     ) {
-        let outcome = match result {
+        let mut outcome = match result {
             Ok(outcome) => *outcome,
             Err(reason) => {
                 return self
@@ -123,7 +128,12 @@ impl Driver {
             let subject = &permissions.identity().subject;
             self.node.spent_budgets.resume(subject, rate, now);
         }
-        let session = self.begin_session(&client, outcome);
+        if let (Some(permissions), Some(memberships)) =
+            (&mut self.permissions, self.handle.memberships())
+        {
+            permissions.set_memberships(memberships);
+        }
+        let session = self.begin_session(&client, &mut outcome);
         let incarnation = self
             .persistent
             .as_ref()
@@ -142,8 +152,11 @@ impl Driver {
             session,
         };
         self.session.handle_answer(ticket, answer, now);
-        // The ACL may have changed since the attach checked the stored subscriptions.
+        // The ACL may have changed since the attach checked the stored subscriptions. This also subscribes to new memberships.
         self.check_subscriptions(now);
+        // The filters of new memberships had to stay watched until now.
+        drop(outcome);
+        self.update_memberships(now);
         self.change_early(now);
     }
 
@@ -151,7 +164,7 @@ impl Driver {
     fn begin_session(
         &mut self,
         client: &ClientId,
-        outcome: AttachResult,
+        outcome: &mut AttachResult,
     ) -> Option<Box<magpie_session::Session>> {
         let AttachResult {
             attached,
@@ -160,10 +173,10 @@ impl Driver {
             suspended,
             ended,
         } = outcome;
-        let shared = suspended.iter().chain(&ended).map(|it| &it.filter);
+        let shared = suspended.iter().chain(&*ended).map(|it| &it.filter);
         let left: Vec<_> = shared.filter(|it| it.is_shared()).cloned().collect();
         if let Some(permissions) = &mut self.permissions {
-            permissions.set_suspended(suspended);
+            permissions.set_suspended(std::mem::take(suspended));
         }
         if attached.session.is_none() && !self.handle.is_persistent() {
             return None;
@@ -184,7 +197,7 @@ impl Driver {
         let partitions = node.cluster.partitions();
         inbox.make_lasting(mailbox, node.config.session.ahead_max(partitions));
         let restore =
-            |stored| inbox.restore(mailbox, client, stored, &resends, partitions, clock::now());
+            |stored| inbox.restore(mailbox, client, stored, resends, partitions, clock::now());
         let session = attached.session.as_deref().map(restore);
         for deal in mailbox.with_queue(|queue| queue.unsettled_deals()) {
             node.shares.done_bound(&self.handle, deal);

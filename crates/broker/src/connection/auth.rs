@@ -342,6 +342,10 @@ impl Driver {
             self.session.handle_close(Eviction::NotAuthorized, now);
         } else if permissions.may_reactivate(access) {
             self.session.handle_close(Eviction::Busy, now);
+        } else if !self.subscribing.is_half_done() {
+            // A rule may have stopped denying a membership.
+            let memberships = permissions.memberships().cloned();
+            self.start_memberships(memberships.as_deref(), now);
         }
     }
 

@@ -167,6 +167,7 @@ impl Driver {
             | MailboxEvent::Finish(_)
             | MailboxEvent::RulesChanged
             | MailboxEvent::Stalled
+            | MailboxEvent::Memberships(_)
             | MailboxEvent::ChangeSubscription(_)
             | MailboxEvent::Forwarded { .. }
             | MailboxEvent::Settled(_)
@@ -226,4 +227,7 @@ async fn leave(node: &NodeContext, handle: &Arc<Handle>, end: End, last: Option<
     }
     // This must follow the detach: a node that takes over from now on gets the session's progress from there.
     node.registry.leave(client, handle);
+    if node.cluster.uses_topic_memberships() {
+        node.registry.unindex_by_user(handle);
+    }
 }

@@ -5,9 +5,11 @@
 
 use std::time::Instant;
 
+use magpie_codec::ReasonCode;
 use magpie_failpoint::fail_point;
 use magpie_inbox::{self as inbox, Gap, QueueLock};
-use magpie_session::{Answer, Eviction, Ticket};
+use magpie_session::{Answer, Eviction, Subscription, Ticket};
+use magpie_state::Basis;
 
 use super::Driver;
 use crate::auth::credentials::reason;
@@ -55,6 +57,7 @@ impl Driver {
                 let (change, reply_to) = *change;
                 self.change_subscription(change, reply_to, now);
             }
+            MailboxEvent::Memberships(update) => self.queue_memberships(update, now),
             MailboxEvent::RulesChanged => self.check_subscriptions(now),
             MailboxEvent::Watched { number, watched } => {
                 self.subscribing.watched(number, watched);
@@ -129,13 +132,24 @@ impl Driver {
 
     pub(super) fn advance_subscribing(&mut self, now: Instant) {
         loop {
+            self.update_memberships(now);
             let context =
                 Self::subscribe_context(&self.node, &self.handle, self.persistent.as_deref());
             if self.unanswered == 0 {
                 self.subscribing.begin(context);
             }
             let session = self.session.session();
-            match self.subscribing.next(context, &mut self.inbox, session) {
+            let (permissions, access) = (&mut self.permissions, &self.node.access);
+            let basis_of = |it: &Subscription| match permissions {
+                Some(permissions) => {
+                    permissions.basis_at_insertion(access, &it.filter, it.options.qos)
+                }
+                None => Some(Basis::Own),
+            };
+            match self
+                .subscribing
+                .next(context, &mut self.inbox, session, basis_of)
+            {
                 Some(next) => self.subscribed(next, now),
                 None => return,
             }
@@ -161,9 +175,11 @@ impl Driver {
         match next {
             Next::Answer(_, Answer::Unsubscribed(reasons), ..)
                 if !self.session.version().has_properties()
-                    && reasons.iter().any(|reason| reason.is_error()) =>
+                    && reasons
+                        .iter()
+                        .any(|it| it.is_error() && *it != ReasonCode::NotAuthorized) =>
             {
-                // Before MQTT 5, UNSUBACK cannot report a failure.
+                // Before MQTT 5, UNSUBACK cannot report a failure. The subscription of a topic membership stays without notice.
                 self.session.handle_close(Eviction::Busy, now);
             }
             Next::Answer(ticket, answer, retained) => {

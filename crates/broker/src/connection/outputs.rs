@@ -270,7 +270,10 @@ impl Driver {
         let Some(session) = self.session.session().filter(|_| is_idle) else {
             return;
         };
-        let subscriptions = self.inbox.poll_copies_delivered(session);
+        let mut subscriptions = self.inbox.poll_copies_delivered(session);
+        if let Some(permissions) = &mut self.permissions {
+            permissions.set_bases(&self.node.access, &mut subscriptions);
+        }
         if let (Some(persistent), false) = (&self.persistent, subscriptions.is_empty()) {
             let record = Record::Subscribe {
                 client: persistent.client.clone(),

@@ -7,7 +7,7 @@ use magpie_codec::ReasonCode;
 use magpie_session::{SubscriptionChange, WantedOptions};
 
 use super::Driver;
-use crate::mailbox::{Outcome, OutcomeSender};
+use crate::mailbox::{MembershipUpdate, Outcome, OutcomeSender};
 
 /// Subscription changes whose callers wait for the outcome.
 #[derive(Debug, Default)]
@@ -17,11 +17,13 @@ pub(super) struct BackendChanges {
     asked: Vec<(u32, OutcomeSender)>,
     /// Changes that arrived before the client was attached.
     early: Vec<(SubscriptionChange, OutcomeSender)>,
+    /// The newest update of the topic memberships that could not be applied yet.
+    pub(super) memberships: Option<Box<MembershipUpdate>>,
 }
 
 impl BackendChanges {
     pub(super) const fn is_empty(&self) -> bool {
-        self.asked.is_empty() && self.early.is_empty()
+        self.asked.is_empty() && self.early.is_empty() && self.memberships.is_none()
     }
 }
 

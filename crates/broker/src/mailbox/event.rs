@@ -3,15 +3,17 @@
 //! This module only defines them; `connection::events` handles them.
 
 use std::fmt;
+use std::sync::Arc;
 
 use magpie_auth::{Identity, Refusal};
-use magpie_cluster::{Attached, DirectOutcome, Error, Submitted};
+use magpie_cluster::{Attached, DirectOutcome, Error, Submitted, Watch};
 use magpie_codec::{ReasonCode, TopicFilter};
 use magpie_inbox::{Answer, Resends, RetainedRead};
 use magpie_session::{Eviction, SubscriptionChange, Ticket};
 use magpie_state::{PartitionId, Position, StoredSubscription};
 use tokio::sync::oneshot;
 
+use crate::auth::memberships::UserMemberships;
 use crate::watched_filters::WatchedFilters;
 
 /// An event for the connection task.
@@ -39,6 +41,8 @@ pub(crate) enum MailboxEvent {
     RulesChanged,
     /// The HTTP API adds, changes or removes a subscription of the client.
     ChangeSubscription(Box<(SubscriptionChange, OutcomeSender)>),
+    /// The topic memberships of the client's user changed.
+    Memberships(Box<MembershipUpdate>),
     /// The result of the attach.
     Attached {
         ticket: Ticket,
@@ -62,6 +66,14 @@ pub(crate) enum MailboxEvent {
     },
     /// The result of releasing an inbound QoS 2 packet id. If `is_released` is false, the outcome is unknown.
     Released { ticket: Ticket, is_released: bool },
+}
+
+/// The current topic memberships of a connection's user.
+#[derive(Debug)]
+pub(crate) struct MembershipUpdate {
+    pub(crate) memberships: Arc<UserMemberships>,
+    /// Receives the watch of their filters once the connection has applied them.
+    pub(crate) reply_to: oneshot::Sender<Watch>,
 }
 
 /// The kind of QoS 2 state that was committed.

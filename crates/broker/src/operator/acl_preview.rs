@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use magpie_access::Policy;
+use magpie_access::{Action, Policy};
 use magpie_state::ClientId;
 
 use crate::auth::access::Access;
@@ -76,13 +76,21 @@ fn loss(node: &NodeContext, policy: &Policy, handle: &Handle) -> Option<Loss> {
     if Access::eviction_reason(policy, &identity, handle.peer.remote).is_some() {
         return Some(Loss::Connection);
     }
-    let is_denied = |filter: &str, qos| !policy.may_subscribe_at(subject, filter, qos);
+    let memberships = handle.memberships();
+    let is_denied = |filter: &str, qos| {
+        let granted = memberships
+            .as_ref()
+            .map(|it| it.modes(policy, subject, Action::Subscribe, filter));
+        !policy.may_subscribe_at(subject, filter, qos)
+            && granted.is_none_or(|it| !it.contains(qos, false))
+    };
     if let Some(filter) = node.subscribers.find_filter(handle, is_denied) {
         return Some(Loss::Subscription(filter));
     }
     // Most clients only subscribe. One that has never published loses nothing with the permission to publish.
     let publishes = handle.traffic.received.load(Ordering::Relaxed) > 0;
     let is_muted = publishes
+        && memberships.is_none_or(|it| !it.may_publish_somewhere())
         && !policy.may_publish_somewhere(subject)
         && node.access.policy().may_publish_somewhere(subject);
     is_muted.then_some(Loss::Publishing)

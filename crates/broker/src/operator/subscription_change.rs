@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magpie_access::Subject;
+use magpie_access::{Action, Modes, Subject};
 use magpie_cluster::Error;
 use magpie_codec::{QoS, ReasonCode, RetainHandling, Text};
 use magpie_session::SubscriptionChange;
 use magpie_state::partition::StoredSession;
-use magpie_state::{ClientId, NodeId, Record, StoredSubscription};
+use magpie_state::{Basis, ClientId, NodeId, Record, StoredSubscription, any_covering};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -95,14 +95,17 @@ pub(crate) async fn away(
         return Ok(Away::Connected(holder.node));
     }
     let (subscriptions, ended) = match change.wanted {
-        None if session
+        None => match session
             .subscriptions
             .iter()
-            .any(|it| it.filter == change.filter) =>
+            .find(|it| it.filter == change.filter)
         {
-            (Vec::new(), vec![change.filter.clone()])
-        }
-        None => return Ok(Away::Settled(Ok(false))),
+            Some(known) if known.basis.is_membership() => {
+                return Ok(Away::Settled(Err(ReasonCode::NotAuthorized)));
+            }
+            Some(_) => (Vec::new(), vec![change.filter.clone()]),
+            None => return Ok(Away::Settled(Ok(false))),
+        },
         Some(_) => match wanted(node, username, client, &session, change) {
             Err(reason) => return Ok(Away::Settled(Err(reason))),
             Ok(None) => return Ok(Away::Settled(Ok(false))),
@@ -146,10 +149,18 @@ fn wanted(
         return Err(ReasonCode::TopicFilterInvalid);
     }
     let policy = node.access.policy();
+    let is_membership = |it: &StoredSubscription| it.basis.is_membership();
+    let mut basis = Basis::Own;
     if let Ok(name) = Text::try_from(username) {
         let mut subject = Subject::user(name, client.0.clone());
         subject.is_superuser = policy.user(username).is_some_and(|user| user.is_superuser);
-        if policy.never_lets_subscribe(&subject, filter.filter()) {
+        let all = &session.subscriptions;
+        if !policy.may_subscribe(&subject, filter.filter())
+            && any_covering(all, |it| it.filter.as_str(), filter.as_str(), is_membership)
+            && policy.undenied(&subject, Action::Subscribe, filter.as_str()) == Modes::ALL
+        {
+            basis = Basis::Covered;
+        } else if policy.never_lets_subscribe(&subject, filter.filter()) {
             return Err(ReasonCode::NotAuthorized);
         }
     }
@@ -158,7 +169,8 @@ fn wanted(
         return Ok(None);
     }
     let max = usize::try_from(node.limits.subscriptions_max).unwrap_or(usize::MAX);
-    if known.is_none() && session.subscriptions.len() >= max {
+    let counted = session.subscriptions.iter().filter(|it| !is_membership(it));
+    if known.is_none() && counted.count() >= max {
         return Err(ReasonCode::QuotaExceeded);
     }
     let mut options = wanted.options(present.map(|it| it.options));
@@ -176,5 +188,6 @@ fn wanted(
         options,
         id: present.and_then(|it| it.id),
         since: Vec::new(),
+        basis,
     }))
 }

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future;
+use magpie_access::Action;
 use magpie_audit::What;
 use magpie_cluster::{Attach, Cluster, Error};
-use magpie_codec::ReasonCode;
+use magpie_codec::{QoS, ReasonCode};
 use magpie_inbox::Resends;
 use magpie_session::Ticket;
 use magpie_state::partition::StoredSession;
@@ -22,7 +23,7 @@ use crate::context::NodeContext;
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
 use crate::mailbox::{AttachResult, MailboxEvent};
-use crate::sessions::suspension;
+use crate::sessions::{memberships, suspension};
 use crate::watched_filters::WatchedFilters;
 
 /// How long a new connection waits for an older one of the same client to process the packets that it has already received.
@@ -35,8 +36,23 @@ pub(crate) async fn run(
     handle: Arc<Handle>,
     older: SmallVec<[Arc<Handle>; 1]>,
     attach: Attach,
+    will_needs_membership: bool,
     ticket: Ticket,
 ) {
+    if will_needs_membership {
+        let reason = match memberships::allows_will(&node, &handle, &attach).await {
+            Ok(is_allowed) => (!is_allowed).then_some(ReasonCode::NotAuthorized),
+            Err(error) => Some(refusal(&error)),
+        };
+        if let Some(result) = reason.map(Err) {
+            // A closed connection needs no result.
+            return drop(
+                handle
+                    .mailbox
+                    .post(MailboxEvent::Attached { ticket, result }),
+            );
+        }
+    }
     // This comes first: after the attach, the older connections can no longer change the session.
     finish(older).await;
     let client = attach.client.clone();
@@ -86,6 +102,10 @@ async fn begin(
     }
     let mut attached = cluster.attach(attach).await?;
     let epoch = attached.epoch;
+    if let Err(error) = memberships::on_attach(node, handle, &mut attached, &mut watches).await {
+        cluster.detach(attached.undo(client));
+        return Err(error);
+    }
     let resumed = match &mut attached.session {
         Some(session) => {
             let filters = session.subscriptions.iter();
@@ -134,13 +154,20 @@ async fn resume(
     session: &mut StoredSession,
 ) -> Result<ResumedSession, Error> {
     let policy = node.access.policy();
-    let identity = handle.identity();
+    let (identity, memberships) = (handle.identity(), handle.memberships());
     let (suspended, ended) =
         suspension::on_resume(node, handle, client, epoch, session, &policy).await?;
     let mut resends = inbox_reads::resends(&node.cluster, session).await?;
     resends.retain(|item| {
         let subject = identity.as_ref().map(|identity| &identity.subject);
-        subject.is_some_and(|subject| policy.may_read(subject, item.message.topic.as_str()))
+        let topic = item.message.topic.as_str();
+        subject.is_some_and(|subject| {
+            let granted = memberships
+                .as_ref()
+                .map(|it| it.modes(&policy, subject, Action::Subscribe, topic));
+            policy.may_read(subject, topic)
+                || granted.is_some_and(|it| it.contains(QoS::AtLeastOnce, false))
+        })
     });
     Ok(ResumedSession {
         suspended,

@@ -5,6 +5,7 @@
 //! it, and starts at the current end of the log. `magpie_state` calls a suspended subscription "at rest".
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use magpie_access::Policy;
@@ -14,16 +15,20 @@ use magpie_codec::TopicFilter;
 use magpie_session::Session;
 use magpie_state::partition::StoredSession;
 use magpie_state::{
-    ClientId, Epoch, PartitionId, Position, Record, ShareSession, StoredSubscription,
+    Basis, ClientId, Epoch, PartitionId, Position, Record, ShareSession, StoredSubscription,
+    Version,
 };
 
 use crate::auth::access::Access;
+use crate::auth::memberships::basis_of;
 use crate::auth::permissions::Permissions;
 use crate::context::NodeContext;
 use crate::handle::Handle;
 
 /// The most filters whose start positions are requested concurrently.
 const CONCURRENT_MAX: usize = 64;
+/// The longest that a CONNECT waits for the count of the messages that it gives up.
+const COUNTED_WITHIN: Duration = Duration::from_secs(1);
 
 /// The changes that a closing connection must commit before it detaches.
 #[derive(Debug, Default)]
@@ -46,14 +51,25 @@ pub(crate) async fn on_resume(
 ) -> Result<(Vec<StoredSubscription>, Vec<StoredSubscription>), Error> {
     let identity = handle.identity();
     let subject = identity.as_ref().map(|identity| &identity.subject);
+    let memberships = handle.memberships();
     let may_subscribe = |it: &StoredSubscription| {
         subject.is_some_and(|subject| {
-            policy.may_subscribe_at(subject, it.filter.filter(), it.granted_qos())
+            basis_of(
+                policy,
+                subject,
+                memberships.as_deref(),
+                &it.filter,
+                it.granted_qos(),
+            )
+            .is_some()
         })
     };
-    let all = &mut session.subscriptions;
-    let denied = all.extract_if(.., |it| !may_subscribe(it));
+    let denied = session
+        .subscriptions
+        .extract_if(.., |it| !may_subscribe(it));
     let mut denied: Vec<_> = denied.collect();
+    let lost = count_queued(&node.cluster, session, &denied).await;
+    let all = &mut session.subscriptions;
     if let Some(first) = denied.first() {
         let why = "no rule allows a stored subscription any more";
         let filter = Some(first.filter.as_str());
@@ -61,8 +77,13 @@ pub(crate) async fn on_resume(
     }
     // Suspended subscriptions do not count against the limit when the client subscribes. To keep them bounded, the excess is removed here.
     let max = usize::try_from(node.limits.subscriptions_max).unwrap_or(usize::MAX);
-    let room = max.saturating_sub(all.len());
-    let ended = denied.split_off(denied.len().min(room));
+    let mut room = max.saturating_sub(all.iter().filter(|it| !it.basis.is_membership()).count());
+    let is_excess = |it: &mut StoredSubscription| {
+        let was_full = room == 0;
+        room = room.saturating_sub(usize::from(!it.basis.is_membership()));
+        was_full && !it.basis.is_membership()
+    };
+    let ended: Vec<_> = denied.extract_if(.., is_excess).collect();
     if !ended.is_empty() {
         let record = Record::Unsubscribe {
             client: client.clone(),
@@ -87,7 +108,37 @@ pub(crate) async fn on_resume(
     }
     changed.extend(denied.iter_mut().filter_map(suspend));
     commit_all(&node.cluster, client, epoch, changed).await?;
+    if lost > 0 {
+        metrics::counter!("magpie_session_messages_denied_total").increment(lost);
+        let record = Record::CountLost {
+            client: client.clone(),
+            epoch,
+            messages: lost,
+        };
+        commit(&node.cluster, client, record).await?;
+    }
     Ok((denied, ended))
+}
+
+/// Counts the messages that are queued for the `denied` subscriptions of a session. Returns 0 if they cannot be read or the count cannot be
+/// stored, which must not keep the client from connecting.
+async fn count_queued(
+    cluster: &Cluster,
+    session: &StoredSession,
+    denied: &[StoredSubscription],
+) -> u64 {
+    if denied.is_empty() || !cluster.allows(Version::FOURTH) {
+        return 0;
+    }
+    let given_up = StoredSession {
+        subscriptions: denied.to_vec(),
+        ..session.clone()
+    };
+    let counted = tokio::time::timeout(COUNTED_WITHIN, cluster.waiting(&given_up)).await;
+    counted
+        .ok()
+        .and_then(Result::ok)
+        .map_or(0, |it| it.messages)
 }
 
 /// Determines the changes for a closing connection. Denied subscriptions are suspended only if it closes because it `lost_permission`.
@@ -102,6 +153,7 @@ pub(crate) fn on_close(
         session.subscription(&it.filter).is_none()
             && permissions.may_subscribe(access, &it.filter, it.granted_qos())
     });
+    permissions.set_bases(access, &mut to_reactivate);
     let mut suspended = Vec::new();
     if lost_permission {
         for (filter, state) in session.subscriptions() {
@@ -111,6 +163,7 @@ pub(crate) fn on_close(
                     options: state.options,
                     id: state.id,
                     since: Vec::new(),
+                    basis: Basis::Own,
                 };
                 suspended.extend(suspend(&mut denied));
             }

@@ -3,11 +3,11 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use magpie_cluster::Cluster;
+use magpie_cluster::{Cluster, Watch};
 use magpie_codec::{QoS, ReasonCode, RetainHandling, TopicFilter};
 use magpie_inbox::{Inbox, QueueLock, RetainedRead};
 use magpie_session::{Subscription, SubscriptionState};
-use magpie_state::{ClientId, Epoch, PartitionId, Position, Record, StoredSubscription};
+use magpie_state::{Basis, ClientId, Epoch, PartitionId, Position, Record, StoredSubscription};
 
 use crate::delivery::share_groups::ShareGroups;
 use crate::delivery::subscribers::{Inserted, Subscribers};
@@ -42,6 +42,7 @@ impl SubscribeContext<'_> {
         subscriptions: &[Subscription],
         watched: Vec<Watched>,
         inbox: &mut Inbox,
+        mut basis_of: impl FnMut(&Subscription) -> Option<Basis>,
     ) -> Inserting {
         let mut inserting = Inserting {
             reasons: Vec::with_capacity(subscriptions.len()),
@@ -51,7 +52,12 @@ impl SubscribeContext<'_> {
             retained: RetainedRead::default(),
         };
         let mut stored = Vec::new();
-        for (subscription, watched) in subscriptions.iter().zip(watched) {
+        for (subscription, mut watched) in subscriptions.iter().zip(watched) {
+            let basis = basis_of(subscription);
+            if basis.is_none() && watched.is_ok() {
+                self.cluster.unwatch(&subscription.filter);
+                watched = Err(ReasonCode::NotAuthorized);
+            }
             let inserted = match self.insert(subscription, watched) {
                 Ok(inserted) => inserted,
                 Err(reason) => {
@@ -79,6 +85,7 @@ impl SubscribeContext<'_> {
                 options: subscription.options,
                 id: subscription.id,
                 since: ends_of(&inserted.after),
+                basis: basis.unwrap_or_default(),
             };
             inbox.handle_subscribed(&*self.handle.mailbox, &new, inserted.replaced);
             if wants_retained(subscription) {
@@ -94,6 +101,37 @@ impl SubscribeContext<'_> {
             });
         }
         inserting
+    }
+
+    /// Inserts a subscription that needs no commit. It gets every message once the returned watch is in effect. Returns `None` if the node's
+    /// table is full.
+    pub(crate) fn insert_now(
+        self,
+        subscription: &Subscription,
+        inbox: &mut Inbox,
+    ) -> Option<Watch> {
+        let watch = self.cluster.watch([&subscription.filter]);
+        let inserted = self
+            .insert(
+                subscription,
+                Ok(self.subscribers.positions.begun(&subscription.filter, &[])),
+            )
+            .ok()?;
+        let new = StoredSubscription {
+            filter: subscription.filter.clone(),
+            options: subscription.options,
+            id: subscription.id,
+            since: ends_of(&inserted.after),
+            basis: Basis::Own,
+        };
+        inbox.handle_subscribed(&*self.handle.mailbox, &new, inserted.replaced);
+        Some(watch)
+    }
+
+    /// Whether the client's user has a topic membership with this filter. Its subscription ends only with the membership.
+    pub(super) fn is_membership(self, filter: &TopicFilter) -> bool {
+        let memberships = self.handle.memberships();
+        memberships.is_some_and(|it| it.qos_of(filter).is_some())
     }
 
     pub(super) fn insert(
@@ -148,7 +186,7 @@ impl SubscribeContext<'_> {
     }
 
     /// Removes a subscription. With `rejoins`, a later SUBSCRIBE has already joined its share group, so the group is not left.
-    pub(super) fn remove(
+    pub(crate) fn remove(
         self,
         filter: &TopicFilter,
         rejoins: bool,

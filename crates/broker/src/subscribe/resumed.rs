@@ -44,7 +44,7 @@ impl Resumed {
 pub(crate) fn resume(
     context: SubscribeContext<'_>,
     session: &Session,
-    mut watches: WatchedFilters,
+    watches: &mut WatchedFilters,
 ) {
     let mut filters = Vec::with_capacity(watches.filters.len());
     let mut is_whole = true;

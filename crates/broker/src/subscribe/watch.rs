@@ -132,7 +132,7 @@ async fn read(handle: &Handle, ends: Vec<(PartitionId, Position)>) {
 }
 
 /// The partitions that hold topics which one of the filters can match.
-pub(super) fn concerned<'a>(
+pub(crate) fn concerned<'a>(
     cluster: &Cluster,
     filters: impl IntoIterator<Item = &'a TopicFilter>,
 ) -> Vec<PartitionId> {

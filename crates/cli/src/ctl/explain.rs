@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use magpie_admin::api::explain::Explanation;
 use serde_json::Value;
 
-use super::acl;
+use super::{acl, membership};
 use crate::node_http::{NodeHttp, segment};
 
 /// The request to check.
@@ -49,10 +49,14 @@ impl ExplainArgs {
             allowed,
             why,
             rules,
+            memberships,
         } = serde_json::from_value(answer)?;
         println!("{}: {why}", if allowed { "allowed" } else { "refused" });
         if !rules.is_empty() {
             print!("{}", acl::table(&rules));
+        }
+        if !memberships.is_empty() {
+            print!("{}", membership::table(&memberships));
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ mod access;
 mod enforced;
 mod faults;
 mod foreseen;
+mod groups;
 mod load;
 mod losses;
 mod messages;

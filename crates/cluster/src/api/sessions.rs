@@ -269,6 +269,7 @@ mod tests {
             options: SubscriptionOptions::default(),
             id: None,
             since: (0..1024).map(|it| (PartitionId(it), Position(1))).collect(),
+            basis: magpie_state::Basis::Own,
         };
         let parts = parts_of(Record::Subscribe {
             client: ClientId(Text::from_static("phone")),

@@ -1,5 +1,6 @@
 //! Requests from the cluster to the local broker, which owns the client connections.
 
+use magpie_codec::Text;
 use magpie_state::{ClientId, Epoch};
 use tokio::sync::{mpsc, oneshot};
 
@@ -34,6 +35,13 @@ pub enum Event {
         messages: Vec<Direct>,
         /// Send once the messages are in the mailboxes.
         taken: oneshot::Sender<()>,
+    },
+    /// Read the topic memberships of these users again, and apply them to their connections.
+    MembershipsChanged {
+        /// The user names.
+        users: Vec<Text>,
+        /// Send when every connection has them. Dropping the sender makes the cluster ask again.
+        updated: oneshot::Sender<()>,
     },
     /// Close every client connection: this node has lacked a quorum for so long that the cluster may have declared it down.
     CloseAll {

@@ -14,6 +14,11 @@ use crate::Fatal;
 use crate::partitions::groups::CONTROL;
 
 impl Membership {
+    /// Whether the applied control state makes every CONNECT read its user's topic memberships.
+    pub(crate) fn uses_topic_memberships(&self) -> &watch::Sender<bool> {
+        &self.inner.uses_topic_memberships
+    }
+
     /// Starts the control group, once the cluster is known.
     pub(super) async fn start_control(&self) -> Result<(), Fatal> {
         let inner = &self.inner;
@@ -105,6 +110,9 @@ impl Membership {
             inner.lives.store(Arc::new(lives));
         }
         self.follow_version();
+        let is_used = self.state(ControlState::uses_topic_memberships);
+        let flag = &inner.uses_topic_memberships;
+        flag.send_if_modified(|known| std::mem::replace(known, is_used) != is_used);
         self.check_own_incarnation();
     }
 

@@ -70,6 +70,13 @@ impl proto::partitions_server::Partitions for PartitionService {
         self.answer(request).await
     }
 
+    async fn topic_memberships(
+        &self,
+        request: Request<proto::TopicMembershipsRequest>,
+    ) -> Result<Response<proto::TopicMembershipsReply>, Status> {
+        self.answer(request).await
+    }
+
     async fn needed(
         &self,
         request: Request<proto::NeededRequest>,

@@ -32,6 +32,7 @@ macro_rules! questions {
 questions! {
     ReadIndexRequest -> ReadIndexReply: read_index, crate::partitions::read_index::serve;
     RetainedRequest -> RetainedReply: retained, crate::retained::read::serve;
+    TopicMembershipsRequest -> TopicMembershipsReply: topic_memberships, crate::sessions::topic_memberships::serve;
     NeededRequest -> NeededReply: needed, crate::backlog::undelivered::serve;
     FetchRequest -> FetchReply: fetch, crate::backlog::fetch::serve;
     WeighRequest -> WeighReply: weigh, crate::backlog::session_size::serve;

@@ -71,6 +71,20 @@ impl proto::sessions_server::Sessions for SessionService {
         Ok(Response::new(reply))
     }
 
+    async fn update_memberships(
+        &self,
+        request: Request<proto::UpdateMembershipsRequest>,
+    ) -> Result<Response<proto::UpdateMembershipsReply>, Status> {
+        // A node that is starting has no connections.
+        if let Some(formed) = self.cluster.inner.formed.get() {
+            formed
+                .topic_memberships
+                .serve_update(request.into_inner())
+                .await?;
+        }
+        Ok(Response::new(proto::UpdateMembershipsReply {}))
+    }
+
     async fn passed(
         &self,
         request: Request<proto::PassedRequest>,

@@ -132,6 +132,7 @@ async fn a_session_survives_its_leader_and_is_handed_over() {
         },
         id: Some(7),
         since: vec![(PartitionId(0), Position::at(5, 0))],
+        basis: magpie_state::Basis::Own,
     };
     let subscribe = Record::Subscribe {
         client: phone.clone(),

@@ -351,6 +351,7 @@ impl Session {
             },
             id: None,
             since,
+            basis: magpie_state::Basis::Own,
         };
         let record = Record::Subscribe {
             client: self.client.clone(),

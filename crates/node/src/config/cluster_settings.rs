@@ -53,6 +53,11 @@ pub(crate) struct ClusterSettings {
     /// clients without a user name, are accepted. The limit is checked only when a partition has more than an even share of the user's sessions, so
     /// up to twice as many may be accepted. A user below the limit is never refused.
     pub(crate) user_sessions_max: u64,
+    /// Maximum number of group memberships in the cluster; each partition stores its share. At the limit, a new one is refused with HTTP 409.
+    /// `magpie_memberships` shows the current number.
+    pub(crate) memberships_max: u64,
+    /// Maximum number of group memberships of one user, 1 to 25000. At the limit, a new one is refused with HTTP 409.
+    pub(crate) user_memberships_max: u64,
     /// Maximum number of retained messages in the cluster; each partition stores its share. At the limit, a retained QoS 1 or 2 message for a new
     /// topic is refused with 0x97 (MQTT 3.1.1: the connection is closed) and not delivered. A QoS 0 message or a will is delivered but not retained,
     /// and counted in `magpie_retained_not_kept_total`. Replacing or clearing a retained message always works.
@@ -131,6 +136,8 @@ impl Default for ClusterSettings {
             retention: Vec::new(),
             sessions_max: config.sessions_max,
             user_sessions_max: config.user_sessions_max,
+            memberships_max: config.memberships_max,
+            user_memberships_max: config.user_memberships_max,
             retained_max: config.retained_max,
             retained_bytes_max: ByteSize::b(config.retained_bytes_max),
             events: config.events,
@@ -162,6 +169,8 @@ impl ClusterSettings {
         config.retention = self.retention.iter().map(RetentionSetting::rule).collect();
         config.sessions_max = self.sessions_max;
         config.user_sessions_max = self.user_sessions_max;
+        config.memberships_max = self.memberships_max;
+        config.user_memberships_max = self.user_memberships_max;
         config.retained_max = self.retained_max;
         config.retained_bytes_max = self.retained_bytes_max.as_u64();
         config.events = self.events;

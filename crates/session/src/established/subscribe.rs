@@ -151,6 +151,7 @@ impl Established {
         let replaces = asked.map_or(exists, |asked| asked.subscribed);
         if !exists && !asked.is_some_and(|asked| asked.wanted) {
             let subscriptions = self.session.subscriptions.len() + self.asked_new;
+            let subscriptions = subscriptions.saturating_sub(self.exempt_subscriptions as usize);
             let reach = |max| subscriptions >= usize::try_from(max).unwrap_or(usize::MAX);
             if reach(limits.subscriptions_max)
                 || reach(limits.wildcards_max) && self.has_too_many_wildcards(&filter)
@@ -436,6 +437,20 @@ impl Established {
         }
         self.note_answered(&filter);
         reason
+    }
+
+    /// See [`Connection::set_subscription`](crate::Connection::set_subscription).
+    pub(crate) fn set_subscription(
+        &mut self,
+        filter: &TopicFilter,
+        state: Option<SubscriptionState>,
+    ) {
+        let subscriptions = &mut self.session.subscriptions;
+        match state {
+            Some(state) => subscriptions.insert(filter.clone(), state),
+            None => subscriptions.remove(filter),
+        };
+        self.recount(filter);
     }
 
     fn note_asked(&mut self, filter: &TopicFilter, subscribed: bool) {

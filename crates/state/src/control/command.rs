@@ -85,6 +85,8 @@ pub enum ControlCommand {
     },
     /// Change users, rules or bans.
     Access(Change),
+    /// Make every CONNECT read its user's topic memberships from now on. Since version 4.
+    UseTopicMemberships,
     /// The first step to a newer version: every member makes its data directory refuse older binaries, and confirms. Repeated until all have.
     PrepareRaise(Raise),
     /// Cancel a raise of the version that has not taken effect.
@@ -173,6 +175,7 @@ enum Rare {
         filters: Vec<String>,
     },
     Access(Change),
+    UseTopicMemberships,
     PrepareRaise(Raise),
     CancelRaise,
     Raise {
@@ -238,6 +241,7 @@ impl ControlCommand {
             Self::SetDirect { filters } => Rare::SetDirect { filters },
             Self::Access(change) => Rare::Access(change),
             Self::PrepareRaise(raise) => Rare::PrepareRaise(raise),
+            Self::UseTopicMemberships => Rare::UseTopicMemberships,
             Self::CancelRaise => Rare::CancelRaise,
             Self::Raise { raise, confirmed } => Rare::Raise { raise, confirmed },
         };
@@ -317,6 +321,7 @@ impl From<Rare> for ControlCommand {
             Rare::SetDirect { filters } => Self::SetDirect { filters },
             Rare::Access(change) => Self::Access(change),
             Rare::PrepareRaise(raise) => Self::PrepareRaise(raise),
+            Rare::UseTopicMemberships => Self::UseTopicMemberships,
             Rare::CancelRaise => Self::CancelRaise,
             Rare::Raise { raise, confirmed } => Self::Raise { raise, confirmed },
         }

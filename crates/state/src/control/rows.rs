@@ -17,6 +17,7 @@ mod table {
     pub(super) const PLACEMENT: u8 = b'p';
     pub(super) const FOUNDERS: u8 = b'f';
     pub(super) const ROUTE: u8 = b'r';
+    pub(super) const TOPIC_MEMBERSHIPS: u8 = b'M';
     pub(super) const ACCESS: u8 = b'a';
 }
 
@@ -33,6 +34,10 @@ struct SettingsRow {
 
 pub(super) fn settings_key() -> Vec<u8> {
     vec![table::SETTINGS]
+}
+
+pub(super) fn topic_memberships_key() -> Vec<u8> {
+    vec![table::TOPIC_MEMBERSHIPS]
 }
 
 pub(super) fn member_key(node: NodeId) -> Vec<u8> {
@@ -115,6 +120,7 @@ impl ControlState {
                     .keys()
                     .map(|partition| founders_key(*partition)),
             )
+            .chain(self.uses_topic_memberships.then(topic_memberships_key))
             .chain(routes.map(|filter| route_key(&filter)))
             .chain(self.access.keys().map(|key| access_key(&key)))
     }
@@ -131,6 +137,7 @@ impl ControlState {
                 version: self.version,
                 raise: self.raise,
             })),
+            table::TOPIC_MEMBERSHIPS => self.uses_topic_memberships.then(Vec::new),
             table::MEMBER => self.members.get(&node()?).map(to_json),
             table::FORMER => self.former.contains(&node()?).then(Vec::new),
             table::PLACEMENT => self.placement.get(&partition()?).map(to_json),
@@ -166,6 +173,7 @@ impl ControlState {
                 self.version = row.version;
                 self.raise = row.raise;
             }
+            table::TOPIC_MEMBERSHIPS => self.uses_topic_memberships = true,
             table::MEMBER => {
                 let node = NodeId(read_u64(&mut key, "member")?);
                 self.members.insert(node, from_json(&value, "member")?);

@@ -388,6 +388,15 @@ impl PartitionState {
                 let is_discarded = self.share_groups.reassign(index, &too_large, changed);
                 outcome.refused.extend(is_discarded.then_some(ordinal));
             }
+            Record::TopicMembership(record) => {
+                let position = Position::at(index, ordinal);
+                self.apply_membership_record(position, stream, *record, outcome);
+            }
+            Record::CountLost {
+                client,
+                epoch,
+                messages,
+            } => self.sessions.count_lost(&client, epoch, messages, changed),
             Record::EraseRetained { topic, owner } => {
                 if !self.retained.erase(topic.as_str(), &owner, changed) {
                     outcome.refused.push(ordinal);

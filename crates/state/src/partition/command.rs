@@ -142,6 +142,11 @@ pub enum PartitionCommand {
         /// The leader's wall clock, milliseconds since 1970.
         now_ms: u64,
     },
+    /// The changes of topic memberships up to a revision are in effect on all sessions and connections. Since version 4.
+    ConfirmMemberships {
+        /// The revision, inclusive.
+        upto: Position,
+    },
 }
 
 /// Messages of one share group that are dealt.
@@ -215,6 +220,7 @@ const COMPARE: u8 = 27;
 const DEAL_IN_ORDER: u8 = 28;
 const EXPIRE_RETAINED: u8 = 29;
 const PUSH: u8 = 40;
+const CONFIRM_MEMBERSHIPS: u8 = 30;
 
 impl PartitionCommand {
     /// The version that brought this command.
@@ -226,7 +232,9 @@ impl PartitionCommand {
             Self::MakeEvents { .. } | Self::Tell | Self::Await { .. } => Version::SECOND,
             Self::Limit(limits) if limits.keys_max < u64::MAX => Version::SECOND,
             Self::Compare { .. } | Self::DealInOrder { .. } => Version::THIRD,
-            Self::ExpireRetained { .. } | Self::Push(_) => Version::FOURTH,
+            Self::ExpireRetained { .. } | Self::Push(_) | Self::ConfirmMemberships { .. } => {
+                Version::FOURTH
+            }
             _ => Version::FIRST,
         }
     }
@@ -320,6 +328,10 @@ impl PartitionCommand {
             Self::Push(step) => {
                 out.put_u8(PUSH);
                 step.encode(&mut out);
+            }
+            Self::ConfirmMemberships { upto } => {
+                out.put_u8(CONFIRM_MEMBERSHIPS);
+                out.put_u64_le(upto.0);
             }
             Self::ExpireRetained { now_ms } => {
                 out.put_u8(EXPIRE_RETAINED);
@@ -417,6 +429,9 @@ impl PartitionCommand {
             },
             TELL => Self::Tell,
             PUSH => Self::Push(Box::new(PushStep::decode(buf)?)),
+            CONFIRM_MEMBERSHIPS => Self::ConfirmMemberships {
+                upto: read_position(buf)?,
+            },
             EXPIRE_RETAINED => Self::ExpireRetained {
                 now_ms: read_u64(buf, "wall clock")?,
             },

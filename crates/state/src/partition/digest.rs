@@ -24,7 +24,7 @@ impl PartitionState {
     /// How many rows of the kinds there are of which there can be very many, about: one comparison should not read them all.
     #[must_use]
     pub fn row_count(&self) -> usize {
-        self.sessions.len() + self.retained.len() + self.keys.len()
+        self.sessions.len() + self.retained.len() + self.keys.len() + self.topic_membership_count()
     }
 
     /// Of the rows that fall into one of so many parts.

@@ -187,6 +187,12 @@ impl Outbox {
         self.bytes
     }
 
+    /// Like [`bytes`](Self::bytes), including the records of the command that is being applied.
+    pub(super) fn bytes_with_open(&self) -> u64 {
+        let open = self.open.values().map(|open| open.records.len() as u64);
+        self.bytes + open.sum::<u64>()
+    }
+
     /// All batches, by target and then by number.
     pub(super) fn iter(&self) -> impl Iterator<Item = OutboxBatch> + '_ {
         let routed = self.by_target.range(..UNROUTED);
@@ -265,6 +271,16 @@ impl PartitionState {
             .publishers
             .get(client)
             .map_or(&[], Vec::as_slice)
+    }
+
+    /// The number of the newest batch for each partition that the outbox has batches for.
+    #[must_use]
+    pub fn outbox_ends(&self) -> Vec<(PartitionId, u64)> {
+        let queues = self.outbox.by_target.range(..UNROUTED);
+        let waiting = queues.filter(|(_, queue)| !queue.batches.is_empty());
+        waiting
+            .map(|(target, queue)| (*target, queue.last))
+            .collect()
     }
 
     /// Whether the outbox still has a batch for `target` that is not younger than number `seq`.

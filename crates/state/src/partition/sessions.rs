@@ -27,6 +27,7 @@ mod session;
 mod subscriptions;
 mod table;
 mod timers;
+mod topic_memberships;
 
 use std::collections::{BTreeSet, BinaryHeap};
 
@@ -107,6 +108,13 @@ impl Sessions {
     /// How many belong to that user.
     pub(super) fn owned_count(&self, owner: &str) -> u32 {
         self.owners.count(owner)
+    }
+
+    pub(super) fn persistent_clients_of(&self, owner: &str) -> Vec<ClientId> {
+        let numbers = self.owners.persistent_sessions(owner).into_iter();
+        numbers
+            .map(|number| self.table.at(number).client_id())
+            .collect()
     }
 
     pub(super) const fn entries_cut(&self) -> u64 {
@@ -321,6 +329,7 @@ impl Sessions {
     fn index(&mut self, number: u32) {
         let session = self.table.at(number);
         self.stored += usize::from(session.is_durable);
+        self.owners.link(session, number);
         for subscription in &session.subscriptions {
             if subscription.holds_messages() {
                 self.interest.add(&subscription.topic_filter(), number);

@@ -18,6 +18,7 @@ mod retained;
 mod shares;
 mod streams;
 mod subscriptions;
+mod topic_memberships;
 mod wills;
 
 use std::collections::{BTreeMap, HashMap};
@@ -117,6 +118,7 @@ fn subscription(
         },
         id: None,
         since: since.to_vec(),
+        basis: crate::Basis::Own,
     }
 }
 

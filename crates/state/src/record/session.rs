@@ -67,6 +67,14 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
             put_head(kind::SET_EXPIRY, client, *epoch, out);
             out.put_u32_le(*session_expiry_s);
         }
+        Record::CountLost {
+            client,
+            epoch,
+            messages,
+        } => {
+            put_head(kind::COUNT_LOST, client, *epoch, out);
+            out.put_u64_le(*messages);
+        }
         Record::Subscribe {
             client,
             epoch,
@@ -184,6 +192,7 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
         }
         Record::Lost { .. }
         | Record::Publish(_)
+        | Record::TopicMembership(_)
         | Record::JoinShare { .. }
         | Record::LeaveShare { .. }
         | Record::PartShare { .. }
@@ -218,6 +227,7 @@ pub(super) fn decode(kind: u8, buf: &mut Bytes) -> Result<Record, DecodeError> {
             life: read_life(buf, "refused stream")?,
         }),
         kind::SET_EXPIRY
+        | kind::COUNT_LOST
         | kind::SUBSCRIBE
         | kind::UNSUBSCRIBE
         | kind::SUBSCRIBE_AWAY
@@ -246,6 +256,11 @@ fn decode_of(
             client,
             epoch,
             session_expiry_s: read_u32(buf, "session expiry")?,
+        },
+        kind::COUNT_LOST => Record::CountLost {
+            client,
+            epoch,
+            messages: read_u64(buf, "lost messages")?,
         },
         kind::SUBSCRIBE => Record::Subscribe {
             client,

@@ -18,6 +18,45 @@ pub struct StoredSubscription {
     pub id: Option<u32>,
     /// Messages above these positions belong to it: of one partition for a filter without wildcard, else of all.
     pub since: Vec<(PartitionId, Position)>,
+    /// Whether it ends with a topic membership.
+    pub basis: Basis,
+}
+
+/// How a subscription relates to its user's topic memberships. All but `Own` are since version 4.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Basis {
+    /// It does not depend on a membership.
+    #[default]
+    Own,
+    /// The client has made it, and only a membership allows it. It ends with the last membership that covers its filter.
+    Covered,
+    /// It is the subscription of a membership with this QoS. The client may have subscribed again with another QoS.
+    Membership(QoS),
+}
+
+impl Basis {
+    /// Whether the subscription is that of a membership.
+    #[must_use]
+    pub const fn is_membership(self) -> bool {
+        matches!(self, Self::Membership(_))
+    }
+
+    /// The three bits that are stored.
+    const fn bits(self) -> u8 {
+        match self {
+            Self::Own => 0,
+            Self::Covered => 1,
+            Self::Membership(qos) => 4 + qos as u8,
+        }
+    }
+
+    fn from_bits(bits: u8) -> Option<Self> {
+        match bits {
+            0 => Some(Self::Own),
+            1 => Some(Self::Covered),
+            _ => QoS::from_u8(bits.checked_sub(4)?).map(Self::Membership),
+        }
+    }
 }
 
 /// A subscription rests while its client has no right to it. No message waits for it then, and when it wakes it begins anew: what was
@@ -72,6 +111,7 @@ impl StoredSubscription {
             self.options,
             self.id,
             &self.since,
+            self.basis,
         );
     }
 
@@ -81,7 +121,7 @@ impl StoredSubscription {
     /// Bytes that no version up to this one writes.
     pub fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
         let filter = read_filter(buf, "topic filter")?;
-        let (options, has_id) = read_options(buf)?;
+        let (options, has_id, basis) = read_options(buf)?;
         Ok(Self {
             filter,
             options,
@@ -89,6 +129,7 @@ impl StoredSubscription {
                 .then(|| read_u32(buf, "subscription id"))
                 .transpose()?,
             since: read_places(buf)?,
+            basis,
         })
     }
 }
@@ -99,6 +140,7 @@ pub(crate) fn put_subscription(
     options: SubscriptionOptions,
     id: Option<u32>,
     since: &[(PartitionId, Position)],
+    basis: Basis,
 ) {
     put_text(out, filter);
     let SubscriptionOptions {
@@ -115,7 +157,8 @@ pub(crate) fn put_subscription(
             | u8::from(retain_as_published) << 1
             | u8::from(id.is_some()) << 2
             // Since version 3.
-            | u8::from(in_order) << 3,
+            | u8::from(in_order) << 3
+            | basis.bits() << 4,
     );
     if let Some(id) = id {
         out.put_u32_le(id);
@@ -123,8 +166,8 @@ pub(crate) fn put_subscription(
     put_places(out, since);
 }
 
-/// The options, and whether an identifier follows.
-fn read_options(buf: &mut Bytes) -> Result<(SubscriptionOptions, bool), DecodeError> {
+/// The options, whether an identifier follows, and the basis.
+fn read_options(buf: &mut Bytes) -> Result<(SubscriptionOptions, bool, Basis), DecodeError> {
     const WHAT: &str = "subscription options";
     let qos = read_qos(buf, WHAT)?;
     let retain_handling = match read_u8(buf, WHAT)? {
@@ -133,7 +176,8 @@ fn read_options(buf: &mut Bytes) -> Result<(SubscriptionOptions, bool), DecodeEr
         2 => RetainHandling::DoNotSend,
         _ => return Err(DecodeError::new(WHAT, "unknown retain handling")),
     };
-    let flags = read_flags(buf, WHAT, 1 | 2 | 4 | 8)?;
+    let flags = read_flags(buf, WHAT, 0x7f)?;
+    let basis = Basis::from_bits(flags >> 4).ok_or(DecodeError::new(WHAT, "unknown flags"))?;
     let options = SubscriptionOptions {
         qos,
         no_local: flags & 1 != 0,
@@ -141,5 +185,5 @@ fn read_options(buf: &mut Bytes) -> Result<(SubscriptionOptions, bool), DecodeEr
         retain_handling,
         in_order: flags & 8 != 0,
     };
-    Ok((options, flags & 4 != 0))
+    Ok((options, flags & 4 != 0, basis))
 }

@@ -26,6 +26,7 @@ mod fourth;
 mod order;
 mod second;
 mod third;
+mod topic_memberships;
 
 /// What 0.1.0 writes, as hexadecimal digits, one a line: `record`, `partition` or `control`, and the bytes.
 const FIRST: &str = include_str!("0.1.0.txt");
@@ -144,6 +145,7 @@ fn records() -> Vec<Record> {
         },
         id,
         since: vec![PLACE],
+        basis: crate::Basis::Own,
     };
     let share = || TopicFilter::from_static("$share/g/chat/#");
     let member = || ShareSession {

@@ -78,6 +78,9 @@ pub(super) fn erase(node: &NodeHttp, name: &str, yes: bool, json: bool) -> anyho
         "{} sessions of {name} are deleted, and {} connections closed",
         erased.sessions, erased.connections
     );
+    if erased.memberships > 0 {
+        println!("{} memberships are removed", erased.memberships);
+    }
     match erased.retained {
         Some(count) => println!("{count} retained messages are removed"),
         None => {

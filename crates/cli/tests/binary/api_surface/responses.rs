@@ -150,6 +150,16 @@ fn users(api: &mut Api, cluster: &Cluster) {
     api.call("DELETE /users/bob/subscriptions/a%2Fb", &NO_BODY, 200);
     let report = api.call("PUT /users/bob/subscriptions/secret%2Fa", &NO_BODY, 200);
     assert_eq!(report["refused"][0]["client"], "phone", "{report}");
+    api.call(
+        "PUT /users/bob/memberships/g%2F1",
+        &json!({ "publish": true }),
+        200,
+    );
+    let changes = json!({ "add": [{ "user": "bob", "filter": "g/2/#", "history": "all" }], "remove": [{ "user": "ann", "filter": "g/1" }] });
+    api.call("POST /memberships", &changes, 200);
+    api.list("GET /users/bob/memberships", "memberships");
+    api.list("GET /memberships?filter=g%2F1", "memberships");
+    api.call("DELETE /users/bob/memberships/g%2F1", &NO_BODY, 200);
     let deny = json!({ "add": [{ "effect": "deny", "action": "all", "who": "everybody", "pattern": "#" }] });
     api.call("POST /acl/preview", &deny, 200);
     until(

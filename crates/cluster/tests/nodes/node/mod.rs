@@ -198,6 +198,7 @@ async fn run_broker(
                     let _ = supersede.send((client, epoch, gone)).await;
                 }
                 Event::Leaving { left, .. } => drop(left.send(())),
+                Event::MembershipsChanged { updated, .. } => drop(updated.send(())),
                 Event::CloseAll { .. } => {}
             }
         }

@@ -7,7 +7,7 @@ use magpie_codec::{RetainHandling, SubscriptionOptions};
 
 use super::session::{Session, Subscription};
 use super::{Sessions, cursors};
-use crate::{PartitionId, Position, StoredSubscription};
+use crate::{Basis, PartitionId, Position, StoredSubscription};
 
 /// The most bytes of earlier options in one Session's row. Further changes apply to queued messages too. Replicas agree on it.
 const BYTES_MAX: usize = 1 << 20;
@@ -93,6 +93,7 @@ impl Session {
                 options: period.options,
                 id: period.id,
                 since: period.upto.to_vec(),
+                basis: Basis::Own,
             })
         });
         all.collect()

@@ -10,7 +10,8 @@ use super::session::{Attachment, DelayedWill, Expiry, NEVER, Session, Will};
 use super::{Effect, Sessions, cursors, key, tables};
 use crate::partition::events::Happening;
 use crate::{
-    ClientId, Departure, Epoch, Inflight, NodeLife, Publish, SessionProgress, StoredWill, Version,
+    ClientId, Departure, Epoch, Inflight, NodeLife, Position, Publish, SessionProgress, StoredWill,
+    Version,
 };
 
 /// The most Sessions that one tick is about: more wait for the next, so that none takes long. Replicas agree on it.
@@ -122,6 +123,7 @@ impl Sessions {
         if session.owner.is_none() {
             let owner = new.owner.filter(|owner| !owner.is_empty());
             session.owner = owner.map(|owner| self.owners.count_in(owner));
+            self.owners.link(session, number);
         }
         let owned = match (known, &session.owner) {
             (None, Some(owner)) => self.owners.count(owner),
@@ -134,6 +136,7 @@ impl Sessions {
             will: new.will.map(|will| last_words(new, will, self.version)),
             displaced,
             previous,
+            membership_revision: Position::START,
         }));
         self.cohorts.count_in(new.holder);
         self.happened(number, Happening::Connected);
@@ -390,7 +393,7 @@ impl Sessions {
         let mut session = self.table.remove(number);
         changed.insert(key(&session.client));
         if let Some(owner) = &session.owner {
-            self.owners.count_out(owner);
+            self.owners.count_out(owner, number);
         }
         for subscription in &session.subscriptions {
             if subscription.holds_messages() {

@@ -93,6 +93,20 @@ impl Sessions {
         }
     }
 
+    /// Counts messages that a connection has given up.
+    pub(in super::super) fn count_lost(
+        &mut self,
+        client: &ClientId,
+        epoch: Epoch,
+        messages: u64,
+        changed: &mut Changed,
+    ) {
+        if let Ok(number) = self.acting(client, epoch) {
+            self.table.at_mut(number).add_lost(messages);
+            changed.insert(key(&client.0));
+        }
+    }
+
     /// A Session's oldest messages are too many. A reader that got further meanwhile is not set back.
     pub(in super::super) fn lose(&mut self, loss: &Loss, changed: &mut Changed) {
         let Some(number) = self.table.find(&loss.client.0) else {

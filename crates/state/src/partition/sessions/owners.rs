@@ -1,12 +1,16 @@
-//! How many Sessions of this partition belong to each user. Derived from the rows; a name is stored once, however many are the user's.
+//! The Sessions of this partition by user. Derived from the rows; a name is stored once, however many are the user's.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+
+use super::session::Session;
 
 /// Users with at least one Session here.
 #[derive(Debug, Default)]
 pub(super) struct Owners {
     counts: HashMap<Arc<str>, u32, foldhash::fast::RandomState>,
+    /// The numbers of the persistent Sessions, after the address of their user's name.
+    persistent: BTreeSet<(usize, u32)>,
 }
 
 impl Owners {
@@ -27,8 +31,28 @@ impl Owners {
         shared
     }
 
+    /// Indexes a Session whose owner was [counted in](Self::count_in), if it is persistent.
+    pub(super) fn link(&mut self, session: &Session, number: u32) {
+        if let (Some(name), true) = (&session.owner, session.is_durable) {
+            self.persistent.insert((address(name), number));
+        }
+    }
+
+    /// The numbers of a user's persistent Sessions.
+    pub(super) fn persistent_sessions(&self, name: &str) -> Vec<u32> {
+        let Some((name, _)) = self.counts.get_key_value(name) else {
+            return Vec::new();
+        };
+        let of_user = (address(name), 0)..=(address(name), u32::MAX);
+        self.persistent
+            .range(of_user)
+            .map(|(_, number)| *number)
+            .collect()
+    }
+
     /// One of a user's is gone.
-    pub(super) fn count_out(&mut self, name: &str) {
+    pub(super) fn count_out(&mut self, name: &Arc<str>, number: u32) {
+        self.persistent.remove(&(address(name), number));
         if let Some(count) = self.counts.get_mut(name) {
             *count -= 1;
             if *count == 0 {
@@ -36,4 +60,9 @@ impl Owners {
             }
         }
     }
+}
+
+/// Identifies a user for as long as it has Sessions here, because they share one allocation of the name.
+fn address(name: &Arc<str>) -> usize {
+    name.as_ptr().addr()
 }

@@ -10,7 +10,7 @@ use crate::wire::{
     finish, put_bytes, put_count, put_life, put_text, read_bytes, read_epoch, read_flags,
     read_life, read_list, read_text, read_u8, read_u32, read_u64,
 };
-use crate::{ClientId, DecodeError};
+use crate::{ClientId, DecodeError, Position};
 
 const DURABLE: u8 = 1;
 const ATTACHED: u8 = 2;
@@ -23,9 +23,10 @@ const OWNED: u8 = 128;
 
 /// Flags behind the last field, if there are any: since version 2.
 const ANNOUNCED: u8 = 1;
-/// Since version 4. The fields of these two follow the flags.
+/// Since version 4. The fields of these follow the flags.
 const PREVIOUS_EXPIRY: u8 = 2;
 const EARLIER_OPTIONS: u8 = 4;
+const MEMBERSHIP_REVISION: u8 = 32;
 /// Since version 4. The time is the first field after the flags.
 const LAST_SEEN: u8 = 64;
 
@@ -69,15 +70,17 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     }
     put_count(&mut out, session.subscriptions.len());
     for it in &session.subscriptions {
-        put_subscription(&mut out, &it.filter, it.options, it.id, &it.since);
+        put_subscription(&mut out, &it.filter, it.options, it.id, &it.since, it.basis);
     }
     put_cursors(&mut out, &session.cursors);
     put_inflight(&mut out, session.inflight());
     let previous = attachment.and_then(|attachment| attachment.previous);
     let earlier = session.earlier_subscriptions();
+    let revision = attachment.map_or(Position::START, |it| it.membership_revision);
     let more = flag(session.is_announced, ANNOUNCED)
         | flag(session.last_seen_ms > 0, LAST_SEEN)
         | flag(previous.is_some(), PREVIOUS_EXPIRY)
+        | flag(revision > Position::START, MEMBERSHIP_REVISION)
         | flag(!earlier.is_empty(), EARLIER_OPTIONS);
     if more != 0 {
         out.put_u8(more);
@@ -88,6 +91,9 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     if let Some(previous) = previous {
         out.put_u32_le(previous.interval_s);
         out.put_u64_le(previous.ends_at);
+    }
+    if revision > Position::START {
+        out.put_u64_le(revision.0);
     }
     if !earlier.is_empty() {
         put_count(&mut out, earlier.len());
@@ -117,6 +123,7 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
             },
             displaced: read_delayed(buf, flags & DISPLACED_WILL != 0)?,
             previous: None,
+            membership_revision: Position::START,
         }));
     }
     let delayed = read_delayed(buf, flags & DELAYED_WILL != 0)?;
@@ -149,7 +156,7 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
 
 /// Reads the fields that versions after the first have added.
 fn decode_more(session: &mut Session, buf: &mut Bytes) -> Result<(), DecodeError> {
-    let known = ANNOUNCED | LAST_SEEN | PREVIOUS_EXPIRY | EARLIER_OPTIONS;
+    let known = ANNOUNCED | LAST_SEEN | MEMBERSHIP_REVISION | PREVIOUS_EXPIRY | EARLIER_OPTIONS;
     let flags = read_flags(buf, "more session flags", known)?;
     session.is_announced = flags & ANNOUNCED != 0;
     if flags & LAST_SEEN != 0 {
@@ -162,6 +169,12 @@ fn decode_more(session: &mut Session, buf: &mut Bytes) -> Result<(), DecodeError
             interval_s: read_u32(buf, "previous expiry")?,
             ends_at: read_u64(buf, "previous expiry")?,
         });
+    }
+    if flags & MEMBERSHIP_REVISION != 0 {
+        let attachment = session.attachment.as_mut();
+        let attachment =
+            attachment.ok_or(DecodeError::new("membership revision", "no attachment"))?;
+        attachment.membership_revision = Position(read_u64(buf, "membership revision")?);
     }
     if flags & EARLIER_OPTIONS != 0 {
         for earlier in read_list(buf, "earlier options", StoredSubscription::decode)? {

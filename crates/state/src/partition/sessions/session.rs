@@ -7,7 +7,7 @@ use magpie_codec::{SubscriptionOptions, Text, TopicFilter};
 use super::cursors;
 use super::earlier::Earlier;
 use crate::record::StoredSubscription;
-use crate::{ClientId, Cursor, Epoch, Inflight, NodeLife, PartitionId, Position};
+use crate::{Basis, ClientId, Cursor, Epoch, Inflight, NodeLife, PartitionId, Position};
 
 /// Time on the partition's clock that never comes.
 pub(super) const NEVER: u64 = u64::MAX;
@@ -48,6 +48,8 @@ pub(super) struct Attachment {
     pub(super) displaced: Option<DelayedWill>,
     /// The Session's expiry before this attachment, restored if the CONNECT is refused. Since version 4.
     pub(super) previous: Option<Expiry>,
+    /// The revision of the newest change of a topic membership that arrived during this attachment. Since version 4.
+    pub(super) membership_revision: Position,
 }
 
 /// When a Session ends.
@@ -92,6 +94,7 @@ pub(super) struct Subscription {
     pub(super) id: Option<u32>,
     pub(super) since: Box<[(PartitionId, Position)]>,
     pub(super) earlier: Earlier,
+    pub(super) basis: Basis,
 }
 
 impl Session {
@@ -212,6 +215,7 @@ impl Subscription {
             id: stored.id,
             since: stored.since.as_slice().into(),
             earlier: Earlier::default(),
+            basis: stored.basis,
         }
     }
 
@@ -221,6 +225,7 @@ impl Subscription {
             options: self.options,
             id: self.id,
             since: self.since.to_vec(),
+            basis: self.basis,
         }
     }
 

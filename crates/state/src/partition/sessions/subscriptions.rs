@@ -39,7 +39,25 @@ impl Sessions {
         Ok(())
     }
 
+    /// Stores subscriptions of the client or the HTTP API.
     fn add_subscriptions(
+        &mut self,
+        number: u32,
+        sent: &[StoredSubscription],
+        changed: &mut Changed,
+    ) {
+        let session = self.table.at(number);
+        let accepted = sent.iter().filter_map(|sent| {
+            Some(StoredSubscription {
+                basis: session.basis_for(sent)?,
+                ..sent.clone()
+            })
+        });
+        let accepted: Vec<_> = accepted.collect();
+        self.put_subscriptions(number, &accepted, changed);
+    }
+
+    pub(super) fn put_subscriptions(
         &mut self,
         number: u32,
         subscriptions: &[StoredSubscription],
@@ -100,7 +118,23 @@ impl Sessions {
         Ok(())
     }
 
+    /// Ends subscriptions for the client or the HTTP API. Those of topic memberships stay.
     fn end_subscriptions(&mut self, number: u32, filters: &[TopicFilter], changed: &mut Changed) {
+        let session = self.table.at(number);
+        let mut filters = filters.to_vec();
+        filters.retain(|filter| {
+            let known = session.subscription(filter.as_str());
+            known.is_some_and(|it| !it.basis.is_membership())
+        });
+        self.remove_subscriptions(number, &filters, changed);
+    }
+
+    pub(super) fn remove_subscriptions(
+        &mut self,
+        number: u32,
+        filters: &[TopicFilter],
+        changed: &mut Changed,
+    ) {
         let session = self.table.at_mut(number);
         let mut all = std::mem::take(&mut session.subscriptions).into_vec();
         for filter in filters {

@@ -109,6 +109,7 @@ fn state() -> PartitionState {
             },
             id: None,
             since: vec![(PLACE.0, Position(since))],
+            basis: crate::Basis::Own,
         }],
     };
     let first = [

@@ -27,6 +27,7 @@ fn commands() -> Vec<PartitionCommand> {
             },
             id: None,
             since: vec![PLACE],
+            basis: crate::Basis::Own,
         }],
     };
     let deals = |messages: Vec<_>, behind| TopicDeals {

@@ -17,6 +17,7 @@ fn commands() -> Vec<PartitionCommand> {
             },
             id: None,
             since: vec![PLACE],
+            basis: crate::Basis::Own,
         }],
         ended: vec![TopicFilter::from_static("chat/g/+")],
     };

@@ -1,10 +1,10 @@
 //! The effect of a change of the ACL rules on offline sessions. A client that reconnects without the permission for a subscription loses the messages
 //! queued for it.
 
-use magpie_access::{Effect, Policy, Subject};
+use magpie_access::{Action, Effect, Modes, Policy, Subject};
 use magpie_cluster::Cluster;
 use magpie_state::partition::StoredSession;
-use magpie_state::{ClientId, PartitionId};
+use magpie_state::{ClientId, PartitionId, StoredSubscription, any_covering};
 use serde::{Deserialize, Serialize};
 
 use super::{CLIENTS_MAX, PreviewQuery};
@@ -118,7 +118,19 @@ fn affected(
         ..Subject::anonymous(client.0)
     };
     // The rules of a token are not known before the client is back. The second condition finds a new deny, which wins over them.
+    let is_membership = |it: &StoredSubscription| it.basis.is_membership();
     let is_lost = |filter| {
+        if any_covering(
+            &session.subscriptions,
+            |it| it.filter.as_str(),
+            filter,
+            is_membership,
+        ) {
+            let is_denied = |policy: &Policy| {
+                policy.undenied(&subject, Action::Subscribe, filter) == Modes::NONE
+            };
+            return !is_denied(now) && is_denied(then);
+        }
         let forbids = |policy: &Policy| policy.never_lets_subscribe(&subject, filter);
         (now.may_subscribe(&subject, filter) && !then.may_subscribe(&subject, filter))
             || (!forbids(now) && forbids(then))

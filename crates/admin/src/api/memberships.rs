@@ -1,0 +1,522 @@
+//! `/memberships` and `/users/{name}/memberships`: the groups of users. A group is a topic filter.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::{Extension, Json};
+use magpie_access::Scope::{Backend, Read};
+use magpie_access::{Subject, check_name};
+use magpie_cluster::{Cluster, MembershipOutcome};
+use magpie_codec::{MessageId, QoS, Text, TopicFilter};
+use magpie_state::{MembershipChange, MembershipOptions, TopicMembership, VisibleHistory};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::page::{self, Page};
+use crate::audit::Details;
+use crate::error::ApiError;
+use crate::extract::{Body, LIST_BYTES_MAX, OptionalBody, Path, Query};
+use crate::route::Route;
+use crate::state::{self, SharedState};
+
+/// The most changes in one request, and the most memberships on one page.
+pub const MEMBERSHIPS_MAX: usize = 1000;
+/// The longest filter. All memberships of a user must fit into one log entry.
+const FILTER_BYTES_MAX: usize = 512;
+/// The response has to come before the request times out.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(8);
+
+const NAME: &str =
+    "The user name, also one that only a token, a certificate or the HTTP authenticator knows.";
+const FILTER: &str = "The group's topic filter, of at most 512 bytes. It cannot begin with `$`.";
+const IN_EFFECT: &str = "The change is in effect for all of the user's devices.";
+const UNCONFIRMED: &str = "The node is starting, or a node or a partition has not confirmed the change. It may still take effect: retry until the status is 200.";
+const OLD_FORMAT: &str = "This needs data format 4: see `magpie ctl upgrade`.";
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::put("/users/{name}/memberships/{filter}", put)
+            .scopes(&[Backend])
+            .audited("membership.add")
+            .doc("addMembership", "Add a user to a group, or replace the options of the membership. All devices of the user may read the group, and are subscribed to it.")
+            .parameter("name", NAME)
+            .parameter("filter", FILTER)
+            .response(200, IN_EFFECT)
+            .response(409, "A limit on memberships is reached, or this needs data format 4: see `magpie ctl upgrade`.")
+            .response(503, UNCONFIRMED),
+        Route::delete("/users/{name}/memberships/{filter}", delete)
+            .scopes(&[Backend])
+            .audited("membership.remove")
+            .doc("removeMembership", "Remove a user from a group. Its queued messages are dropped, and no device is disconnected.")
+            .parameter("name", NAME)
+            .parameter("filter", FILTER)
+            .response(200, IN_EFFECT)
+            .response(409, OLD_FORMAT)
+            .response(503, UNCONFIRMED),
+        Route::post("/memberships", change_many)
+            .scopes(&[Backend])
+            .audited("membership.change")
+            .body_bytes_max(LIST_BYTES_MAX)
+            .doc("changeMemberships", "Add and remove up to 1,000 memberships. The changes are independent: one that exceeds a limit is listed under `refused`.")
+            .response(200, "The changes are in effect, except for the refused ones.")
+            .response(409, OLD_FORMAT)
+            .response(503, UNCONFIRMED),
+        Route::get("/users/{name}/memberships", of_user)
+            .scopes(&[Read, Backend])
+            .with_query()
+            .doc("listUserMemberships", "List the groups of a user")
+            .parameter("name", NAME)
+            .response(200, "One page, ordered by filter."),
+        Route::get("/memberships", of_filter)
+            .scopes(&[Read, Backend])
+            .with_query()
+            .doc("listMemberships", "List the members of a group")
+            .response(200, "One page, ordered by user name."),
+    ]
+}
+
+/// A user's membership of a group.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Membership {
+    /// The user name.
+    pub user: String,
+    /// The group's topic filter.
+    pub filter: String,
+    /// Whether the user may also publish to the group's topics.
+    pub publish: bool,
+    /// The QoS of the subscription.
+    pub qos: u8,
+    /// How much history the user may read.
+    pub history: History,
+    /// When the user joined, as Unix time in milliseconds.
+    pub joined_at_ms: u64,
+    /// Where the membership began: a message id for each partition that the filter can match. Later messages have higher ids.
+    pub since: Vec<String>,
+}
+
+/// How much of a group's history a member may read: the messages since it `joined`, `all`, or `none`. This release only stores it.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[cfg_attr(
+    test,
+    derive(schemars::JsonSchema),
+    schemars(rename = "MembershipHistory")
+)]
+#[serde(rename_all = "lowercase")]
+#[expect(
+    missing_docs,
+    reason = "comments on the variants would make the schema a oneOf"
+)]
+pub enum History {
+    #[default]
+    Joined,
+    All,
+    None,
+}
+
+/// The options of a membership. One that is left out gets its default.
+#[derive(Default, Deserialize)]
+#[cfg_attr(
+    test,
+    derive(schemars::JsonSchema),
+    schemars(rename = "MembershipOptions")
+)]
+#[serde(deny_unknown_fields)]
+struct Options {
+    /// Whether the user may also publish to the group's topics. Default false.
+    publish: Option<bool>,
+    /// The QoS of the subscription. Default 1; at 0, nothing is queued for offline devices.
+    #[cfg_attr(test, schemars(range(max = 2)))]
+    qos: Option<u8>,
+    /// Default `joined`.
+    history: Option<History>,
+}
+
+/// Changes of memberships: at most 1,000 in all, and each membership at most once.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct MembershipChanges {
+    /// The memberships to add, or whose options to replace.
+    #[serde(default)]
+    add: Vec<NewMembership>,
+    /// The memberships to remove.
+    #[serde(default)]
+    remove: Vec<MembershipName>,
+}
+
+/// A membership to add.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct NewMembership {
+    /// The user name.
+    user: String,
+    /// The group's topic filter.
+    filter: String,
+    /// Whether the user may also publish to the group's topics. Default false.
+    publish: Option<bool>,
+    /// The QoS of the subscription. Default 1.
+    #[cfg_attr(test, schemars(range(max = 2)))]
+    qos: Option<u8>,
+    /// Default `joined`.
+    history: Option<History>,
+}
+
+/// A membership to remove.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct MembershipName {
+    /// The user name.
+    user: String,
+    /// The group's topic filter.
+    filter: String,
+}
+
+/// The result of changing memberships.
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct MembershipReport {
+    /// The number of memberships that were added, changed or removed.
+    pub changed: usize,
+    /// The number of memberships that were already as requested.
+    pub unchanged: usize,
+    /// The memberships that a limit kept from being added.
+    pub refused: Vec<RefusedMembership>,
+    /// Set if the ACL also lets clients that are not members read one of the groups.
+    pub warning: Option<String>,
+}
+
+/// A membership that was not added.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RefusedMembership {
+    /// The user name.
+    pub user: String,
+    /// The group's topic filter.
+    pub filter: String,
+    /// The reason.
+    pub error: String,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+struct MembershipList {
+    /// The memberships of this page.
+    memberships: Vec<Membership>,
+    /// The `after` for the next page; null on the last page.
+    next: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct MembersParams {
+    /// The group's topic filter, exactly as in its memberships.
+    filter: String,
+    /// The most entries to return: 1 to 1000, by default 100.
+    limit: Option<usize>,
+    /// The `next` of the previous page.
+    after: Option<String>,
+}
+
+type Reported = Result<(Extension<Details>, Json<MembershipReport>), ApiError>;
+
+async fn put(
+    State(state): State<SharedState>,
+    Path((name, filter)): Path<(String, String)>,
+    OptionalBody(options): OptionalBody<Options>,
+) -> Reported {
+    let change = parse_change(&state, ("name", &name), &filter, Some(options))?;
+    let report = apply(&state, &[change]).await?;
+    if let Some(refused) = report.refused.first() {
+        return Err(magpie_cluster::Error::Refused(refused.error.clone()).into());
+    }
+    Ok(report.audited(json!({})))
+}
+
+async fn delete(
+    State(state): State<SharedState>,
+    Path((name, filter)): Path<(String, String)>,
+) -> Reported {
+    let change = parse_change(&state, ("name", &name), &filter, None)?;
+    Ok(apply(&state, &[change]).await?.audited(json!({})))
+}
+
+async fn change_many(
+    State(state): State<SharedState>,
+    Body(body): Body<MembershipChanges>,
+) -> Reported {
+    let MembershipChanges { add, remove } = body;
+    let details = json!({ "add": add.len(), "remove": remove.len() });
+    let count = add.len() + remove.len();
+    if count > MEMBERSHIPS_MAX {
+        let what =
+            format!("{count} changes are too many: send at most {MEMBERSHIPS_MAX} in one request");
+        return Err(ApiError::bad_request(&what).field(if add.is_empty() {
+            "remove"
+        } else {
+            "add"
+        }));
+    }
+    let adds = add.into_iter().enumerate().map(|(at, it)| {
+        let options = Options {
+            publish: it.publish,
+            qos: it.qos,
+            history: it.history,
+        };
+        ("add", at, it.user, it.filter, Some(options))
+    });
+    let removes = remove
+        .into_iter()
+        .enumerate()
+        .map(|(at, it)| ("remove", at, it.user, it.filter, None));
+    let (mut changes, mut seen) = (Vec::with_capacity(count), HashSet::new());
+    for (list, at, user, filter, options) in adds.chain(removes) {
+        let change =
+            parse_change(&state, ("user", &user), &filter, options).map_err(|mut error| {
+                error.body.field = error
+                    .body
+                    .field
+                    .map(|field| format!("{list}[{at}].{field}"));
+                error
+            })?;
+        if !seen.insert((user, filter)) {
+            let what = "this membership is already in the request";
+            return Err(ApiError::bad_request(&what).field(format!("{list}[{at}]")));
+        }
+        changes.push(change);
+    }
+    Ok(apply(&state, &changes).await?.audited(details))
+}
+
+async fn apply(
+    state: &state::State,
+    changes: &[MembershipChange],
+) -> Result<MembershipReport, ApiError> {
+    let cluster = state.formed_cluster()?;
+    let outcomes = cluster.change_memberships(changes, CONFIRMED_WITHIN).await;
+    let outcomes = outcomes.map_err(|error| match error {
+        magpie_cluster::Error::Refused(_) => error.into(),
+        error => {
+            metrics::counter!("magpie_membership_requests_unconfirmed_total").increment(1);
+            ApiError::unavailable(&format!("{error}; repeat the request"))
+        }
+    })?;
+    let mut report = MembershipReport {
+        warning: warning(state, changes)?,
+        ..MembershipReport::default()
+    };
+    for (change, outcome) in changes.iter().zip(outcomes) {
+        let mut refuse = |error: &str| {
+            report.refused.push(RefusedMembership {
+                user: change.user.to_string(),
+                filter: change.filter.to_string(),
+                error: error.to_owned(),
+            });
+        };
+        match outcome {
+            MembershipOutcome::Changed => report.changed += 1,
+            MembershipOutcome::Unchanged => report.unchanged += 1,
+            MembershipOutcome::UserLimit => {
+                refuse(
+                    "the user has too many memberships: remove one, or raise cluster.user_memberships_max",
+                );
+            }
+            MembershipOutcome::ClusterLimit => {
+                refuse(
+                    "the cluster has too many memberships: remove some, or raise cluster.memberships_max",
+                );
+            }
+        }
+    }
+    metrics::counter!("magpie_membership_changes_total").increment(report.changed as u64);
+    metrics::counter!("magpie_memberships_refused_total").increment(report.refused.len() as u64);
+    Ok(report)
+}
+
+/// Warns if the cluster's ACL lets a user whom no rule names read one of the groups.
+fn warning(state: &state::State, changes: &[MembershipChange]) -> Result<Option<String>, ApiError> {
+    let policy = state.policy()?;
+    let stranger = Subject::user(Text::default(), Text::default());
+    let open = changes
+        .iter()
+        .find(|it| policy.may_subscribe(&stranger, it.filter.as_str()));
+    Ok(open.map(|change| match policy.is_open() {
+        true => String::from(
+            "the cluster has no ACL rules, so clients that are not members can also read and write this group, unless their credentials bring \
+             rules: add an ACL rule to deny by default",
+        ),
+        false => format!("an ACL rule lets clients that are not members read {}: see `magpie ctl explain`", change.filter),
+    }))
+}
+
+/// Removes all memberships of a user, and counts them.
+pub(super) async fn remove_all(cluster: &Cluster, user: &str) -> Result<usize, ApiError> {
+    // No client can have an invalid name.
+    let Ok(user) = Text::try_from(user) else {
+        return Ok(0);
+    };
+    if !cluster.uses_topic_memberships() {
+        return Ok(0);
+    }
+    let (_, all) = cluster.memberships_of_user(&user, "", u32::MAX).await?;
+    for some in all.chunks(MEMBERSHIPS_MAX) {
+        let changes = some.iter().map(|it| MembershipChange {
+            user: user.clone(),
+            filter: it.filter.clone(),
+            options: None,
+        });
+        let changes: Vec<_> = changes.collect();
+        cluster
+            .change_memberships(&changes, CONFIRMED_WITHIN)
+            .await?;
+        metrics::counter!("magpie_membership_changes_total").increment(changes.len() as u64);
+    }
+    Ok(all.len())
+}
+
+async fn of_user(
+    State(state): State<SharedState>,
+    Path(name): Path<String>,
+    Query(page): Query<Page<MEMBERSHIPS_MAX>>,
+) -> Result<Json<MembershipList>, ApiError> {
+    let (cluster, user, limit) = (
+        state.formed_cluster()?,
+        user_name("name", &name)?,
+        page.limit(),
+    );
+    let after = page.after.unwrap_or_default();
+    let (_, found) = cluster
+        .memberships_of_user(&user, &after, limit as u32 + 1)
+        .await?;
+    Ok(Json(MembershipList::new(cluster, &found, limit, |it| {
+        &it.filter
+    })))
+}
+
+async fn of_filter(
+    State(state): State<SharedState>,
+    Query(params): Query<MembersParams>,
+) -> Result<Json<MembershipList>, ApiError> {
+    let (cluster, filter) = (state.formed_cluster()?, group_filter(&params.filter)?);
+    let (limit, after) = (
+        page::limit(params.limit, MEMBERSHIPS_MAX),
+        params.after.unwrap_or_default(),
+    );
+    let found = cluster
+        .memberships_of_filter(&filter, &after, limit as u32 + 1)
+        .await?;
+    Ok(Json(MembershipList::new(cluster, &found, limit, |it| {
+        &it.user
+    })))
+}
+
+/// `user` is the name of the field, and its value.
+fn parse_change(
+    state: &state::State,
+    user: (&str, &str),
+    filter: &str,
+    options: Option<Options>,
+) -> Result<MembershipChange, ApiError> {
+    let (user, filter) = (user_name(user.0, user.1)?, group_filter(filter)?);
+    let levels_max = state.node()?.config().session.topic_levels;
+    if options.is_some() && filter.levels().count() > usize::from(levels_max) {
+        let what =
+            format!("the filter has more than {levels_max} levels: see session.topic_levels");
+        return Err(ApiError::bad_request(&what).field("filter"));
+    }
+    Ok(MembershipChange {
+        user,
+        filter,
+        options: options.map(Options::parse).transpose()?,
+    })
+}
+
+fn user_name(field: &str, name: &str) -> Result<Text, ApiError> {
+    check_name(name).map_err(|error| ApiError::bad_request(&error).field(field))?;
+    Text::try_from(name).map_err(|error| ApiError::bad_request(&error).field(field))
+}
+
+fn group_filter(filter: &str) -> Result<TopicFilter, ApiError> {
+    let parsed = match filter {
+        _ if filter.len() > FILTER_BYTES_MAX => Err(format!(
+            "a group's filter must have at most {FILTER_BYTES_MAX} bytes"
+        )),
+        _ if filter.starts_with('$') => Err(String::from(
+            "a group's filter must not begin with $: shared subscriptions and system topics need an ACL rule",
+        )),
+        _ => TopicFilter::try_from(filter).map_err(|error| error.to_string()),
+    };
+    parsed.map_err(|what| ApiError::bad_request(&what).field("filter"))
+}
+
+impl Options {
+    fn parse(self) -> Result<MembershipOptions, ApiError> {
+        let qos = QoS::from_u8(self.qos.unwrap_or(1));
+        Ok(MembershipOptions {
+            qos: qos.ok_or_else(|| ApiError::bad_request(&"qos must be 0, 1 or 2").field("qos"))?,
+            may_publish: self.publish.unwrap_or_default(),
+            history: match self.history.unwrap_or_default() {
+                History::Joined => VisibleHistory::Joined,
+                History::All => VisibleHistory::All,
+                History::None => VisibleHistory::None,
+            },
+        })
+    }
+}
+
+impl Membership {
+    pub(super) fn new(cluster: &Cluster, membership: &TopicMembership) -> Self {
+        let TopicMembership {
+            user,
+            filter,
+            options,
+            start,
+        } = membership;
+        let since = start.since.iter();
+        let since = since
+            .map(|(partition, position)| MessageId::new(partition.0, position.0, cluster.mark()));
+        Self {
+            user: user.to_string(),
+            filter: filter.to_string(),
+            publish: options.may_publish,
+            qos: options.qos as u8,
+            history: match options.history {
+                VisibleHistory::Joined => History::Joined,
+                VisibleHistory::All => History::All,
+                VisibleHistory::None => History::None,
+            },
+            joined_at_ms: start.at_ms,
+            since: since.map(|id| id.text().as_str().to_owned()).collect(),
+        }
+    }
+}
+
+impl MembershipList {
+    /// `found` has one more than `limit` if another page follows.
+    fn new(
+        cluster: &Cluster,
+        found: &[TopicMembership],
+        limit: usize,
+        key: fn(&Membership) -> &String,
+    ) -> Self {
+        let page = found.iter().take(limit);
+        let memberships: Vec<_> = page.map(|it| Membership::new(cluster, it)).collect();
+        let last = memberships.last().filter(|_| found.len() > limit);
+        Self {
+            next: last.map(key).cloned(),
+            memberships,
+        }
+    }
+}
+
+impl MembershipReport {
+    fn audited(self, mut details: serde_json::Value) -> (Extension<Details>, Json<Self>) {
+        details["changed"] = json!(self.changed);
+        details["refused"] = json!(self.refused.len());
+        (Extension(Details(details)), Json(self))
+    }
+}

@@ -1,0 +1,106 @@
+//! A user's topic memberships as a source of permission, beside the ACL. A deny rule wins over them.
+
+use magpie_access::{Action, Modes, Policy, Subject};
+use magpie_cluster::{Cluster, Error};
+use magpie_codec::{QoS, Text, TopicFilter};
+use magpie_state::{Basis, Position, any_covering};
+
+/// The topic memberships of one user at one moment. The user's connections on a node share it after a change.
+#[derive(Debug)]
+pub(crate) struct UserMemberships {
+    /// Of two values, the one with the higher revision is the newer.
+    pub(crate) revision: Position,
+    /// Ordered by filter.
+    all: Box<[Grant]>,
+}
+
+/// The part of a membership that a connection needs.
+#[derive(Debug)]
+struct Grant {
+    filter: TopicFilter,
+    qos: QoS,
+    may_publish: bool,
+}
+
+impl UserMemberships {
+    /// Reads them from the user's partition, with every change that was committed before the call.
+    pub(crate) async fn read(cluster: &Cluster, user: &Text) -> Result<Self, Error> {
+        let (revision, all) = cluster.memberships_of_user(user, "", u32::MAX).await?;
+        let all = all.into_iter().map(|it| Grant {
+            filter: it.filter.compact(),
+            qos: it.options.qos,
+            may_publish: it.options.may_publish,
+        });
+        Ok(Self {
+            revision,
+            all: all.collect(),
+        })
+    }
+
+    /// The filters with their QoS, in order.
+    pub(crate) fn subscriptions(&self) -> impl ExactSizeIterator<Item = (&TopicFilter, QoS)> {
+        self.all.iter().map(|it| (&it.filter, it.qos))
+    }
+
+    /// The QoS of the membership with exactly this filter.
+    pub(crate) fn qos_of(&self, filter: &TopicFilter) -> Option<QoS> {
+        let at = self.all.binary_search_by(|it| it.filter.cmp(filter)).ok()?;
+        Some(self.all[at].qos)
+    }
+
+    /// Whether a membership matches every topic that `filter` matches.
+    pub(crate) fn covers(&self, filter: &TopicFilter) -> bool {
+        any_covering(
+            &self.all,
+            |it| it.filter.as_str(),
+            filter.as_str(),
+            |_| true,
+        )
+    }
+
+    pub(crate) fn may_publish_somewhere(&self) -> bool {
+        self.all.iter().any(|it| it.may_publish)
+    }
+
+    /// The modes in which a membership lets the subject publish to a topic, or subscribe to a filter. None covers a shared subscription.
+    pub(crate) fn modes(
+        &self,
+        policy: &Policy,
+        subject: &Subject,
+        action: Action,
+        filter: &str,
+    ) -> Modes {
+        let grants = |it: &Grant| action == Action::Subscribe || it.may_publish;
+        match any_covering(&self.all, |it| it.filter.as_str(), filter, grants) {
+            true => policy.undenied(subject, action, filter),
+            false => Modes::NONE,
+        }
+    }
+}
+
+/// Decides whether the subject may subscribe, by the ACL or by a membership. Returns the basis to store with the subscription, or `None` if
+/// it is denied.
+pub(crate) fn basis_of(
+    policy: &Policy,
+    subject: &Subject,
+    memberships: Option<&UserMemberships>,
+    filter: &TopicFilter,
+    qos: QoS,
+) -> Option<Basis> {
+    let by_acl = || {
+        policy
+            .may_subscribe_at(subject, filter.filter(), qos)
+            .then_some(Basis::Own)
+    };
+    let Some(memberships) = memberships else {
+        return by_acl();
+    };
+    let is_granted = || {
+        let modes = memberships.modes(policy, subject, Action::Subscribe, filter.as_str());
+        modes.contains(qos, false)
+    };
+    match memberships.qos_of(filter) {
+        Some(own_qos) => is_granted().then_some(Basis::Membership(own_qos)),
+        None => by_acl().or_else(|| is_granted().then_some(Basis::Covered)),
+    }
+}

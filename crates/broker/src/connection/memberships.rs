@@ -1,0 +1,158 @@
+//! Keeps the connection's subscriptions and permissions in step with its user's topic memberships.
+//!
+//! Nothing is committed for a membership here: the user's partition updates the stored session. The client is not notified, and gets no
+//! retained messages.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use magpie_codec::{QoS, RetainHandling, SubscriptionOptions, TopicFilter};
+use magpie_session::{Eviction, Subscription, SubscriptionChange, SubscriptionState};
+
+use super::Driver;
+use crate::auth::memberships::UserMemberships;
+use crate::mailbox::MembershipUpdate;
+
+impl Driver {
+    /// Queues an update. Of two, the older one is dropped, which makes its sender retry.
+    pub(super) fn queue_memberships(&mut self, update: Box<MembershipUpdate>, now: Instant) {
+        let queued = &mut self.waiters.get_or_insert_default().changes.memberships;
+        let is_newer =
+            |it: &MembershipUpdate| it.memberships.revision > update.memberships.revision;
+        if !queued.as_deref().is_some_and(is_newer) {
+            *queued = Some(update);
+        }
+        self.update_memberships(now);
+    }
+
+    /// Applies the queued update, unless the client is not attached yet or one of its own subscription changes is half done.
+    pub(super) fn update_memberships(&mut self, now: Instant) {
+        if self.append.is_none() || self.subscribing.is_half_done() {
+            return;
+        }
+        let queued = self
+            .waiters
+            .as_mut()
+            .and_then(|it| it.changes.memberships.take());
+        let (Some(update), Some(permissions)) = (queued, &mut self.permissions) else {
+            return;
+        };
+        let before = permissions.memberships().cloned();
+        if before
+            .as_ref()
+            .is_none_or(|it| it.revision < update.memberships.revision)
+        {
+            permissions.set_memberships(Arc::clone(&update.memberships));
+            self.handle.set_memberships(Arc::clone(&update.memberships));
+            if let Some(before) = &before {
+                self.end_memberships(before, &update.memberships, now);
+            }
+        }
+        self.start_memberships(before.as_deref(), now);
+        if let (Some(permissions), None) = (&self.permissions, self.session.close_cause()) {
+            // The sender may have stopped waiting.
+            let _ = update.reply_to.send(permissions.membership_watch);
+        }
+    }
+
+    /// Subscribes to the memberships that no rule denies, if the client lacks them or their QoS has changed since `before`.
+    pub(super) fn start_memberships(&mut self, before: Option<&UserMemberships>, now: Instant) {
+        let permissions = self.permissions.as_ref();
+        let Some(memberships) = permissions.and_then(|it| it.memberships().cloned()) else {
+            return;
+        };
+        for (filter, qos) in memberships.subscriptions() {
+            let (Some(permissions), Some(session)) =
+                (&mut self.permissions, self.session.session())
+            else {
+                return;
+            };
+            let present = session.subscription(filter).copied();
+            if before.and_then(|it| it.qos_of(filter)) != Some(qos) {
+                // The change has also reactivated the stored subscription.
+                permissions.unsubscribed(std::slice::from_ref(filter));
+            } else if present.is_some() || permissions.is_suspended(filter) {
+                continue;
+            }
+            if permissions.may_subscribe(&self.node.access, filter, qos) {
+                self.start_membership(filter, qos, present, now);
+            }
+        }
+        self.session
+            .exempt_subscriptions(memberships.subscriptions().len());
+    }
+
+    fn start_membership(
+        &mut self,
+        filter: &TopicFilter,
+        qos: QoS,
+        present: Option<SubscriptionState>,
+        now: Instant,
+    ) {
+        let state = SubscriptionState {
+            options: SubscriptionOptions {
+                qos,
+                retain_handling: RetainHandling::DoNotSend,
+                ..present.map(|it| it.options).unwrap_or_default()
+            },
+            id: present.and_then(|it| it.id),
+        };
+        let subscription = Subscription {
+            filter: filter.clone(),
+            options: state.options,
+            id: state.id,
+            replaces: present.is_some(),
+        };
+        let context = Self::subscribe_context(&self.node, &self.handle, self.persistent.as_deref());
+        match (
+            context.insert_now(&subscription, &mut self.inbox),
+            &mut self.permissions,
+        ) {
+            (Some(watch), Some(permissions)) => {
+                permissions.membership_watch = permissions.membership_watch.and(watch);
+                self.session.set_subscription(filter, Some(state));
+            }
+            // Messages that are not offered would count as done. They stay queued until a connection can insert all subscriptions.
+            _ => self.session.handle_close(Eviction::QuotaExceeded, now),
+        }
+    }
+
+    /// Removes the subscriptions of the memberships that have ended, and those that only they allowed.
+    fn end_memberships(&mut self, before: &UserMemberships, after: &UserMemberships, now: Instant) {
+        let (Some(permissions), Some(session)) = (&mut self.permissions, self.session.session())
+        else {
+            return;
+        };
+        let left = before
+            .subscriptions()
+            .filter(|(filter, _)| after.qos_of(filter).is_none());
+        let left: Vec<_> = left.map(|(filter, _)| filter.clone()).collect();
+        if left.is_empty() {
+            return;
+        }
+        permissions.unsubscribed(&left);
+        let own = session.subscriptions().filter(|(filter, state)| {
+            before.covers(filter)
+                && before.qos_of(filter).is_none()
+                && !permissions.may_subscribe(&self.node.access, filter, state.options.qos)
+        });
+        let own: Vec<_> = own.map(|(filter, _)| filter.clone()).collect();
+        let context = Self::subscribe_context(&self.node, &self.handle, self.persistent.as_deref());
+        for filter in left.iter().chain(&own) {
+            context.remove(filter, false, &mut self.inbox);
+            self.session.set_subscription(filter, None);
+        }
+        if let Some(session) = self.session.session() {
+            self.inbox
+                .withdraw_unsubscribed(&*self.handle.mailbox, session, &left);
+        }
+        for filter in own {
+            // The stored session keeps it if the ACL still allowed it when it was stored. No request waits for the outcome.
+            let change = SubscriptionChange {
+                filter,
+                wanted: None,
+            };
+            self.session.change_subscription(0, change, now);
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! Brings topic memberships to connections: at CONNECT, and when they change. This is the part that waits for the cluster;
+//! `connection::memberships` changes the subscriptions.
+//!
+//! Both wait for this node's tails after they have read the memberships. So a new subscription gets no message from before its join.
+
+use std::sync::Arc;
+
+use futures::stream::{self, StreamExt as _};
+use magpie_access::{Action, Policy, Subject};
+use magpie_audit::What;
+use magpie_cluster::{Attach, Attached, Cluster, Error, Watch};
+use magpie_codec::{QoS, RetainHandling, Text, TopicFilter};
+use magpie_state::partition::StoredSession;
+use magpie_state::{Basis, PartitionId, Position, StoredSubscription, TopicMembershipRecord};
+use tokio::sync::oneshot;
+
+use crate::auth::memberships::{UserMemberships, basis_of};
+use crate::context::NodeContext;
+use crate::handle::Handle;
+use crate::mailbox::{MailboxEvent, MembershipUpdate};
+use crate::registry::Registry;
+use crate::subscribe::concerned;
+use crate::watched_filters::WatchedFilters;
+
+/// The most users whose connections are updated concurrently.
+const CONCURRENT_MAX: usize = 256;
+/// A CONNECT is refused if the user's memberships change this many times while it stores them.
+const ATTEMPTS_MAX: usize = 100;
+
+/// Whether a membership allows the Will Message, which the ACL alone does not. A refusal is audited.
+pub(super) async fn allows_will(
+    node: &NodeContext,
+    handle: &Handle,
+    attach: &Attach,
+) -> Result<bool, Error> {
+    let (Some(identity), Some(user), Some(stored)) =
+        (handle.identity(), &attach.owner, &attach.will)
+    else {
+        return Ok(false);
+    };
+    let (memberships, will) = (
+        UserMemberships::read(&node.cluster, user).await?,
+        &stored.will,
+    );
+    let topic = will.topic.as_str();
+    let modes = memberships.modes(
+        &node.access.policy(),
+        &identity.subject,
+        Action::Publish,
+        topic,
+    );
+    let is_allowed = modes.contains(will.qos, will.retain);
+    if !is_allowed {
+        node.access
+            .refused(What::Will, "no rule allows it", handle, Some(topic));
+    }
+    Ok(is_allowed)
+}
+
+/// Reads the memberships of an attached client into its handle, watches their filters, and makes its session match them.
+///
+/// The attach comes first: every change that this read misses reaches the stored session through the outbox, and the connection through
+/// [`update`].
+pub(super) async fn on_attach(
+    node: &NodeContext,
+    handle: &Arc<Handle>,
+    attached: &mut Attached,
+    watches: &mut WatchedFilters,
+) -> Result<(), Error> {
+    let cluster = &node.cluster;
+    let identity = cluster.uses_topic_memberships().then(|| handle.identity());
+    let subject = identity.as_ref().and_then(|it| Some(&it.as_ref()?.subject));
+    let user = subject.and_then(|subject| subject.username.as_ref());
+    let (Some(subject), Some(user), Some(client)) = (subject, user, handle.client()) else {
+        return Ok(());
+    };
+    node.registry.index_by_user(handle);
+    let is_persistent = attached.session.is_some() || handle.is_persistent();
+    for _ in 0..ATTEMPTS_MAX {
+        let (memberships, policy) = (
+            UserMemberships::read(cluster, user).await?,
+            node.access.policy(),
+        );
+        let stored = attached
+            .session
+            .as_ref()
+            .map_or(&[][..], |it| &it.subscriptions);
+        let difference = Difference::between(stored, &memberships, &policy, subject);
+        watches.add(difference.starting.iter().cloned());
+        let partitions = concerned(cluster, &difference.starting);
+        let since = passed(cluster, &partitions, watches.watch).await?;
+        if is_persistent && !difference.is_empty {
+            let all = memberships.subscriptions();
+            let record = TopicMembershipRecord::Synchronize {
+                client: client.clone(),
+                epoch: attached.epoch,
+                revision: memberships.revision,
+                memberships: all.map(|(filter, qos)| (filter.clone(), qos)).collect(),
+                covered: difference.covered.clone(),
+                since: since.clone(),
+            };
+            if !cluster.synchronize_memberships(client, record).await? {
+                continue;
+            }
+            if let Some(session) = &mut attached.session {
+                difference.apply_to(session, &memberships, &since);
+            }
+        }
+        handle.set_memberships(Arc::new(memberships));
+        return Ok(());
+    }
+    Err(Error::NotProposed("the user's memberships keep changing"))
+}
+
+/// How a stored session differs from its user's memberships.
+struct Difference {
+    is_empty: bool,
+    /// The filters whose subscriptions start now: new memberships, and subscriptions that have come to depend on one.
+    starting: Vec<TopicFilter>,
+    /// The client's own subscriptions that depend on a membership, ordered.
+    covered: Vec<TopicFilter>,
+    /// The subscriptions that have ended with a membership, ordered.
+    ended: Vec<TopicFilter>,
+}
+
+impl Difference {
+    fn between(
+        stored: &[StoredSubscription],
+        memberships: &UserMemberships,
+        policy: &Policy,
+        subject: &Subject,
+    ) -> Self {
+        let has = |filter: &TopicFilter, qos| {
+            let at = stored.binary_search_by(|it| it.filter.cmp(filter));
+            at.is_ok_and(|at| stored[at].basis == Basis::Membership(qos))
+        };
+        let missing = memberships
+            .subscriptions()
+            .filter(|(filter, qos)| !has(filter, *qos));
+        let mut starting: Vec<_> = missing.map(|(filter, _)| filter.clone()).collect();
+        let (mut covered, mut ended, mut has_freed) = (Vec::new(), Vec::new(), false);
+        for it in stored
+            .iter()
+            .filter(|it| memberships.qos_of(&it.filter).is_none())
+        {
+            let basis = basis_of(
+                policy,
+                subject,
+                Some(memberships),
+                &it.filter,
+                it.granted_qos(),
+            );
+            match (it.basis, basis) {
+                (Basis::Membership(_), _) => ended.push(it.filter.clone()),
+                // If a rule denies it, it is suspended instead.
+                (Basis::Covered, None) => {
+                    covered.push(it.filter.clone());
+                    ended.extend((!memberships.covers(&it.filter)).then(|| it.filter.clone()));
+                }
+                (was, Some(Basis::Covered)) => {
+                    covered.push(it.filter.clone());
+                    starting.extend((was == Basis::Own).then(|| it.filter.clone()));
+                }
+                (was, _) => has_freed |= was == Basis::Covered,
+            }
+        }
+        Self {
+            is_empty: starting.is_empty() && ended.is_empty() && !has_freed,
+            starting,
+            covered,
+            ended,
+        }
+    }
+
+    /// Repeats on the loaded session what its partition has done. The connection itself adds the subscriptions of new memberships.
+    fn apply_to(
+        &self,
+        session: &mut StoredSession,
+        memberships: &UserMemberships,
+        since: &[(PartitionId, Position)],
+    ) {
+        let stays = |it: &StoredSubscription| self.ended.binary_search(&it.filter).is_err();
+        session.subscriptions.retain(stays);
+        session.earlier.retain(stays);
+        for it in &mut session.subscriptions {
+            let is_covered = self.covered.binary_search(&it.filter).is_ok();
+            let basis = match memberships.qos_of(&it.filter) {
+                Some(qos) => Basis::Membership(qos),
+                None if is_covered => Basis::Covered,
+                None => Basis::Own,
+            };
+            match (std::mem::replace(&mut it.basis, basis), basis) {
+                (Basis::Own, Basis::Covered) => it.since = since.to_vec(),
+                (was, Basis::Membership(qos)) if was != basis => {
+                    if it.options.qos == QoS::AtMostOnce {
+                        it.since = since.to_vec();
+                    }
+                    if it.options.qos.min(qos) == QoS::AtMostOnce {
+                        it.options.retain_handling = RetainHandling::DoNotSend;
+                    }
+                    it.options.qos = qos;
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Updates this node's connections of these users. Signals `updated` if all of them have the current memberships.
+pub(crate) async fn update(
+    cluster: Cluster,
+    registry: Arc<Registry>,
+    users: Vec<Text>,
+    updated: oneshot::Sender<()>,
+) {
+    let updates = users.iter().filter_map(|user| {
+        let handles = registry.of_user(user);
+        (!handles.is_empty()).then(|| update_user(&cluster, user, handles))
+    });
+    let updates = stream::iter(updates.collect::<Vec<_>>()).buffer_unordered(CONCURRENT_MAX);
+    let results: Vec<_> = updates.collect().await;
+    if results.iter().all(Option::is_some) {
+        // The caller may have stopped waiting.
+        let _ = updated.send(());
+    }
+}
+
+/// Returns `None` if the update must be repeated. A closing connection causes that too: it may still report progress past messages of a new
+/// membership, which it never received.
+async fn update_user(cluster: &Cluster, user: &Text, handles: Vec<Arc<Handle>>) -> Option<()> {
+    let memberships = Arc::new(UserMemberships::read(cluster, user).await.ok()?);
+    let partitions = concerned(
+        cluster,
+        memberships.subscriptions().map(|(filter, _)| filter),
+    );
+    passed(cluster, &partitions, Watch::default()).await.ok()?;
+    let mut replies = Vec::with_capacity(handles.len());
+    for handle in handles {
+        let (reply_to, reply) = oneshot::channel();
+        let update = MembershipUpdate {
+            memberships: Arc::clone(&memberships),
+            reply_to,
+        };
+        // A closed mailbox returns the event, which drops the sender.
+        let _ = handle
+            .mailbox
+            .post(MailboxEvent::Memberships(Box::new(update)));
+        replies.push(reply);
+    }
+    let mut watch = Watch::default();
+    for reply in replies {
+        watch = watch.and(reply.await.ok()?);
+    }
+    passed(cluster, &partitions, watch).await.ok().map(drop)
+}
+
+/// Waits until `watch` is in effect on all nodes, and the tails have passed the current ends of these partitions. Returns those ends.
+async fn passed(
+    cluster: &Cluster,
+    partitions: &[PartitionId],
+    watch: Watch,
+) -> Result<Vec<(PartitionId, Position)>, Error> {
+    if partitions.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (indexes, ()) = tokio::join!(cluster.passed(partitions, watch), cluster.routed(watch));
+    let ends = partitions.iter().zip(indexes);
+    let ends = ends.map(|(partition, index)| Some((*partition, Position::end_of(index?))));
+    let ends: Option<_> = ends.collect();
+    ends.ok_or(Error::NotProposed(
+        "a partition has no leader with a quorum",
+    ))
+}

@@ -1,0 +1,159 @@
+//! `ctl membership`: the groups of users.
+
+use anyhow::bail;
+use clap::{ArgGroup, Args, Subcommand};
+use magpie_admin::api::memberships::{History, MEMBERSHIPS_MAX, Membership, MembershipReport};
+use magpie_audit::escape;
+use serde_json::{Value, json};
+
+use super::paged::Paged;
+use super::table::Table;
+use crate::node_http::{Method, NodeHttp, segment};
+
+/// What to do with memberships.
+#[derive(Args, Debug)]
+pub(super) struct MembershipArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// Add a user to a group, or replace the options of the membership
+    Add {
+        /// User name; the user needs no account in the broker
+        user: String,
+        /// Topic filter of the group
+        filter: String,
+        /// Also let the user publish to the group's topics
+        #[arg(long)]
+        publish: bool,
+        /// QoS of the subscription
+        #[arg(short, long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=2))]
+        qos: u8,
+        /// How much history the user may read; this release only stores it
+        #[arg(long, default_value = "joined", value_parser = ["joined", "all", "none"])]
+        history: String,
+    },
+    /// Remove a user from a group; no device is disconnected
+    Remove {
+        /// User name
+        user: String,
+        /// Topic filter of the group
+        filter: String,
+    },
+    /// List the groups of a user, or the members of a group
+    #[command(group(ArgGroup::new("of").required(true)))]
+    List {
+        /// List the groups of this user
+        #[arg(long, value_name = "NAME", group = "of")]
+        user: Option<String>,
+        /// List the members of the group with exactly this topic filter
+        #[arg(long, group = "of")]
+        filter: Option<String>,
+        /// The most memberships to list
+        #[arg(long, value_name = "N", default_value_t = 1000)]
+        limit: usize,
+        /// Start after this filter or user name
+        #[arg(long, value_name = "TEXT")]
+        after: Option<String>,
+    },
+}
+
+impl MembershipArgs {
+    pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
+        match &self.command {
+            Command::Add {
+                user,
+                filter,
+                publish,
+                qos,
+                history,
+            } => {
+                let body = json!({ "publish": publish, "qos": qos, "history": history });
+                let response = node.send(Method::Put, &path(user, filter), &body)?;
+                print(
+                    response,
+                    json,
+                    [user, filter],
+                    ["is now a member of", "was already a member of"],
+                )
+            }
+            Command::Remove { user, filter } => {
+                let Some(response) = node.delete_with_response(&path(user, filter))? else {
+                    bail!("the node is of an older version, which has no memberships; upgrade it");
+                };
+                print(
+                    response,
+                    json,
+                    [user, filter],
+                    ["is no longer a member of", "was not a member of"],
+                )
+            }
+            Command::List {
+                user,
+                filter,
+                limit,
+                after,
+            } => {
+                let path = match (user, filter.as_deref()) {
+                    (Some(user), _) => format!("/users/{}/memberships?", segment(user)),
+                    (None, filter) => format!(
+                        "/memberships?filter={}&",
+                        segment(filter.unwrap_or_default())
+                    ),
+                };
+                let list = Paged::read(
+                    node,
+                    (&path, "memberships"),
+                    MEMBERSHIPS_MAX,
+                    *limit,
+                    after.as_deref(),
+                )?;
+                list.print(json, table);
+                Ok(())
+            }
+        }
+    }
+}
+
+pub(super) fn table(memberships: &[Membership]) -> Table {
+    let mut table = Table::new(&["USER", "FILTER", "PUBLISH", "QOS", "HISTORY"]);
+    for it in memberships {
+        let history = match it.history {
+            History::Joined => "joined",
+            History::All => "all",
+            History::None => "none",
+        };
+        let publish = if it.publish { "yes" } else { "no" };
+        table.row([&it.user, &it.filter, &publish, &it.qos, &history]);
+    }
+    table
+}
+
+fn path(user: &str, filter: &str) -> String {
+    format!("/users/{}/memberships/{}", segment(user), segment(filter))
+}
+
+fn print(
+    response: Value,
+    json: bool,
+    [user, filter]: [&str; 2],
+    [changed, unchanged]: [&str; 2],
+) -> anyhow::Result<()> {
+    if json {
+        println!("{response:#}");
+        return Ok(());
+    }
+    let report: MembershipReport = serde_json::from_value(response)?;
+    let verb = if report.changed > 0 {
+        changed
+    } else {
+        unchanged
+    };
+    println!("{} {verb} {}", escape(user), escape(filter));
+    if let Some(warning) = report.warning {
+        eprintln!("magpie: warning: {}", escape(&warning));
+    }
+    Ok(())
+}

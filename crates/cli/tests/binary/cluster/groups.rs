@@ -1,0 +1,356 @@
+//! Group memberships on three nodes: what a user's devices receive and may do, also when changes race with them and a node is killed.
+
+mod churn;
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use magpie_client::{Client, Error, Options};
+use magpie_codec::{ProtocolVersion, QoS, ReasonCode, Text, TopicFilter, TopicName, Will};
+use serde_json::{Value, json};
+
+use super::nodes::{Cluster, Node, PATIENCE};
+use super::rights::{connected, ctl, next_text};
+
+const QOS1: QoS = QoS::AtLeastOnce;
+const DENIED: ReasonCode = ReasonCode::NotAuthorized;
+
+const SMALL_LIMITS: &[(&str, &str)] = &[
+    ("MAGPIE_CLUSTER__HEARTBEAT", "1s"),
+    ("MAGPIE_PARTITIONS", "4"),
+    ("MAGPIE_CLUSTER__USER_MEMBERSHIPS_MAX", "3"),
+    ("MAGPIE_SESSION__MAX_SUBSCRIPTIONS_PER_CLIENT", "2"),
+];
+
+/// The status and the body of the response.
+async fn api(node: &Node, method: &str, path: &str, body: &Value) -> (u16, Value) {
+    let body = if body.is_null() {
+        String::new()
+    } else {
+        body.to_string()
+    };
+    let answer = node.http(&format!("{method} /api/v1{path}"), &body).await;
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    (
+        head[9..12].parse().unwrap(),
+        serde_json::from_str(body).unwrap_or_default(),
+    )
+}
+
+/// Adds the user ann and the superuser root, and makes the ACL deny all but `open/#`.
+async fn close_cluster(nodes: &[Node]) {
+    ctl(&nodes[0], &["user", "add", "ann"], "ann\n");
+    ctl(&nodes[0], &["user", "add", "root", "--superuser"], "root\n");
+    ctl(&nodes[0], &["acl", "add", "allow", "all", "open/#"], "");
+    until_rules(nodes, 1).await;
+}
+
+async fn until_rules(nodes: &[Node], count: usize) {
+    let started = Instant::now();
+    for node in nodes {
+        while api(node, "GET", "/acl", &Value::Null).await.1["rules"]
+            .as_array()
+            .unwrap()
+            .len()
+            != count
+        {
+            assert!(started.elapsed() < PATIENCE, "the rules do not arrive");
+        }
+    }
+}
+
+/// The options of a device of ann with a persistent session.
+fn device(node: &Node, id: &str) -> Options {
+    let mut options = node.options(ProtocolVersion::V5);
+    options.client_id = Text::try_from(id).unwrap();
+    options.clean_start = false;
+    options.properties.session_expiry_interval_s = 600;
+    options.username = Some(Text::from_static("ann"));
+    options.password = Some(Bytes::from_static(b"ann"));
+    options
+}
+
+async fn say(client: &Client, topic: &'static str, text: &'static str) {
+    client
+        .publish(topic, text, QOS1, false, None)
+        .await
+        .unwrap();
+}
+
+fn is_denied<T>(result: &Result<T, Error>) -> bool {
+    matches!(result, Err(Error::Rejected { reason, .. } | Error::Refused { reason, .. }) if *reason == DENIED)
+}
+
+fn column<'a>(page: &'a Value, name: &str) -> Vec<&'a str> {
+    let rows = page["memberships"].as_array().unwrap().iter();
+    rows.map(|it| it[name].as_str().unwrap()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_call_adds_all_devices_of_a_user_and_one_removes_them() {
+    let cluster = Cluster::start_with(SMALL_LIMITS).await;
+    let [one, two, three] = &cluster.nodes[..] else {
+        panic!("three nodes");
+    };
+    close_cluster(&cluster.nodes).await;
+    let root = connected(one, "root", "root").await;
+    // These two are older than the cluster's first membership.
+    let mut phone = connected(two, "phone", "ann").await;
+    connected(three, "tablet", "ann")
+        .await
+        .disconnect()
+        .await
+        .unwrap();
+    phone.subscribe("open/marker", QOS1).await.unwrap();
+    assert!(is_denied(&phone.subscribe("g/1/text", QOS1).await));
+    root.publish("g/1/text", "before", QOS1, true, None)
+        .await
+        .unwrap();
+
+    let join = ["membership", "add", "ann", "g/1/#"];
+    let report = ctl(three, &join, "");
+    assert_eq!(
+        report,
+        json!({ "changed": 1, "unchanged": 0, "refused": [], "warning": null })
+    );
+    say(&root, "g/1/text", "first").await;
+    assert_eq!(ctl(one, &join, "")["unchanged"], 1);
+    let mut tablet = connected(one, "tablet", "ann").await;
+    let mut watch = connected(three, "watch", "ann").await;
+    let mut page = device(two, "page");
+    (page.version, page.clean_start) = (ProtocolVersion::V3_1_1, true);
+    let mut page = Client::connect(page).await.unwrap();
+    // A membership's subscription stays, and does not count against the limit of two.
+    let group = || vec![TopicFilter::from_static("g/1/#")];
+    page.unsubscribe(group()).await.unwrap();
+    assert_eq!(phone.unsubscribe(group()).await.unwrap().reasons, [DENIED]);
+    phone.subscribe("g/1/typing", QOS1).await.unwrap();
+    watch.subscribe("g/1/typing", QOS1).await.unwrap();
+    assert!(is_denied(&watch.subscribe("$share/s/g/1/text", QOS1).await));
+    assert!(is_denied(&watch.subscribe("g/#", QOS1).await));
+    say(&root, "g/1/text", "second").await;
+    for client in [&mut phone, &mut tablet] {
+        assert_eq!(next_text(client).await, "first");
+    }
+    for client in [&mut phone, &mut tablet, &mut watch, &mut page] {
+        assert_eq!(next_text(client).await, "second");
+    }
+
+    let mut with_will = device(two, "laptop");
+    with_will.will = Some(Will {
+        topic: TopicName::from_static("g/1/gone"),
+        payload: Bytes::new(),
+        qos: QOS1,
+        retain: false,
+        delay_interval_s: 0,
+        properties: None,
+    });
+    assert!(is_denied(&Client::connect(with_will.clone()).await));
+    assert!(is_denied(
+        &phone.publish("g/1/text", "mute", QOS1, false, None).await
+    ));
+    assert_eq!(
+        ctl(two, &["explain", "publish", "ann", "g/1/text"], "")["allowed"],
+        false
+    );
+    ctl(one, &["membership", "add", "ann", "g/1/#", "--publish"], "");
+    let why = ctl(two, &["explain", "publish", "ann", "g/1/text"], "");
+    assert_eq!(
+        (&why["allowed"], column(&why, "filter")),
+        (&json!(true), vec!["g/1/#"])
+    );
+    Client::connect(with_will)
+        .await
+        .unwrap()
+        .disconnect()
+        .await
+        .unwrap();
+    watch.disconnect().await.unwrap();
+    say(&phone, "g/1/typing", "queued").await;
+    for client in [&mut phone, &mut tablet, &mut page] {
+        assert_eq!(next_text(client).await, "queued");
+    }
+
+    assert_eq!(
+        ctl(one, &["membership", "remove", "ann", "g/1/#"], "")["changed"],
+        1
+    );
+    say(&root, "g/1/typing", "secret").await;
+    assert!(is_denied(
+        &phone.publish("g/1/text", "mute", QOS1, false, None).await
+    ));
+    let stored = ctl(two, &["sessions", "show", "watch"], "");
+    assert!(!stored.to_string().contains("g/1"), "{stored}");
+    ctl(two, &join, "");
+    say(&root, "g/1/typing", "back").await;
+    let mut watch = connected(two, "watch", "ann").await;
+    for client in [&mut phone, &mut tablet, &mut page] {
+        assert_eq!(next_text(client).await, "back");
+    }
+    assert_eq!(next_text(&mut watch).await, "back");
+    say(&root, "open/marker", "still subscribed").await;
+    assert_eq!(next_text(&mut phone).await, "still subscribed");
+
+    ctl(one, &["acl", "add", "deny", "subscribe", "g/2/#"], "");
+    until_rules(&cluster.nodes, 2).await;
+    ctl(one, &["membership", "add", "ann", "g/2/#"], "");
+    assert_eq!(
+        ctl(two, &["explain", "subscribe", "ann", "g/2/a"], "")["allowed"],
+        false
+    );
+    assert!(is_denied(&tablet.subscribe("g/2/a", QOS1).await));
+    say(&root, "g/2/a", "denied").await;
+    say(&root, "g/1/text", "allowed").await;
+    assert_eq!(next_text(&mut tablet).await, "allowed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
+    let cluster = Cluster::start_with(SMALL_LIMITS).await;
+    let [one, two, three] = &cluster.nodes[..] else {
+        panic!("three nodes");
+    };
+    let members = |count| {
+        (0..count)
+            .map(|it| json!({ "user": format!("u{it:04}"), "filter": "g/+" }))
+            .collect::<Vec<_>>()
+    };
+    let (status, report) = api(
+        one,
+        "POST",
+        "/memberships",
+        &json!({ "add": members(1000) }),
+    )
+    .await;
+    assert_eq!(
+        (status, &report["changed"]),
+        (200, &json!(1000)),
+        "{report}"
+    );
+    assert!(report["warning"].as_str().unwrap().contains("no ACL rules"));
+    let (_, page) = api(
+        two,
+        "GET",
+        "/memberships?filter=g%2F%2B&limit=2&after=u0996",
+        &Value::Null,
+    )
+    .await;
+    assert_eq!(
+        (column(&page, "user"), &page["next"]),
+        (vec!["u0997", "u0998"], &json!("u0998"))
+    );
+    let all = ctl(three, &["membership", "list", "--filter", "g/+"], "");
+    assert_eq!(
+        (column(&all, "user").len(), &all["next"]),
+        (1000, &Value::Null)
+    );
+
+    let add = ["a", "b", "c", "d"]
+        .map(|it| json!({ "user": "u0001", "filter": it, "qos": 2, "history": "all" }));
+    let changes = json!({ "add": add, "remove": [{ "user": "u0002", "filter": "g/+" }, { "user": "u0002", "filter": "a" }] });
+    let (_, report) = api(two, "POST", "/memberships", &changes).await;
+    let counts = (
+        &report["changed"],
+        &report["unchanged"],
+        &report["refused"][1]["filter"],
+    );
+    assert_eq!(counts, (&json!(3), &json!(1), &json!("d")), "{report}");
+    assert_eq!(
+        api(one, "PUT", "/users/u0001/memberships/c", &Value::Null)
+            .await
+            .0,
+        409
+    );
+    let groups = ctl(three, &["membership", "list", "--user", "u0001"], "");
+    assert_eq!(column(&groups, "filter"), ["a", "b", "g/+"]);
+    assert_eq!(column(&groups, "history"), ["all", "all", "joined"]);
+    let starts = |at: usize| groups["memberships"][at]["since"].as_array().unwrap().len();
+    assert_eq!((starts(0), starts(2)), (1, 4));
+
+    let twice = json!({ "user": "a", "filter": "a" });
+    for (method, path, body, field) in [
+        (
+            "POST",
+            "/memberships",
+            json!({ "add": members(1001) }),
+            "add",
+        ),
+        (
+            "POST",
+            "/memberships",
+            json!({ "add": [twice], "remove": [twice] }),
+            "remove[0]",
+        ),
+        (
+            "POST",
+            "/memberships",
+            json!({ "add": [{ "user": "", "filter": "a" }] }),
+            "add[0].user",
+        ),
+        (
+            "PUT",
+            "/users/a/memberships/a%2F%23%2Fb",
+            Value::Null,
+            "filter",
+        ),
+        (
+            "PUT",
+            "/users/a/memberships/%24events%2F%23",
+            Value::Null,
+            "filter",
+        ),
+        ("PUT", "/users/a/memberships/a", json!({ "qos": 3 }), "qos"),
+        ("GET", "/memberships", Value::Null, "filter"),
+    ] {
+        let (status, error) = api(one, method, path, &body).await;
+        assert_eq!(
+            (status, &error["field"]),
+            (400, &json!(field)),
+            "{path}: {error}"
+        );
+    }
+
+    let (_, erased) = api(one, "DELETE", "/users/u0001/data", &Value::Null).await;
+    assert_eq!(erased["memberships"], 3, "{erased}");
+    let groups = ctl(two, &["membership", "list", "--user", "u0001"], "");
+    assert!(column(&groups, "filter").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_memberships_a_denied_user_reads_nothing_and_dropped_messages_are_counted() {
+    let cluster = Cluster::start().await;
+    let [one, two, _] = &cluster.nodes[..] else {
+        panic!("three nodes");
+    };
+    close_cluster(&cluster.nodes).await;
+    let root = connected(one, "root", "root").await;
+    let phone = connected(two, "phone", "ann").await;
+    phone.subscribe("open/g", QOS1).await.unwrap();
+    phone.disconnect().await.unwrap();
+    let rule =
+        json!({ "effect": "deny", "action": "all", "who": "user:ann", "pattern": "open/g/#" });
+    let (_, deny) = api(one, "POST", "/acl", &rule).await;
+    let started = Instant::now();
+    while ctl(one, &["sessions", "show", "phone"], "")["subscriptions"][0]["resting"] != true {
+        assert!(
+            started.elapsed() < PATIENCE,
+            "the subscription is not suspended"
+        );
+    }
+    say(&root, "open/g", "secret").await;
+    api(one, "DELETE", &format!("/acl/{}", deny["id"]), &Value::Null).await;
+    until_rules(&cluster.nodes, 1).await;
+    ctl(one, &["user", "subscribe", "ann", "open/g"], "");
+    say(&root, "open/g", "back").await;
+    let mut phone = connected(two, "phone", "ann").await;
+    assert_eq!(next_text(&mut phone).await, "back");
+    phone.disconnect().await.unwrap();
+
+    // Like an outdated token, a rule that names nobody is checked only when the client connects.
+    ctl(one, &["acl", "add", "deny", "subscribe", "open/g"], "");
+    until_rules(&cluster.nodes, 2).await;
+    say(&root, "open/g", "dropped").await;
+    let _phone = connected(two, "phone", "ann").await;
+    let lost = &ctl(one, &["sessions", "show", "phone"], "")["lost_messages"];
+    assert_eq!(lost, 1);
+}

@@ -1,0 +1,124 @@
+//! The [`Cluster`] methods for topic memberships, which subscribe all sessions of a user to a Topic Filter and permit them to read it.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use magpie_codec::{Text, TopicFilter};
+use magpie_state::{
+    ClientId, MembershipChange, Position, Record, TopicMembership, TopicMembershipRecord, Version,
+};
+
+use crate::api::Cluster;
+use crate::stream::Done;
+use crate::{Error, Exception, MembershipOutcome};
+
+impl Cluster {
+    /// Whether any user may have a topic membership. It becomes true on all nodes before the first one is added, and stays true.
+    #[must_use]
+    pub fn uses_topic_memberships(&self) -> bool {
+        *self.inner.membership.uses_topic_memberships().borrow()
+    }
+
+    /// Adds, changes and removes topic memberships. When this returns, the changes are in effect on every stored session, and on the
+    /// connections of every node that is not down. The outcomes are in the order of the changes.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] below data format 4. After any other error, including the timeout `within`, some changes may still take effect;
+    /// retrying is safe.
+    pub fn change_memberships<'a>(
+        &'a self,
+        changes: &'a [MembershipChange],
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Vec<MembershipOutcome>, Error>> {
+        Box::pin(async move {
+            if !self.allows(Version::FOURTH) {
+                let why = "memberships need data format 4: run `magpie ctl upgrade` once all nodes have this release";
+                return Err(Error::Refused(why.to_owned()));
+            }
+            if self.is_split_off() {
+                return Err(Error::NotProposed("a seed belongs to another cluster"));
+            }
+            let changing = self.parts().topic_memberships.change(changes);
+            let too_late = Error::Unknown("a node or a partition has not confirmed the change yet");
+            tokio::time::timeout(within, changing)
+                .await
+                .map_err(|_| too_late)?
+        })
+    }
+
+    /// Lists up to `limit` memberships of a user, ordered by filter, after the filter `after`. The list includes every change that was
+    /// committed before the call. Also returns its revision: of two lists of one user, the one with the higher revision is the newer.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if the user's partition does not answer; [`Error::Stopping`].
+    pub fn memberships_of_user<'a>(
+        &'a self,
+        user: &'a Text,
+        after: &'a str,
+        limit: u32,
+    ) -> BoxFuture<'a, Result<(Position, Vec<TopicMembership>), Error>> {
+        Box::pin(async move {
+            match self.allows(Version::FOURTH) {
+                true => {
+                    self.parts()
+                        .topic_memberships
+                        .of_user(user, after, limit)
+                        .await
+                }
+                false => Ok(Default::default()),
+            }
+        })
+    }
+
+    /// Lists up to `limit` memberships of exactly this filter, ordered by user, after the user `after`.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if a partition does not answer; [`Error::Stopping`].
+    pub fn memberships_of_filter<'a>(
+        &'a self,
+        filter: &'a TopicFilter,
+        after: &'a str,
+        limit: u32,
+    ) -> BoxFuture<'a, Result<Vec<TopicMembership>, Error>> {
+        Box::pin(async move {
+            match self.allows(Version::FOURTH) {
+                true => {
+                    self.parts()
+                        .topic_memberships
+                        .of_filter(filter, after, limit)
+                        .await
+                }
+                false => Ok(Vec::new()),
+            }
+        })
+    }
+
+    /// Commits a [`TopicMembershipRecord::Synchronize`]. Returns false if its memberships are out of date, and must be read again.
+    ///
+    /// # Errors
+    /// As [`commit`](Self::commit); [`Error::Unknown`] if the client has a newer connection.
+    pub fn synchronize_memberships<'a>(
+        &'a self,
+        client: &'a ClientId,
+        record: TopicMembershipRecord,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let record = [Record::TopicMembership(Box::new(record))];
+            let done = self
+                .stream(self.session_partition(client))
+                .commit(&record)
+                .await;
+            match done.map_err(|_| Error::Stopping)? {
+                Done::Taken { committed, .. } => match committed.place(0) {
+                    Ok(_) => Ok(true),
+                    Err(Exception::Conflicting) => Ok(false),
+                    Err(_) => Err(Error::Unknown("a newer connection of the client took over")),
+                },
+                Done::NotProposed => {
+                    Err(Error::NotProposed("the client's partition has no leader"))
+                }
+                Done::Unknown => Err(Error::Unknown("the client's partition did not answer")),
+            }
+        })
+    }
+}

@@ -1,0 +1,120 @@
+//! Suspends the subscriptions of offline sessions that an ACL rule denies by user name or client id. Runs on the leader of each partition.
+//!
+//! Other losses of permission are found only when the client connects, because its credentials may bring rules of their own, or make it a
+//! superuser.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_access::{Effect, Policy, Subject, Who};
+use magpie_codec::{QoS, Text};
+use magpie_state::partition::{PartitionState, StoredSession};
+use magpie_state::{ClientId, PartitionId, Record, Version};
+use tokio_util::sync::CancellationToken;
+
+use crate::membership::Membership;
+use crate::partitions::groups::Groups;
+use crate::partitions::replica_task::Partition;
+use crate::stream::Stream;
+
+/// The interval between checks while the rules do not change. They find sessions that have gone offline or joined a group since.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Checks the partitions that this node leads, until the node stops. `streams` is indexed by partition.
+pub(crate) async fn run(
+    groups: Groups,
+    membership: Membership,
+    streams: Vec<Stream>,
+    stop: CancellationToken,
+) {
+    let tend = |partition: PartitionId, group| {
+        tend(
+            membership.clone(),
+            streams[usize::from(partition.0)].clone(),
+            group,
+        )
+    };
+    groups.tend(&stop, tend).await;
+}
+
+async fn tend(membership: Membership, stream: Stream, group: Partition) {
+    let mut policies = membership.policy();
+    let mut has_named = (None, false);
+    loop {
+        let policy = Arc::clone(&policies.borrow_and_update());
+        if has_named.0 != Some(policy.rules_revision()) {
+            has_named = (
+                Some(policy.rules_revision()),
+                denied_names(&policy).next().is_some(),
+            );
+        }
+        if has_named.1 && group.is_leader() && membership.allows(Version::THIRD) {
+            for record in suspensions(&group, &policy) {
+                // The record is refused if the client has connected meanwhile, which checks the ACL itself. The next round retries a failure.
+                let _ = stream.commit(&[record]).await;
+            }
+        }
+        let revision = policy.rules_revision();
+        let changed = async {
+            policies
+                .wait_for(|it| it.rules_revision() != revision)
+                .await
+                .is_ok()
+        };
+        if tokio::time::timeout(LOOK_EVERY, changed).await == Ok(false) {
+            return;
+        }
+    }
+}
+
+fn denied_names(policy: &Policy) -> impl Iterator<Item = &Who> {
+    let denials = policy
+        .tables()
+        .rules()
+        .values()
+        .filter(|rule| rule.effect == Effect::Deny);
+    let names = denials.map(|rule| &rule.who);
+    names.filter(|who| matches!(who, Who::User(_) | Who::Client(_)))
+}
+
+fn suspensions(group: &Partition, policy: &Policy) -> Vec<Record> {
+    let clients_of = |who: &Who| match who {
+        Who::User(name) => group.with_state(|state| state.persistent_clients_of(name)),
+        Who::Client(id) => Vec::from_iter(Text::try_from(&**id).map(ClientId)),
+        Who::Everybody | Who::Anonymous => Vec::new(),
+    };
+    let clients: BTreeSet<ClientId> = denied_names(policy).flat_map(clients_of).collect();
+    let offline = clients.into_iter().filter_map(|client| {
+        let is_offline = |state: &PartitionState| state.attachment(&client).is_none();
+        let session =
+            group.with_state(|state| is_offline(state).then(|| state.session(&client)))??;
+        Some((client, session))
+    });
+    offline
+        .filter_map(|(client, session)| suspension(policy, client, session))
+        .collect()
+}
+
+fn suspension(policy: &Policy, client: ClientId, session: StoredSession) -> Option<Record> {
+    let user = session.owner.as_deref().and_then(|name| policy.user(name));
+    let subject = Subject {
+        is_superuser: user.is_some_and(|user| user.is_superuser),
+        username: session.owner,
+        ..Subject::anonymous(client.0.clone())
+    };
+    let mut subscriptions = session.subscriptions;
+    // Only a connection can leave a share group.
+    subscriptions.retain(|it| {
+        it.options.qos > QoS::AtMostOnce
+            && !it.filter.is_shared()
+            && policy.denies_by_name(&subject, it.filter.as_str())
+    });
+    subscriptions.iter_mut().for_each(|it| it.rest());
+    (!subscriptions.is_empty()).then_some(Record::SubscribeAway {
+        client,
+        session: session.session,
+        subscriptions,
+        ended: Vec::new(),
+    })
+}

@@ -1,0 +1,347 @@
+//! The topic memberships of the users whose names fall into this partition. Since version 4.
+//!
+//! A change takes effect here first, and the outbox carries it to the user's sessions in all partitions. The user stays *unconfirmed* until
+//! the leader has seen those batches committed and every node has updated its connections. A *revision* is the position of a change.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use magpie_codec::{Text, TopicFilter};
+
+use super::answer::Outcome;
+use super::{Changed, PartitionState, table};
+use crate::record::read_position;
+use crate::wire::{finish, put_text, read_filter, read_text};
+use crate::{
+    DecodeError, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart, NodeLife,
+    Position, Record, TopicMembership, TopicMembershipRecord,
+};
+
+/// The most unconfirmed users. Further changes must be retried. Replicas agree on it.
+const UNCONFIRMED_MAX: usize = 8192;
+/// The most start positions that a user's memberships add to a session, whose row must fit into a message between nodes. A filter with a
+/// wildcard has one per partition. Replicas agree on it.
+const POSITIONS_MAX: u64 = 1_000_000;
+
+/// A user name and a filter, in either order. Each text is allocated once.
+type Pair = (Arc<str>, Arc<str>);
+
+#[derive(Debug, Default)]
+pub(super) struct TopicMemberships {
+    by_user: BTreeMap<Pair, (MembershipOptions, MembershipStart)>,
+    by_filter: BTreeSet<Pair>,
+    /// The number of memberships of each user.
+    counts: HashMap<Arc<str>, u32, foldhash::fast::RandomState>,
+    /// The revision of each unconfirmed user's newest change.
+    unconfirmed: BTreeMap<Text, Position>,
+    /// The revision of the newest change.
+    revision: Position,
+    /// All changes up to this revision are in effect everywhere.
+    confirmed: Position,
+}
+
+/// Why a change was not applied.
+enum Rejection {
+    UserLimit,
+    PartitionLimit,
+    Retry,
+}
+
+impl PartitionState {
+    /// The number of topic memberships.
+    #[must_use]
+    pub fn topic_membership_count(&self) -> usize {
+        self.topic_memberships.by_user.len()
+    }
+
+    /// Lists up to `limit` memberships of a user, ordered by filter, after the filter `after`.
+    #[must_use]
+    pub fn memberships_of_user(
+        &self,
+        user: &str,
+        after: &str,
+        limit: usize,
+    ) -> Vec<TopicMembership> {
+        let by_user = &self.topic_memberships.by_user;
+        let found = by_user.range((Excluded(pair(user, after)), Unbounded));
+        let found = found.take_while(|((of, _), _)| **of == *user);
+        found.take(limit).map(membership).collect()
+    }
+
+    /// Lists up to `limit` memberships of exactly this filter, ordered by user, after the user `after`.
+    #[must_use]
+    pub fn memberships_of_filter(
+        &self,
+        filter: &str,
+        after: &str,
+        limit: usize,
+    ) -> Vec<TopicMembership> {
+        let TopicMemberships {
+            by_user, by_filter, ..
+        } = &self.topic_memberships;
+        let found = by_filter.range((Excluded(pair(filter, after)), Unbounded));
+        let found = found.take_while(|(of, _)| **of == *filter).take(limit);
+        let keys = found.map(|(filter, user)| (Arc::clone(user), Arc::clone(filter)));
+        let entries = keys.filter_map(|key| by_user.get_key_value(&key));
+        entries.map(membership).collect()
+    }
+
+    /// The revision of the newest change of a topic membership.
+    #[must_use]
+    pub const fn membership_revision(&self) -> Position {
+        self.topic_memberships.revision
+    }
+
+    /// The revision up to which all changes are in effect on every session and connection.
+    #[must_use]
+    pub const fn confirmed_membership_revision(&self) -> Position {
+        self.topic_memberships.confirmed
+    }
+
+    /// The users with changes above the [confirmed revision](Self::confirmed_membership_revision).
+    pub fn unconfirmed_users(&self) -> impl ExactSizeIterator<Item = &Text> {
+        self.topic_memberships.unconfirmed.keys()
+    }
+
+    pub(super) fn apply_membership_record(
+        &mut self,
+        position: Position,
+        stream: NodeLife,
+        record: TopicMembershipRecord,
+        outcome: &mut Outcome,
+    ) {
+        let ordinal = position.ordinal();
+        match record {
+            TopicMembershipRecord::Change {
+                change,
+                start,
+                based_on,
+                limits,
+            } => match self.change_membership(position, change, start, based_on, limits) {
+                Ok(true) => {}
+                Ok(false) => outcome.repeated.push(ordinal),
+                Err(Rejection::UserLimit) => outcome.refused.push(ordinal),
+                Err(Rejection::PartitionLimit) => outcome.full.push(ordinal),
+                Err(Rejection::Retry) => outcome.conflicting.push(ordinal),
+            },
+            TopicMembershipRecord::Changed {
+                change,
+                start,
+                revision,
+            } if stream.is_outbox() => {
+                let (sessions, changed) = (&mut self.sessions, &mut self.changed);
+                sessions.membership_changed(&change, &start.since, revision, changed);
+            }
+            TopicMembershipRecord::Changed { .. } => {}
+            TopicMembershipRecord::Synchronize {
+                client,
+                epoch,
+                revision,
+                memberships,
+                covered,
+                since,
+            } => match self.sessions.synchronizable(&client, epoch, revision) {
+                Ok(Some(number)) => {
+                    let (sessions, changed) = (&mut self.sessions, &mut self.changed);
+                    sessions.synchronize(number, &memberships, &covered, &since, changed);
+                }
+                Ok(None) => outcome.conflicting.push(ordinal),
+                Err(_) => outcome.refused.push(ordinal),
+            },
+        }
+    }
+
+    /// Returns whether the membership changed. A request that changes nothing still goes to the sessions, and is confirmed like any other:
+    /// it may be the retry of one that is not confirmed yet.
+    fn change_membership(
+        &mut self,
+        revision: Position,
+        change: MembershipChange,
+        start: MembershipStart,
+        based_on: u64,
+        limits: MembershipLimits,
+    ) -> Result<bool, Rejection> {
+        let mut record = BytesMut::new();
+        Record::TopicMembership(Box::new(TopicMembershipRecord::Changed {
+            change: change.clone(),
+            start: start.clone(),
+            revision,
+        }))
+        .encode(&mut record);
+        let table = &mut self.topic_memberships;
+        // A change that was made after this record has been answered already. This one may be what remains of a request that timed out, and
+        // must not undo it. If its caller is still waiting, it proposes the change again.
+        let is_overtaken = table.confirmed > Position::end_of(based_on);
+        // Half of the outbox is reserved for wills and session ends.
+        let is_busy = table.unconfirmed.len() >= UNCONFIRMED_MAX
+            || self.outbox.bytes_with_open() > self.limits.outbox_bytes_max / 2;
+        if is_overtaken || is_busy {
+            return Err(Rejection::Retry);
+        }
+        let (user, filter) = (change.user.as_str(), change.filter.as_str());
+        let is_changed = match change.options {
+            Some(options) => table.set(user, filter, options, start, limits)?,
+            None => table.remove(user, filter),
+        };
+        table.unconfirmed.insert(change.user.compact(), revision);
+        table.revision = revision;
+        self.changed.extend(is_changed.then(|| key(user, filter)));
+        self.changed.insert(unconfirmed_key(user));
+        self.changed.insert(unconfirmed_key(""));
+        self.send(&record);
+        Ok(is_changed)
+    }
+}
+
+impl TopicMemberships {
+    fn set(
+        &mut self,
+        user: &str,
+        filter: &str,
+        options: MembershipOptions,
+        start: MembershipStart,
+        limits: MembershipLimits,
+    ) -> Result<bool, Rejection> {
+        if let Some((known, _)) = self.by_user.get_mut(&pair(user, filter)) {
+            return Ok(std::mem::replace(known, options) != options);
+        }
+        let count = u64::from(self.counts.get(user).copied().unwrap_or_default());
+        if count >= limits.user_max || count * start.since.len() as u64 >= POSITIONS_MAX {
+            return Err(Rejection::UserLimit);
+        }
+        if self.by_user.len() as u64 >= limits.partition_max {
+            return Err(Rejection::PartitionLimit);
+        }
+        self.insert(user, filter, options, start);
+        Ok(true)
+    }
+
+    fn insert(
+        &mut self,
+        user: &str,
+        filter: &str,
+        options: MembershipOptions,
+        start: MembershipStart,
+    ) {
+        let count = self.counts.entry(user.into());
+        let user = Arc::clone(count.key());
+        *count.or_default() += 1;
+        let from = pair(filter, "");
+        let filter = match self.by_filter.range((Included(&from), Unbounded)).next() {
+            Some((known, _)) if *known == from.0 => Arc::clone(known),
+            _ => from.0,
+        };
+        self.by_filter
+            .insert((Arc::clone(&filter), Arc::clone(&user)));
+        self.by_user.insert((user, filter), (options, start));
+    }
+
+    fn remove(&mut self, user: &str, filter: &str) -> bool {
+        let Some(((user, filter), _)) = self.by_user.remove_entry(&pair(user, filter)) else {
+            return false;
+        };
+        match self.counts.get_mut(&user) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.counts.remove(&user)),
+        }
+        self.by_filter.remove(&(filter, user))
+    }
+
+    pub(super) fn confirm(&mut self, upto: Position, changed: &mut Changed) {
+        self.confirmed = self.confirmed.max(upto.min(self.revision));
+        changed.insert(unconfirmed_key(""));
+        self.unconfirmed.retain(|user, revision| {
+            if *revision <= upto {
+                changed.insert(unconfirmed_key(user));
+            }
+            *revision > upto
+        });
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
+        let memberships = self.by_user.keys().map(|(user, filter)| key(user, filter));
+        let unconfirmed = self.unconfirmed.keys().map(|user| unconfirmed_key(user));
+        let revisions = (self.revision > Position::START).then(|| unconfirmed_key(""));
+        memberships.chain(unconfirmed).chain(revisions)
+    }
+
+    pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let (user, filter) = read_key(Bytes::copy_from_slice(key)).ok()?;
+        let (options, start) = self.by_user.get(&pair(&user, filter.as_str()))?;
+        let mut out = Vec::new();
+        options.encode(&mut out);
+        start.encode(&mut out);
+        Some(out)
+    }
+
+    pub(super) fn load(&mut self, key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
+        let (user, filter) = read_key(key)?;
+        let options = MembershipOptions::decode(&mut value)?;
+        self.insert(
+            &user,
+            filter.as_str(),
+            options,
+            MembershipStart::decode(&mut value)?,
+        );
+        finish(&value, "membership")
+    }
+
+    /// The row without a user name holds the partition's two revisions.
+    pub(super) fn unconfirmed_value(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let revisions = match std::str::from_utf8(key).ok()? {
+            "" if self.revision > Position::START => vec![self.revision, self.confirmed],
+            user => vec![*self.unconfirmed.get(user)?],
+        };
+        Some(revisions.iter().flat_map(|it| it.0.to_le_bytes()).collect())
+    }
+
+    pub(super) fn load_unconfirmed(
+        &mut self,
+        key: Bytes,
+        mut value: Bytes,
+    ) -> Result<(), DecodeError> {
+        let revision = read_position(&mut value)?;
+        if key.is_empty() {
+            (self.revision, self.confirmed) = (revision, read_position(&mut value)?);
+        } else {
+            let user = Text::try_from(key)
+                .map_err(|_| DecodeError::new("user name", "not an MQTT string"))?;
+            self.unconfirmed.insert(user.compact(), revision);
+        }
+        finish(&value, "membership revision")
+    }
+}
+
+fn pair(first: &str, second: &str) -> Pair {
+    (first.into(), second.into())
+}
+
+fn membership(
+    ((user, filter), (options, start)): (&Pair, &(MembershipOptions, MembershipStart)),
+) -> TopicMembership {
+    TopicMembership {
+        user: Text::try_from(&**user).expect("it was a user name"),
+        filter: TopicFilter::try_from(&**filter).expect("it was a topic filter"),
+        options: *options,
+        start: start.clone(),
+    }
+}
+
+fn key(user: &str, filter: &str) -> Vec<u8> {
+    let mut key = Vec::with_capacity(5 + user.len() + filter.len());
+    key.put_u8(table::TOPIC_MEMBERSHIP);
+    put_text(&mut key, user);
+    put_text(&mut key, filter);
+    key
+}
+
+fn read_key(mut key: Bytes) -> Result<(Text, TopicFilter), DecodeError> {
+    let user = read_text(&mut key, "user name")?;
+    Ok((user, read_filter(&mut key, "topic filter")?))
+}
+
+fn unconfirmed_key(user: &str) -> Vec<u8> {
+    [&[table::UNCONFIRMED_USER], user.as_bytes()].concat()
+}

@@ -1,0 +1,296 @@
+//! Topic memberships and their records. Since version 4.
+//!
+//! A topic membership subscribes all sessions of a user to a Topic Filter, and permits them to read it. It is unrelated to the members of a
+//! share group ([`MembershipId`](crate::MembershipId)) and to the members of the cluster.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use magpie_codec::{QoS, Text, TopicFilter};
+
+use super::{put_places, read_places, read_position};
+use crate::wire::{
+    finish, put_count, put_text, read_bool, read_client, read_epoch, read_filter, read_list,
+    read_qos, read_text, read_u8, read_u64,
+};
+use crate::{ClientId, DecodeError, Epoch, PartitionId, Position};
+
+/// One user's membership of one Topic Filter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TopicMembership {
+    /// The user name, which decides the partition.
+    pub user: Text,
+    /// Never shared, and never beginning with `$`.
+    pub filter: TopicFilter,
+    /// What the user may do.
+    pub options: MembershipOptions,
+    /// When and where it began. A change of the options keeps this.
+    pub start: MembershipStart,
+}
+
+/// The options of a topic membership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MembershipOptions {
+    /// The QoS of the subscription.
+    pub qos: QoS,
+    /// Whether the user may also publish to the matching topics.
+    pub may_publish: bool,
+    /// How much history the user may read.
+    pub history: VisibleHistory,
+}
+
+/// The part of a group's history that a member may read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum VisibleHistory {
+    /// No history.
+    None = 0,
+    /// The messages after the [start](MembershipStart) of the membership.
+    Joined = 1,
+    /// All history.
+    All = 2,
+}
+
+/// The start of a topic membership.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MembershipStart {
+    /// The wall clock of the node that took the request, in Unix milliseconds.
+    pub at_ms: u64,
+    /// Messages above these positions belong to it, as in [`StoredSubscription::since`](crate::StoredSubscription::since).
+    pub since: Box<[(PartitionId, Position)]>,
+}
+
+/// A request to add, change or remove a topic membership.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MembershipChange {
+    /// The user name.
+    pub user: Text,
+    /// The Topic Filter.
+    pub filter: TopicFilter,
+    /// The new options; `None` removes the membership.
+    pub options: Option<MembershipOptions>,
+}
+
+/// Limits on topic memberships, from the settings of the node that proposes a change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MembershipLimits {
+    /// The most memberships of one user.
+    pub user_max: u64,
+    /// The most memberships in the partition.
+    pub partition_max: u64,
+}
+
+/// The records about topic memberships.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TopicMembershipRecord {
+    /// Changes a membership, in the partition of the user name. The [`Outcome`](crate::partition::Outcome) lists the record as `repeated`
+    /// if the membership was already as requested, `refused` at the user's limit, `full` at the partition's, and `conflicting` if the
+    /// proposer must try again.
+    Change {
+        /// The request.
+        change: MembershipChange,
+        /// The positions must be read after the request arrived, so that they exclude all earlier messages.
+        start: MembershipStart,
+        /// A read index of this partition, taken before the proposal. It exposes a record that was delayed until after a later request.
+        based_on: u64,
+        /// The limits for a new membership.
+        limits: MembershipLimits,
+    },
+    /// Applies a change to the user's persistent sessions. The user's partition sends it to all partitions through its outbox.
+    Changed {
+        /// The request.
+        change: MembershipChange,
+        /// Where a new subscription begins.
+        start: MembershipStart,
+        /// The position of the change in the user's partition.
+        revision: Position,
+    },
+    /// Makes a session match its user's memberships, at CONNECT. The record is `conflicting` if the session has received a newer change
+    /// since it was attached: the connection must then read the memberships again.
+    Synchronize {
+        /// Client Identifier of the session.
+        client: ClientId,
+        /// The epoch of the connection; a superseded one changes nothing.
+        epoch: Epoch,
+        /// The revision of `memberships`.
+        revision: Position,
+        /// All memberships of the user, ordered by filter.
+        memberships: Vec<(TopicFilter, QoS)>,
+        /// The client's own subscriptions that only a membership allows, ordered.
+        covered: Vec<TopicFilter>,
+        /// Where new subscriptions begin, for all partitions that they can match.
+        since: Vec<(PartitionId, Position)>,
+    },
+}
+
+const CHANGE: u8 = 1;
+const CHANGED: u8 = 2;
+const SYNCHRONIZE: u8 = 3;
+
+impl TopicMembershipRecord {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        match self {
+            Self::Change {
+                change,
+                start,
+                based_on,
+                limits,
+            } => {
+                out.put_u8(CHANGE);
+                change.encode(out);
+                start.encode(out);
+                out.put_u64_le(*based_on);
+                out.put_u64_le(limits.user_max);
+                out.put_u64_le(limits.partition_max);
+            }
+            Self::Changed {
+                change,
+                start,
+                revision,
+            } => {
+                out.put_u8(CHANGED);
+                change.encode(out);
+                start.encode(out);
+                out.put_u64_le(revision.0);
+            }
+            Self::Synchronize {
+                client,
+                epoch,
+                revision,
+                memberships,
+                covered,
+                since,
+            } => {
+                out.put_u8(SYNCHRONIZE);
+                put_text(out, &client.0);
+                out.put_u64_le(epoch.0);
+                out.put_u64_le(revision.0);
+                put_count(out, memberships.len());
+                for (filter, qos) in memberships {
+                    put_text(out, filter.as_str());
+                    out.put_u8(*qos as u8);
+                }
+                put_count(out, covered.len());
+                covered.iter().for_each(|it| put_text(out, it.as_str()));
+                put_places(out, since);
+            }
+        }
+    }
+
+    pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        Ok(match read_u8(buf, "membership record")? {
+            CHANGE => Self::Change {
+                change: MembershipChange::decode(buf)?,
+                start: MembershipStart::decode(buf)?,
+                based_on: read_u64(buf, "index")?,
+                limits: MembershipLimits {
+                    user_max: read_u64(buf, "membership limit")?,
+                    partition_max: read_u64(buf, "membership limit")?,
+                },
+            },
+            CHANGED => Self::Changed {
+                change: MembershipChange::decode(buf)?,
+                start: MembershipStart::decode(buf)?,
+                revision: read_position(buf)?,
+            },
+            SYNCHRONIZE => Self::Synchronize {
+                client: read_client(buf)?,
+                epoch: read_epoch(buf)?,
+                revision: read_position(buf)?,
+                memberships: read_list(buf, "memberships", |buf| {
+                    let filter = read_filter(buf, "topic filter")?;
+                    Ok((filter, read_qos(buf, "membership")?))
+                })?,
+                covered: read_list(buf, "topic filters", |buf| read_filter(buf, "topic filter"))?,
+                since: read_places(buf)?,
+            },
+            _ => return Err(DecodeError::new("membership record", "unknown")),
+        })
+    }
+}
+
+impl TopicMembership {
+    /// Encodes a list for another node.
+    #[must_use]
+    pub fn encode_list(list: &[Self]) -> Bytes {
+        let mut out = BytesMut::new();
+        put_count(&mut out, list.len());
+        for membership in list {
+            put_text(&mut out, &membership.user);
+            put_text(&mut out, membership.filter.as_str());
+            membership.options.encode(&mut out);
+            membership.start.encode(&mut out);
+        }
+        out.freeze()
+    }
+
+    /// The reverse of [`encode_list`](Self::encode_list); names and filters are slices of `buf`.
+    ///
+    /// # Errors
+    /// Bytes that no version up to this one writes.
+    pub fn decode_list(mut buf: Bytes) -> Result<Vec<Self>, DecodeError> {
+        let list = read_list(&mut buf, "memberships", |buf| {
+            Ok(Self {
+                user: read_text(buf, "user name")?,
+                filter: read_filter(buf, "topic filter")?,
+                options: MembershipOptions::decode(buf)?,
+                start: MembershipStart::decode(buf)?,
+            })
+        })?;
+        finish(&buf, "memberships").map(|()| list)
+    }
+}
+
+impl MembershipOptions {
+    pub(crate) fn encode(self, out: &mut impl BufMut) {
+        out.put_slice(&[self.qos as u8, self.may_publish.into(), self.history as u8]);
+    }
+
+    pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        const WHAT: &str = "membership options";
+        Ok(Self {
+            qos: read_qos(buf, WHAT)?,
+            may_publish: read_bool(buf, WHAT)?,
+            history: match read_u8(buf, WHAT)? {
+                0 => VisibleHistory::None,
+                1 => VisibleHistory::Joined,
+                2 => VisibleHistory::All,
+                _ => return Err(DecodeError::new(WHAT, "unknown history")),
+            },
+        })
+    }
+}
+
+impl MembershipStart {
+    pub(crate) fn encode(&self, out: &mut impl BufMut) {
+        out.put_u64_le(self.at_ms);
+        put_places(out, &self.since);
+    }
+
+    pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        Ok(Self {
+            at_ms: read_u64(buf, "wall clock")?,
+            since: read_places(buf)?.into(),
+        })
+    }
+}
+
+impl MembershipChange {
+    fn encode(&self, out: &mut BytesMut) {
+        put_text(out, &self.user);
+        put_text(out, self.filter.as_str());
+        out.put_u8(self.options.is_some().into());
+        if let Some(options) = self.options {
+            options.encode(out);
+        }
+    }
+
+    fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        Ok(Self {
+            user: read_text(buf, "user name")?,
+            filter: read_filter(buf, "topic filter")?,
+            options: match read_bool(buf, "membership change")? {
+                true => Some(MembershipOptions::decode(buf)?),
+                false => None,
+            },
+        })
+    }
+}
