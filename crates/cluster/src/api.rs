@@ -5,6 +5,7 @@
 //! packets, and does not decide what is acknowledged to a client.
 
 mod backlog;
+pub(crate) mod backup_slot;
 pub(crate) mod query_handler;
 mod retained;
 mod sessions;
@@ -26,6 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::api::backup_slot::BackupSlot;
 use crate::api::query_handler::QueryHandlerSlot;
 use crate::direct::forwarder::Forwarder;
 use crate::direct::link::Links;
@@ -79,6 +81,7 @@ pub(crate) struct Subsystems {
     pub(crate) feeds: Feeds,
     pub(crate) channels: Channels,
     pub(crate) questions: QueryHandlerSlot,
+    pub(crate) backup: BackupSlot,
     /// Timeout for a commit, and for a partition's response.
     pub(crate) publish_deadline: Duration,
     /// Timeout for each wait of a SUBSCRIBE for retained messages of the direct class.

@@ -9,7 +9,7 @@
 //! | modules | subject |
 //! |---|---|
 //! | `start` | builds the parts, runs them, and stops them |
-//! | `services`, `operator` | gRPC servers for other nodes; operators' queries |
+//! | `services`, `operator`, `backup` | gRPC servers for other nodes; operators' queries; backups |
 //! | `api` | the [`Cluster`] handle, which no module below names |
 //! | `sessions`, `share`, `backlog`, `retained`, `direct` | takeovers and wills; share groups; queued messages; retained messages; the direct class |
 //! | `tail` | committed messages on their way out of a partition |
@@ -24,6 +24,7 @@ extern crate self as magpie_cluster;
 
 mod api;
 mod backlog;
+mod backup;
 mod config;
 mod direct;
 mod error;
@@ -47,6 +48,7 @@ mod tail;
 pub use api::Cluster;
 pub use api::query_handler::{QueryError, QueryHandler};
 pub use backlog::fetch::{Fetch, Fetched};
+pub use backup::{Backup, BackupError, BackupStatus};
 pub use config::timing::Timing;
 pub use config::{Config, ConfigError, RetentionRule};
 pub use error::{Error, Readiness};

@@ -2,6 +2,7 @@
 //!
 //! The services do not authenticate callers; `magpie_rpc` has done that before a request arrives here.
 
+pub(crate) mod backups;
 pub(crate) mod links;
 pub(crate) mod operators;
 pub(crate) mod partitions;

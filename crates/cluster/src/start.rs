@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes as Services;
 
+use crate::api::backup_slot::BackupSlot;
 use crate::api::query_handler::QueryHandlerSlot;
 use crate::api::{Cluster, DirectFilters, Formed, Subsystems, TailSlot};
 use crate::backlog::retention::Retention;
@@ -35,6 +36,7 @@ use crate::partitions::read_index::{self, ReadIndexParts, ReadIndexes};
 use crate::proto;
 use crate::retained::expiry;
 use crate::retained::write_behind::WriteBehind;
+use crate::services::backups::BackupService;
 use crate::services::links::LinkService;
 use crate::services::operators::serve_operators;
 use crate::services::partitions::PartitionService;
@@ -219,6 +221,10 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
             groups: parts.groups.clone(),
             channels: parts.channels.clone(),
             questions: QueryHandlerSlot::default(),
+            backup: BackupSlot {
+                spool_dir: config.data_dir.clone(),
+                ..BackupSlot::default()
+            },
             publish_deadline: config.publish_deadline,
             stop: stop.clone(),
             stopped: CancellationToken::new(),
@@ -315,6 +321,10 @@ impl Parts {
             ))
             .add_service(tonic::service::interceptor::InterceptedService::new(
                 sessions,
+                guard.members(),
+            ))
+            .add_service(tonic::service::interceptor::InterceptedService::new(
+                proto::backups_server::BackupsServer::new(BackupService(cluster.clone())),
                 guard.members(),
             ))
             .add_service(tonic::service::interceptor::InterceptedService::new(
@@ -439,6 +449,7 @@ impl Parts {
             leaders: self.leaders.clone(),
             channels: self.channels.clone(),
             sent: self.sent.clone(),
+            pause: cluster.inner.backup.pause.clone(),
             forwarder: cluster.inner.forwarder.clone(),
             barrier: cluster.parts().barrier.clone(),
             events: self.events.clone(),

@@ -129,15 +129,15 @@ pub(super) struct RunningGroup<M: StateMachine> {
     node: NodeId,
     pub(super) raft: Raft,
     pub(super) span: Span,
-    shared: Arc<AppliedState<M>>,
-    store: LogStore,
+    pub(super) shared: Arc<AppliedState<M>>,
+    pub(super) store: LogStore,
     registry: Registry,
     config: Arc<Config>,
     reads: ReadQueue,
     inflight: Arc<Semaphore>,
     leadership: watch::Receiver<Leadership>,
     fatal: watch::Receiver<Option<Failure>>,
-    stop: CancellationToken,
+    pub(super) stop: CancellationToken,
 }
 
 impl<M: StateMachine> RaftGroup<M> {

@@ -170,7 +170,7 @@ impl MinThroughput {
 }
 
 /// Reads a snapshot's rows in chunks: first the checkpoint's, then those carried from the log up to the checkpoint's index.
-struct AllRows {
+pub(super) struct AllRows {
     checkpoint: OwnedRwLockReadGuard<Checkpoint>,
     log: LogStore,
     carry: Box<dyn Carry>,
@@ -183,7 +183,7 @@ enum NextRows {
 }
 
 impl AllRows {
-    fn new(
+    pub(super) fn new(
         checkpoint: OwnedRwLockReadGuard<Checkpoint>,
         log: LogStore,
         carry: Box<dyn Carry>,
@@ -197,7 +197,7 @@ impl AllRows {
     }
 
     /// Returns the next chunk, which may be empty, or `None` at the end. Blocks.
-    fn next(&mut self) -> io::Result<Option<Vec<StoredRow>>> {
+    pub(super) fn next(&mut self) -> io::Result<Option<Vec<StoredRow>>> {
         match &mut self.next_rows {
             NextRows::After(after) => {
                 let rows = self.checkpoint.rows_after(after.as_deref(), CHUNK_BYTES)?;

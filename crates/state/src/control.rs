@@ -1,6 +1,7 @@
 //! The state of the control group: members, placement of partitions, cluster settings, the routes of the direct class, and who may do what.
 
 mod command;
+mod last_backup;
 mod member;
 mod placement;
 mod raise;
@@ -47,6 +48,7 @@ pub struct ControlState {
     routes: RouteTable<NodeId>,
     access: Tables,
     uses_topic_memberships: bool,
+    last_backup_ms: Option<u64>,
     /// Keys of rows changed since the last checkpoint.
     changed: HashSet<Vec<u8>, foldhash::fast::FixedState>,
 }
@@ -65,6 +67,7 @@ impl Default for ControlState {
             routes: RouteTable::with_limits(ROUTE_LIMITS),
             access: Tables::default(),
             uses_topic_memberships: false,
+            last_backup_ms: None,
             changed: HashSet::default(),
         }
     }
@@ -199,6 +202,7 @@ impl StateMachine for ControlState {
                 newest,
             }) => self.join(member, replaces, newest),
             Ok(ControlCommand::PrepareRaise(raise)) => self.prepare_raise(raise),
+            Ok(ControlCommand::RecordBackup { started_ms }) => self.record_backup(started_ms),
             Ok(ControlCommand::CancelRaise) => self.cancel_raise(),
             Ok(ControlCommand::Raise { raise, confirmed }) => self.raise_version(raise, &confirmed),
             Ok(ControlCommand::Announce { member, previous }) => self.announce(member, previous),

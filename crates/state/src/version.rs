@@ -43,6 +43,7 @@ impl Version {
     /// recognized by its content. A refused CONNECT leaves its Session unchanged. A Session stores the earlier options of a changed
     /// subscription. A share group reassigns a message that is too large for a member. A message in flight records the subscription
     /// that it is a copy for. The digest of an idempotency key leaves out the Message Expiry Interval.
+    /// The control group records the time of the last backup.
     /// Users may have PBKDF2 hashes of EMQX, and argon2id hashes with salts above 48 bytes.
     /// A share group pauses a stalled member, and nodes redirect its direct messages.
     /// Messages carry their sender.

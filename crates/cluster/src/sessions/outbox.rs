@@ -10,6 +10,7 @@
 //! resend whatever is still in the outbox without causing duplicates.
 
 mod at_most_once;
+mod pause;
 mod progress;
 
 use std::collections::HashSet;
@@ -35,6 +36,7 @@ use crate::stream::{Appended, propose_append};
 use crate::tail::barrier::TailBarrier;
 use crate::{Event, proto};
 
+pub(crate) use pause::OutboxPause;
 pub(crate) use progress::OutboxProgress;
 
 /// Minimum interval between checks of an outbox, unless an attach is waiting for it.
@@ -55,6 +57,7 @@ pub(crate) struct OutboxParts {
     pub(crate) leaders: Leaders,
     pub(crate) channels: Channels,
     pub(crate) sent: OutboxProgress,
+    pub(crate) pause: OutboxPause,
     pub(crate) forwarder: Forwarder,
     pub(crate) barrier: TailBarrier,
     pub(crate) events: mpsc::Sender<Event>,
@@ -137,21 +140,33 @@ struct Confirmed {
 impl Outbox {
     /// Sends until nothing is left for the target, or this node loses the leadership of the source.
     async fn send_all(&self) {
+        // The last batch that the target has committed and that is still in the outbox, or 0.
+        let mut committed = 0;
         while self.group.is_leader() {
-            let batches = self
-                .group
-                .with_state(|state| state.outbox_to(self.target, BATCHES_MAX, BYTES_MAX));
+            if committed > 0 && !self.parts.pause.is_on() {
+                if !self.remove_upto(committed).await {
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
+                committed = 0;
+                continue;
+            }
+            let batches = self.group.with_state(|state| {
+                state.outbox_to(self.target, committed, BATCHES_MAX, BYTES_MAX)
+            });
             let Some(first) = batches.first() else {
-                return;
+                if committed == 0 {
+                    return;
+                }
+                // Wait for another batch, or for the end of the pause.
+                tokio::time::sleep(LOOK_EVERY).await;
+                continue;
             };
             let first = first.seq;
             let confirmed = self.send(batches).await;
             if confirmed.seq >= first {
                 // Wait for the subscribers first: a client that attaches after the batches are removed does not wait for them.
                 self.wake_attaches(&confirmed).await;
-                if !self.remove_upto(confirmed.seq).await {
-                    tokio::time::sleep(RETRY_AFTER).await;
-                }
+                committed = confirmed.seq;
             } else {
                 let mut leaders = self.parts.leaders.changes();
                 tokio::select! {

@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod backup;
 mod data_path;
 mod node;
 #[path = "../../../../tests/ports.rs"]

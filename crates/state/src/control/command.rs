@@ -87,6 +87,11 @@ pub enum ControlCommand {
     Access(Change),
     /// Make every CONNECT read its user's topic memberships from now on. Since version 4.
     UseTopicMemberships,
+    /// A backup was stored. Since version 4.
+    RecordBackup {
+        /// When it began, in milliseconds since the Unix epoch.
+        started_ms: u64,
+    },
     /// The first step to a newer version: every member makes its data directory refuse older binaries, and confirms. Repeated until all have.
     PrepareRaise(Raise),
     /// Cancel a raise of the version that has not taken effect.
@@ -176,6 +181,9 @@ enum Rare {
     },
     Access(Change),
     UseTopicMemberships,
+    RecordBackup {
+        started_ms: u64,
+    },
     PrepareRaise(Raise),
     CancelRaise,
     Raise {
@@ -240,6 +248,7 @@ impl ControlCommand {
             Self::Founded { partitions } => Rare::Founded { partitions },
             Self::SetDirect { filters } => Rare::SetDirect { filters },
             Self::Access(change) => Rare::Access(change),
+            Self::RecordBackup { started_ms } => Rare::RecordBackup { started_ms },
             Self::PrepareRaise(raise) => Rare::PrepareRaise(raise),
             Self::UseTopicMemberships => Rare::UseTopicMemberships,
             Self::CancelRaise => Rare::CancelRaise,
@@ -320,6 +329,7 @@ impl From<Rare> for ControlCommand {
             Rare::Founded { partitions } => Self::Founded { partitions },
             Rare::SetDirect { filters } => Self::SetDirect { filters },
             Rare::Access(change) => Self::Access(change),
+            Rare::RecordBackup { started_ms } => Self::RecordBackup { started_ms },
             Rare::PrepareRaise(raise) => Self::PrepareRaise(raise),
             Rare::UseTopicMemberships => Self::UseTopicMemberships,
             Rare::CancelRaise => Self::CancelRaise,

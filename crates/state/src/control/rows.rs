@@ -16,6 +16,7 @@ mod table {
     pub(super) const FORMER: u8 = b'x';
     pub(super) const PLACEMENT: u8 = b'p';
     pub(super) const FOUNDERS: u8 = b'f';
+    pub(super) const LAST_BACKUP: u8 = b'b';
     pub(super) const ROUTE: u8 = b'r';
     pub(super) const TOPIC_MEMBERSHIPS: u8 = b'M';
     pub(super) const ACCESS: u8 = b'a';
@@ -38,6 +39,10 @@ pub(super) fn settings_key() -> Vec<u8> {
 
 pub(super) fn topic_memberships_key() -> Vec<u8> {
     vec![table::TOPIC_MEMBERSHIPS]
+}
+
+pub(super) fn last_backup_key() -> Vec<u8> {
+    vec![table::LAST_BACKUP]
 }
 
 pub(super) fn member_key(node: NodeId) -> Vec<u8> {
@@ -121,6 +126,7 @@ impl ControlState {
                     .map(|partition| founders_key(*partition)),
             )
             .chain(self.uses_topic_memberships.then(topic_memberships_key))
+            .chain(self.last_backup_ms.map(|_| last_backup_key()))
             .chain(routes.map(|filter| route_key(&filter)))
             .chain(self.access.keys().map(|key| access_key(&key)))
     }
@@ -142,6 +148,7 @@ impl ControlState {
             table::FORMER => self.former.contains(&node()?).then(Vec::new),
             table::PLACEMENT => self.placement.get(&partition()?).map(to_json),
             table::FOUNDERS => self.founders.get(&partition()?).map(to_json),
+            table::LAST_BACKUP => self.last_backup_ms.as_ref().map(to_json),
             table::ROUTE => {
                 self.route_value(&TopicFilter::try_from(std::str::from_utf8(rest).ok()?).ok()?)
             }
@@ -192,6 +199,7 @@ impl ControlState {
                 self.founders
                     .insert(partition, from_json(&value, "founders")?);
             }
+            table::LAST_BACKUP => self.last_backup_ms = Some(from_json(&value, "last backup")?),
             table::ROUTE => {
                 let filter = key
                     .try_into()

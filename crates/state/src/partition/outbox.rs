@@ -301,16 +301,19 @@ impl PartitionState {
             .collect()
     }
 
-    /// The first batches for `target`, by number: at most `batches_max`, and no more once they have `bytes_max` bytes.
+    /// The first batches for `target` above the number `after`: at most `batches_max`, and no more once they have `bytes_max` bytes.
     #[must_use]
     pub fn outbox_to(
         &self,
         target: PartitionId,
+        after: u64,
         batches_max: usize,
         bytes_max: usize,
     ) -> Vec<OutboxBatch> {
         let queue = self.outbox.by_target.get(&target);
-        let batches = queue.into_iter().flat_map(|queue| &queue.batches);
+        let batches = queue
+            .into_iter()
+            .flat_map(|queue| queue.batches.range(after + 1..));
         let mut bytes = 0;
         batches
             .take(batches_max)

@@ -184,6 +184,15 @@ impl Streams {
         Some(out)
     }
 
+    /// The stream that a row describes, and the sequence number of its last batch.
+    pub(super) fn last_of_row(key: Bytes, value: &Bytes) -> Result<(NodeLife, u64), DecodeError> {
+        let mut streams = Self::default();
+        streams.load(key, value.clone())?;
+        let (node, stream) = streams.by_node.pop_first().expect("a row was loaded");
+        let incarnation = stream.incarnation;
+        Ok((NodeLife { node, incarnation }, stream.last))
+    }
+
     pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
         let node = NodeId(read_u64(&mut key, "node")?);
         let value = &mut value;

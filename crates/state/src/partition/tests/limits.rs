@@ -441,7 +441,7 @@ fn what_is_due_waits_while_the_outbox_is_full_and_nothing_is_lost() {
     for _ in 0..20 {
         came.extend(replica.wills());
         for (target, batches) in replica.state.outbox_targets() {
-            let upto = replica.state.outbox_to(target, batches, usize::MAX);
+            let upto = replica.state.outbox_to(target, 0, batches, usize::MAX);
             let upto = upto.last().unwrap().seq;
             replica.apply(&PartitionCommand::OutboxDone { target, upto });
         }

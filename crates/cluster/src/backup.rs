@@ -1,0 +1,228 @@
+//! Takes a backup of the running cluster. The node that receives the request coordinates it; `magpie_backup` has the file format.
+//!
+//! 1. The coordinator opens a [`source`] on every reachable node, which also keeps a second backup out.
+//! 2. It pauses the removal of outbox batches, pins a current checkpoint of every group, and ends the pause ([`collect`]).
+//! 3. It copies the rows into a [`spool`] file, which releases the pins. If a node fails or an outbox batch is lost, it starts again.
+//! 4. It sends the file to the client. A slow client therefore holds no pin.
+//!
+//! Nothing here is replicated or stored under a name: a backup that is dropped, or whose coordinator dies, leaves nothing behind.
+
+mod collect;
+pub(crate) mod source;
+mod source_client;
+mod spool;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use magpie_backup::Progress;
+use magpie_failpoint::wall_ms;
+use magpie_state::control::{ControlAnswer, ControlCommand, ControlState};
+use magpie_state::{NodeId, Version};
+use tokio::sync::{mpsc, watch};
+
+use crate::Error;
+use crate::api::Cluster;
+use collect::Attempt;
+use source_client::Sources;
+use spool::Spool;
+
+/// How often the rows are collected before the backup fails.
+const ATTEMPTS_MAX: usize = 5;
+/// The delay before another attempt, during which leaders are elected and the failed node is found unreachable.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// The interval of progress notes.
+const NOTE_EVERY: Duration = Duration::from_millis(500);
+/// A client that reads nothing for this long loses its backup, so that it cannot keep the spool file and block other backups.
+const READ_WITHIN: Duration = Duration::from_secs(120);
+
+/// Why a backup failed.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The named node takes part in another backup.
+    #[error("another backup is running on {0}; try again when it has ended")]
+    Busy(String),
+    /// The coordinator cannot write its spool file.
+    #[error("{0}")]
+    Disk(String),
+    /// A group has no quorum, or the node is stopping.
+    #[error("{0}; `magpie ctl status` shows the state of the cluster")]
+    Unavailable(String),
+    /// A node failed during the last attempt.
+    #[error("{1}; try again when `magpie ctl nodes` shows a stable cluster")]
+    Source(NodeId, String),
+    /// The last attempt found no replica of a partition, or missed an outbox batch.
+    #[error("{0}; try again when all nodes are up and run this release")]
+    Incomplete(String),
+    /// The client has disconnected or stalled.
+    #[error("the client stopped reading the backup")]
+    Abandoned,
+}
+
+/// The backups of the cluster, and this node's part in the current one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BackupStatus {
+    /// When the newest recorded backup began, in milliseconds since the Unix epoch.
+    pub last_ms: Option<u64>,
+    /// The number of this node's checkpoints that are pinned.
+    pub pinned: usize,
+    /// The size of this node's spool file.
+    pub spool_bytes: u64,
+}
+
+/// A backup that has reserved the nodes, and is ready to [`run`](Self::run). Dropping it releases them.
+pub struct Backup {
+    cluster: Cluster,
+    sources: Sources,
+}
+
+impl Cluster {
+    /// Reserves the reachable nodes for a backup.
+    ///
+    /// # Errors
+    /// [`BackupError::Busy`], [`BackupError::Disk`].
+    pub fn backup(&self) -> BoxFuture<'_, Result<Backup, BackupError>> {
+        Box::pin(async move {
+            Spool::check_free_space(self).await?;
+            Ok(Backup {
+                cluster: self.clone(),
+                sources: Sources::open(self).await?,
+            })
+        })
+    }
+
+    /// Records in the control group that a backup which began at `started_ms` is stored. An older time than the recorded one has no effect.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] below data format 4; [`Error::NotProposed`], [`Error::Unknown`] (safe to retry), [`Error::Stopping`].
+    pub fn record_backup(&self, started_ms: u64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            if !self.allows(Version::FOURTH) {
+                let why =
+                    "recording the time of a backup needs data format 4; run `magpie ctl upgrade`";
+                return Err(Error::Refused(why.to_owned()));
+            }
+            let membership = &self.inner.membership;
+            let command = ControlCommand::RecordBackup { started_ms };
+            let (index, answer) = membership.propose(command).await?;
+            if let ControlAnswer::Refused(why) = answer {
+                return Err(Error::Refused(why));
+            }
+            // The command is committed, so a slow local apply is not an error.
+            let applied = membership.wait_applied(index);
+            let _ = tokio::time::timeout(self.inner.publish_deadline, applied).await;
+            Ok(())
+        })
+    }
+
+    /// The state of backups, for metrics and the API.
+    #[must_use]
+    pub fn backup_status(&self) -> BackupStatus {
+        let slot = &self.inner.backup;
+        BackupStatus {
+            last_ms: self.inner.membership.state(ControlState::last_backup_ms),
+            pinned: slot.pinned.load(Ordering::Relaxed),
+            spool_bytes: slot.spool_bytes.load(Ordering::Relaxed),
+        }
+    }
+}
+
+impl Backup {
+    /// Sends the backup file to `output`. It covers everything that was acknowledged before this call. Dropping the future or the receiver
+    /// cancels the backup.
+    ///
+    /// # Errors
+    /// See [`BackupError`]. The output then has no manifest.
+    pub fn run(self, output: mpsc::Sender<Bytes>) -> BoxFuture<'static, Result<(), BackupError>> {
+        Box::pin(async move {
+            let stop = self.cluster.inner.stop.clone();
+            let result = tokio::select! {
+                biased;
+                result = self.send(&output) => result,
+                () = output.closed() => Err(BackupError::Abandoned),
+                () = stop.cancelled() => Err(BackupError::Unavailable("the node is stopping".to_owned())),
+            };
+            match &result {
+                Ok(bytes) => tracing::info!(bytes, "backup sent"),
+                Err(error) => {
+                    metrics::counter!("magpie_backups_failed_total").increment(1);
+                    tracing::warn!(%error, "backup failed");
+                }
+            }
+            result.map(drop)
+        })
+    }
+
+    /// Sends notes while the rows are collected, and then the spool file. Returns the size of that file.
+    async fn send(mut self, output: &mpsc::Sender<Bytes>) -> Result<u64, BackupError> {
+        let send = async |bytes: Vec<u8>| {
+            let sent = output.send_timeout(bytes.into(), READ_WITHIN).await;
+            sent.map_err(|_| BackupError::Abandoned)
+        };
+        send(magpie_backup::preamble()).await?;
+        let progress = watch::Sender::new(Progress::default());
+        let note = || magpie_backup::progress_note(*progress.borrow());
+        let notes = async {
+            loop {
+                tokio::time::sleep(NOTE_EVERY).await;
+                // A client that is behind needs no further notes.
+                let _ = output.try_send(note().into());
+            }
+        };
+        let collected = tokio::select! {
+            collected = self.collect(&progress) => collected,
+            never = notes => never,
+        };
+        let spool = match collected {
+            Ok(spool) => Arc::new(spool),
+            Err(error) => {
+                drop(self);
+                let _ = send(magpie_backup::failure_note(&error.to_string())).await;
+                return Err(error);
+            }
+        };
+        self.sources.close_remote();
+        send(note()).await?;
+        let mut offset = 0;
+        while offset < spool.bytes() {
+            let chunk = Arc::clone(&spool).read_at(offset).await?;
+            offset += chunk.len() as u64;
+            send(chunk).await?;
+        }
+        Ok(offset)
+    }
+
+    /// Collects all rows in a spool file, in as many attempts as it takes.
+    async fn collect(&mut self, progress: &watch::Sender<Progress>) -> Result<Spool, BackupError> {
+        let started_ms = wall_ms();
+        let mut failed_nodes = Vec::new();
+        let mut attempts = 0;
+        loop {
+            let attempt = Attempt {
+                cluster: &self.cluster,
+                sources: &mut self.sources,
+                failed_nodes: &failed_nodes,
+                started_ms,
+                progress,
+            };
+            attempts += 1;
+            let error = match attempt.run().await {
+                Err(error) if attempts < ATTEMPTS_MAX => error,
+                result => return result,
+            };
+            match error {
+                BackupError::Source(node, _) => failed_nodes.push(node),
+                BackupError::Incomplete(_) => {}
+                _ => return Err(error),
+            }
+            tracing::info!(%error, "backup starts again");
+            // Closing the sources releases their pauses and pins.
+            self.sources = Sources::default();
+            tokio::time::sleep(RETRY_AFTER).await;
+            self.sources = Sources::open(&self.cluster).await?;
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! One attempt to collect the rows of all groups.
+//!
+//! The checkpoints are of different moments, and need no common one. Each includes everything that was acknowledged before the backup
+//! began. What travels between partitions meanwhile is in an outbox, so it is enough that no outbox batch is lost between them.
+
+use std::collections::HashMap;
+
+use futures::future::{join_all, try_join_all};
+use magpie_backup::{Group, Header, Progress, Section, Writer};
+use magpie_state::control::ControlCommand;
+use magpie_state::partition::OutboxNumbers;
+use magpie_state::{NodeId, PartitionId};
+use tokio::sync::watch;
+
+use super::BackupError;
+use super::source_client::{SourceClient, Sources};
+use super::spool::{self, Spool};
+use crate::api::Cluster;
+use crate::partitions::groups::{CONTROL, group_of};
+use crate::proto::backup_request::Step;
+use crate::proto::{BackupList, BackupPin, BackupPins, BackupReply};
+
+/// The inputs of an attempt.
+pub(super) struct Attempt<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) sources: &'a mut Sources,
+    /// The nodes that failed in earlier attempts. Their replicas are the last choice.
+    pub(super) failed_nodes: &'a [NodeId],
+    pub(super) started_ms: u64,
+    pub(super) progress: &'a watch::Sender<Progress>,
+}
+
+/// The node whose replica is read, by Raft group.
+type Chosen = HashMap<u32, NodeId>;
+
+impl Attempt<'_> {
+    /// Returns the spool file with the complete backup.
+    pub(super) async fn run(mut self) -> Result<Spool, BackupError> {
+        self.progress.send_replace(Progress {
+            groups: u32::from(self.cluster.partitions()) + 1,
+            ..Progress::default()
+        });
+        let chosen = self.choose_replicas().await?;
+        // Every node pauses, not only the leaders, so that a leader change does not break the pause.
+        self.call_all(|_| Step::Pause(true)).await?;
+        self.pin_partitions(&chosen).await?;
+        self.call_all(|_| Step::Pause(false)).await?;
+        // The control group comes last, so that it has the data format and the settings that the partitions' rows rely on.
+        self.pin_control().await?;
+        self.copy(&chosen).await
+    }
+
+    /// Chooses a replica of each group. A follower is preferred, because a pin delays the snapshots that a leader may have to send.
+    async fn choose_replicas(&mut self) -> Result<Chosen, BackupError> {
+        let here = self.cluster.node_id();
+        let mut best = HashMap::new();
+        for (node, reply) in self.call_all(|_| Step::List(BackupList {})).await? {
+            for replica in reply.replicas {
+                let has_failed = self.failed_nodes.contains(&node);
+                let rank = (has_failed, replica.is_leader, node != here, node);
+                let best = best.entry(replica.group).or_insert(rank);
+                *best = rank.min(*best);
+            }
+        }
+        let chosen = best.into_iter().map(|(group, (.., node))| (group, node));
+        let chosen: Chosen = chosen.chain([(CONTROL.0, here)]).collect();
+        let mut groups = Group::all(self.cluster.partitions());
+        match groups.find(|group| !chosen.contains_key(&raft_group(*group))) {
+            Some(group) => {
+                let problem = format!("{group} has no available replica");
+                Err(BackupError::Incomplete(self.sources.explain(problem)))
+            }
+            None => Ok(chosen),
+        }
+    }
+
+    async fn pin_partitions(&mut self, chosen: &Chosen) -> Result<(), BackupError> {
+        let asked = self.cluster.parts().read_indexes.iter().map(|it| it.ask());
+        let indexes = join_all(asked).await;
+        let mut pins: HashMap<NodeId, BackupPins> = HashMap::new();
+        for (partition, index) in (0..).map(PartitionId).zip(indexes) {
+            let index = index
+                .ok_or_else(|| self.unavailable(format!("partition {partition} has no quorum")))?;
+            let group = group_of(partition).0;
+            let wanted = pins.entry(chosen[&group]).or_default();
+            wanted.pins.push(BackupPin { group, index });
+        }
+        let step = |node| Step::Pin(pins.remove(&node).unwrap_or_default());
+        self.call_all(step).await.map(drop)
+    }
+
+    async fn pin_control(&mut self) -> Result<(), BackupError> {
+        // This command changes nothing and is known to every release. Its index serves as a read index.
+        let partitions = Vec::new();
+        let membership = &self.cluster.inner.membership;
+        let proposed = membership.propose(ControlCommand::Founded { partitions });
+        let Ok((index, _)) = proposed.await else {
+            return Err(self.unavailable("the control group has no quorum".to_owned()));
+        };
+        let group = CONTROL.0;
+        let pins = vec![BackupPin { group, index }];
+        let source = self.source(self.cluster.node_id());
+        source.call(Step::Pin(BackupPins { pins })).await.map(drop)
+    }
+
+    /// Copies the pinned rows into a new spool file, one group after the other, and checks the outbox numbers.
+    async fn copy(&mut self, chosen: &Chosen) -> Result<Spool, BackupError> {
+        let (cluster, progress) = (self.cluster, self.progress);
+        let header = cluster.inner.membership.state(|state| Header {
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            data_format: state.version(),
+            cluster: state.cluster().unwrap_or_default(),
+            partitions: state.settings().partitions,
+            started_ms: self.started_ms,
+        });
+        let mut writer = Spool::create(cluster, header).await?;
+        let mut numbers = OutboxNumbers::default();
+        for group in Group::all(cluster.partitions()) {
+            let source = self.source(chosen[&raft_group(group)]);
+            writer = copy_group(source, group, writer, &mut numbers, progress).await?;
+        }
+        if let Some((source, target)) = numbers.lost() {
+            let problem =
+                format!("records from partition {source} to partition {target} were missed");
+            return Err(BackupError::Incomplete(self.sources.explain(problem)));
+        }
+        let spool = spool::blocking(move || writer.finish()).await?;
+        progress.send_modify(|progress| progress.bytes = spool.bytes());
+        Ok(spool)
+    }
+
+    /// Runs a step on all sources concurrently.
+    async fn call_all(
+        &mut self,
+        mut step: impl FnMut(NodeId) -> Step,
+    ) -> Result<Vec<(NodeId, BackupReply)>, BackupError> {
+        let mut calls = Vec::new();
+        for source in &mut self.sources.open {
+            let step = step(source.node);
+            calls.push(async move { Ok((source.node, source.call(step).await?)) });
+        }
+        try_join_all(calls).await
+    }
+
+    fn source(&mut self, node: NodeId) -> &mut SourceClient {
+        let source = self.sources.open.iter_mut().find(|it| it.node == node);
+        source.expect("only open sources are chosen, and this node's always opens")
+    }
+
+    fn unavailable(&self, problem: String) -> BackupError {
+        BackupError::Unavailable(self.sources.explain(problem))
+    }
+}
+
+/// Writes the section of one group.
+async fn copy_group(
+    source: &mut SourceClient,
+    group: Group,
+    mut writer: Writer<Spool>,
+    numbers: &mut OutboxNumbers,
+    progress: &watch::Sender<Progress>,
+) -> Result<Writer<Spool>, BackupError> {
+    let mut is_first = true;
+    loop {
+        let reply = source.call(Step::Read(raft_group(group))).await?;
+        if let Group::Partition(partition) = group {
+            for row in &reply.rows {
+                let seen = numbers.see(partition, &row.key, &row.value);
+                seen.map_err(|error| source.failure(&error.to_string()))?;
+            }
+        }
+        let (index, term, rows) = (reply.index, reply.term, reply.rows);
+        writer = spool::blocking(move || {
+            if is_first {
+                writer.section(Section { group, index, term })?;
+            }
+            for row in rows {
+                writer.row(&row.key, &row.value)?;
+            }
+            Ok(writer)
+        })
+        .await?;
+        is_first = false;
+        let bytes = writer.output().bytes();
+        progress.send_modify(|progress| progress.bytes = bytes);
+        if reply.is_last {
+            progress.send_modify(|progress| progress.groups_done += 1);
+            return Ok(writer);
+        }
+    }
+}
+
+const fn raft_group(group: Group) -> u32 {
+    match group {
+        Group::Control => CONTROL.0,
+        Group::Partition(partition) => group_of(partition).0,
+    }
+}

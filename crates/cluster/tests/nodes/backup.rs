@@ -1,0 +1,226 @@
+//! Backups of whole nodes. The tests poll the coordinator themselves, so that they can hold it at a chosen step.
+
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use magpie_backup::{Contents, Error, Group, Reader};
+use magpie_cluster::BackupError;
+use magpie_state::{Epoch, PublishHead};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::node::sessions::{
+    attach, detach, detached, key_led_by, separate_nodes, stop, submit, with_will,
+};
+use crate::node::{
+    Node, PATIENCE, assert_committed, client, delivered, head, nodes, nodes_with, restart,
+    subscribe,
+};
+
+/// A backup that advances only while the test polls it.
+struct Running {
+    coordinator: BoxFuture<'static, Result<(), BackupError>>,
+    output: mpsc::Receiver<Bytes>,
+}
+
+impl Running {
+    async fn start(node: &Node) -> Self {
+        let (sender, output) = mpsc::channel(10_000);
+        let coordinator = node.cluster.backup().await.unwrap().run(sender);
+        Self {
+            coordinator,
+            output,
+        }
+    }
+
+    /// Advances until a node has pinned a checkpoint. The outboxes are paused then, and no row has been read.
+    async fn until_pinned(&mut self, node: &Node) {
+        let pinned = poll_fn(|context| {
+            if node.cluster.backup_status().pinned > 0 {
+                return Poll::Ready(());
+            }
+            assert!(self.coordinator.as_mut().poll(context).is_pending());
+            Poll::Pending
+        });
+        timeout(PATIENCE, pinned).await.expect("pinned in time");
+    }
+
+    /// Runs to the end, and reads the output as `magpie inspect` does.
+    async fn finish(mut self) -> Result<Contents, Error> {
+        let outcome = timeout(PATIENCE, self.coordinator).await.unwrap();
+        let mut file = Vec::new();
+        while let Some(chunk) = self.output.recv().await {
+            file.extend_from_slice(&chunk);
+        }
+        let contents = contents_of(&file);
+        assert_eq!(outcome.is_ok(), contents.is_ok(), "{outcome:?}");
+        contents
+    }
+}
+
+fn contents_of(file: &[u8]) -> Result<Contents, Error> {
+    let mut reader = Reader::open(file)?;
+    let mut contents = Contents::default();
+    while let Some(section) = reader.next_section()? {
+        match section.group {
+            Group::Control => contents.add_control(&reader.load()?),
+            Group::Partition(_) => contents.add_partition(&reader.load()?),
+        }
+    }
+    Ok(contents)
+}
+
+/// Stores twelve sessions and retained messages, spread over the partitions.
+async fn fill(node: &Node, prefix: &str) {
+    let publisher = client("publisher");
+    let head = PublishHead {
+        retain: true,
+        ..head(&publisher, Epoch(1))
+    };
+    for number in 0..12 {
+        let name = format!("{prefix}{number}");
+        node.cluster.attach(attach(&name, 3600)).await.unwrap();
+        assert_committed(&submit(node, &name, "x", &head).await.await.unwrap());
+    }
+}
+
+#[track_caller]
+fn assert_holds(contents: &Contents, count: usize) {
+    let found = (
+        contents.sessions,
+        contents.retained_messages,
+        contents.messages,
+    );
+    assert_eq!(found, (count, count, count));
+}
+
+async fn until(what: &str, condition: impl Fn() -> bool) {
+    let waiting = async {
+        while !condition() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(PATIENCE, waiting).await.expect(what);
+}
+
+fn outbox_batches(nodes: &[Node]) -> usize {
+    let groups = nodes.iter().flat_map(|node| node.cluster.status().groups);
+    groups.filter_map(|group| Some(group.holds?.outbox)).sum()
+}
+
+/// Sends a will through an outbox from the second node's partition to the third's, and waits until the first node receives it.
+async fn send_will(nodes: &mut [Node], name: &str) {
+    let (id, topic) = (key_led_by(&nodes[1], name), key_led_by(&nodes[2], name));
+    subscribe(&nodes[0], &topic).await;
+    let request = with_will(attach(&id, 0), &topic, 0);
+    let attached = nodes[0].cluster.attach(request).await.unwrap();
+    detached(&nodes[0], detach(&id, &attached, false)).await;
+    assert_eq!(delivered(&mut nodes[0], 1).await, [topic]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_has_what_was_acknowledged_wherever_the_replicas_are() {
+    let mut nodes = separate_nodes(Duration::from_secs(10)).await;
+    for (round, prefix) in ["a", "b", "c"].into_iter().enumerate() {
+        fill(&nodes[0], prefix).await;
+        let contents = Running::start(&nodes[round]).await.finish().await;
+        assert_holds(&contents.unwrap(), 12 * (round + 1));
+        let status = nodes[round].cluster.backup_status();
+        assert_eq!(
+            (status.pinned, status.spool_bytes, status.last_ms),
+            (0, 0, None)
+        );
+    }
+
+    nodes[0].cluster.record_backup(1234).await.unwrap();
+    let restarted = restart(nodes.remove(2)).await;
+    assert_eq!(restarted.cluster.backup_status().last_ms, Some(1234));
+
+    // The only replica of a partition is lost.
+    let running = Running::start(&nodes[0]).await;
+    drop(restarted);
+    let failure = running.finish().await.unwrap_err().to_string();
+    assert!(failure.contains("has no available replica"), "{failure}");
+    stop(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_backup_releases_its_pause_and_pins() {
+    // With this deadline, the pause does not end by itself during the test.
+    let mut nodes = separate_nodes(PATIENCE).await;
+    let mut running = Running::start(&nodes[0]).await;
+    running.until_pinned(&nodes[1]).await;
+
+    // Wills are delivered during the pause, also after the first, and stay in their outbox.
+    send_will(&mut nodes, "first").await;
+    send_will(&mut nodes, "second").await;
+    assert!(outbox_batches(&nodes) >= 2);
+    let second = nodes[2].cluster.backup().await;
+    assert!(matches!(second, Err(BackupError::Busy(_))));
+
+    drop(running);
+    until("the outboxes are emptied", || outbox_batches(&nodes) == 0).await;
+    // These rows reach a backup only through new checkpoints, which a pin would block.
+    fill(&nodes[0], "a").await;
+    let contents = Running::start(&nodes[2]).await.finish().await.unwrap();
+    assert_eq!((contents.sessions, contents.retained_messages), (12, 12));
+
+    // The client disconnects.
+    let mut running = Running::start(&nodes[0]).await;
+    running.until_pinned(&nodes[1]).await;
+    drop(running.output);
+    let outcome = running.coordinator.await;
+    assert!(
+        matches!(outcome, Err(BackupError::Abandoned)),
+        "{outcome:?}"
+    );
+    let is_released = |node: &Node| node.cluster.backup_status().pinned == 0;
+    until("the pins are released", || nodes.iter().all(is_released)).await;
+    stop(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_pause_ends_although_the_coordinator_stalls() {
+    let mut nodes = separate_nodes(Duration::from_secs(3)).await;
+    let mut running = Running::start(&nodes[0]).await;
+    running.until_pinned(&nodes[1]).await;
+    send_will(&mut nodes, "will").await;
+    until("the outboxes are emptied", || outbox_batches(&nodes) == 0).await;
+    assert_eq!(nodes[1].cluster.backup_status().pinned, 1);
+    running.finish().await.unwrap();
+    stop(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_starts_again_when_a_source_dies() {
+    let mut nodes = nodes(3, &[]).await;
+    fill(&nodes[0], "a").await;
+    // The coordinator reads the partitions that it leads from the follower with the lowest id.
+    let leads = |node: &Node| {
+        node.cluster
+            .status()
+            .groups
+            .iter()
+            .any(|it| it.leading && it.holds.is_some())
+    };
+    nodes.sort_by_key(|node| !leads(node));
+    nodes[1..].sort_by_key(|node| node.cluster.node_id());
+    let mut running = Running::start(&nodes[0]).await;
+    running.until_pinned(&nodes[1]).await;
+    drop(nodes.remove(1));
+    assert_holds(&running.finish().await.unwrap(), 12);
+    stop(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_older_data_format_is_backed_up_but_records_no_time() {
+    let nodes = nodes_with(1, |config| config.newest = magpie_state::Version::THIRD).await;
+    fill(&nodes[0], "a").await;
+    assert_holds(&Running::start(&nodes[0]).await.finish().await.unwrap(), 12);
+    let refusal = nodes[0].cluster.record_backup(1).await.unwrap_err();
+    assert!(refusal.to_string().contains("magpie ctl upgrade"));
+    stop(&nodes).await;
+}
