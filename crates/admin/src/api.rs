@@ -6,6 +6,7 @@
 pub mod acl;
 pub mod alarms;
 pub mod api_keys;
+pub mod backup;
 pub mod bans;
 pub mod clients;
 pub mod devices;
@@ -56,6 +57,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 resources::routes,
                 drain::routes,
                 upgrade::routes,
+                backup::routes,
                 own_routes,
             ]),
         ),

@@ -106,6 +106,10 @@ fn describe_access() {
         "magpie_http_refused_total",
         "HTTP connections closed and API requests refused because of http.max_connections.",
     );
+    count(
+        "magpie_backups_failed_total",
+        "Backups that this node began and could not send completely.",
+    );
     describe_gauge!("magpie_http_connections", "Open HTTP connections.");
 }
 

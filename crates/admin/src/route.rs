@@ -166,6 +166,14 @@ impl Route {
         self
     }
 
+    /// Describes a 200 whose body is a binary file.
+    pub(crate) fn file(mut self, text: &'static str) -> Self {
+        #[cfg(test)]
+        self.operation
+            .add_response_of::<String>(200, text, "application/octet-stream");
+        self
+    }
+
     /// Describes a 200 that streams one `T` per line.
     pub(crate) fn lines_of<T: Schema>(mut self, text: &'static str) -> Self {
         #[cfg(test)]

@@ -5,6 +5,7 @@
 mod acl;
 mod alarms;
 mod api_key;
+mod backup;
 mod ban;
 mod clients;
 mod drain;
@@ -63,6 +64,8 @@ enum Command {
     Undrain(drain::UndrainArgs),
     /// Upgrade to the newest data format that all nodes support; afterwards, older releases cannot start
     Upgrade(upgrade::UpgradeArgs),
+    /// Write a backup of the running cluster: settings, users, ACLs, sessions and messages
+    Backup(backup::BackupArgs),
     /// List connected clients, or show one with its subscriptions
     Clients(clients::ClientsArgs),
     /// Disconnect a client, whichever node it is on
@@ -109,6 +112,7 @@ impl CtlArgs {
             Command::Drain(args) => args.run(&node, self.json),
             Command::Undrain(args) => args.run(&node, self.json),
             Command::Upgrade(args) => args.run(&node, self.json),
+            Command::Backup(args) => args.run(&node, self.json),
             Command::Clients(args) => args.run(&node, self.json),
             Command::Kick(args) => args.run(&node, self.json),
             Command::Receivers(args) => args.run(&node, self.json),

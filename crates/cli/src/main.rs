@@ -11,6 +11,7 @@ mod completions;
 mod ctl;
 mod dev;
 mod health;
+mod inspect;
 mod interrupt;
 mod node_http;
 mod reference;
@@ -61,6 +62,8 @@ enum Command {
     Ctl(ctl::CtlArgs),
     /// Check whether a node is ready; exit code 0 if it is.
     Health(health::HealthArgs),
+    /// Verify a backup, and summarize it.
+    Inspect(inspect::InspectArgs),
     /// Validate a configuration and report all its problems.
     CheckConfig(check_config::CheckConfigArgs),
     /// Print a shell completion script.
@@ -87,6 +90,7 @@ fn main() -> ExitCode {
         Command::Dev(args) => args.run(),
         Command::Ctl(args) => args.run(),
         Command::Health(args) => args.run(),
+        Command::Inspect(args) => args.run(),
         Command::CheckConfig(args) => args.run(),
         Command::Completions(args) => args.run(Cli::command()),
         Command::ManPages(args) => args.run(Cli::command()),

@@ -2,7 +2,7 @@
 
 mod https;
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -179,6 +179,22 @@ impl NodeHttp {
         let response = self.accepted(self.authorized(request).call())?;
         let body = response.into_body().into_with_config();
         Ok(BufReader::new(body.limit(u64::MAX).reader()))
+    }
+
+    /// Sends a `POST` without a body, and returns the response as it arrives.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    pub(crate) fn download(&self, path: &str) -> anyhow::Result<impl Read> {
+        let request = self.agent.post(self.url(&format!("/api/v1{path}")));
+        let answer = self.authorized(request).send_empty();
+        if matches!(&answer, Ok(response) if response.status() == 404) {
+            bail!(
+                "{} runs a release without this feature; upgrade it, or use another node",
+                self.address
+            );
+        }
+        Ok(self.accepted(answer)?.into_body().into_reader())
     }
 
     /// Deletes a resource; false if there is none.

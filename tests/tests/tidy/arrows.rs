@@ -34,6 +34,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "cluster",
         &[
             "access",
+            "backup",
             "codec",
             "failpoint",
             "raft",
@@ -93,6 +94,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "access",
             "admin",
             "audit",
+            "backup",
             "client",
             "cluster",
             "codec",

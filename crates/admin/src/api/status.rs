@@ -64,6 +64,9 @@ pub struct Status {
     pub groups: Vec<Group>,
     /// Entries in the routing table for direct messages.
     pub routes: usize,
+    /// When the newest stored backup of the cluster began, in milliseconds since the Unix epoch; null if none is recorded.
+    #[serde(default)]
+    pub last_backup_ms: Option<u64>,
     /// The log on this node's disk.
     #[serde(default)]
     pub log: Log,
@@ -201,6 +204,7 @@ async fn show(State(state): State<SharedState>) -> Result<Json<Status>, ApiError
         members: nodes::with_loads(cluster, status.members),
         groups: status.groups.into_iter().map(Group::from).collect(),
         routes: status.routes,
+        last_backup_ms: cluster.backup_status().last_ms,
         log: Log {
             fsyncs_within_s: status.log.fsyncs_within_s,
             fsyncs: status.log.fsyncs,

@@ -23,6 +23,7 @@ pub(super) fn text(readiness: &Readiness, cluster: Option<&Cluster>) -> String {
             report(status);
             report_access(cluster);
             report_store(cluster);
+            report_backups(cluster);
         }
     });
     let mut text = recorder.handle().render();
@@ -42,6 +43,21 @@ fn report_store(cluster: &Cluster) {
     gauge!("magpie_store_live_bytes").set(usage.live_bytes as f64);
     counter!("magpie_store_rewrites_total").absolute(usage.rewrites);
     counter!("magpie_store_rewrites_failed_total").absolute(usage.rewrites_failed);
+}
+
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a gauge needs no more than 52 bits"
+)]
+fn report_backups(cluster: &Cluster) {
+    let backups = cluster.backup_status();
+    gauge!("magpie_backup_pinned_checkpoints").set(backups.pinned as f64);
+    gauge!("magpie_backup_spool_bytes").set(backups.spool_bytes as f64);
+    // An older data format cannot record backups, and 0 would claim that there are none.
+    if cluster.allows(magpie_state::Version::FOURTH) {
+        let last_s = backups.last_ms.unwrap_or(0) / 1000;
+        gauge!("magpie_backup_last_timestamp_seconds").set(last_s as f64);
+    }
 }
 
 #[expect(
@@ -221,12 +237,24 @@ fn describe_node() {
         "Failed rewrites of the store."
     );
     describe_gauge!(
+        "magpie_backup_pinned_checkpoints",
+        "Replicas on this node that write no checkpoint until a running backup has read them."
+    );
+    describe_gauge!(
+        "magpie_backup_spool_bytes",
+        "Disk space in the data directory taken by the backup that this node collects or sends."
+    );
+    describe_gauge!(
         "magpie_link_queued_messages",
         "Direct messages queued for another node."
     );
 }
 
 fn describe_cluster() {
+    describe_gauge!(
+        "magpie_backup_last_timestamp_seconds",
+        "When the newest stored backup of the cluster began, as Unix time; 0 if there is none. Needs data format 4."
+    );
     describe_gauge!(
         "magpie_members",
         "Nodes of the cluster by their recorded state, which changes only with a quorum."

@@ -4,6 +4,7 @@
 
 mod api_access;
 mod api_surface;
+mod backup;
 mod clients;
 mod cluster;
 mod common;

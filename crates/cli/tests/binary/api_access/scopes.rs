@@ -84,6 +84,8 @@ const EXPECTED: [(&str, &[&str]); 6] = [
             "DELETE /nodes/{id}",
             "POST /upgrade",
             "DELETE /upgrade",
+            "POST /backup",
+            "PUT /backup/last",
             "DELETE /drain",
             "POST /drain",
         ],

@@ -313,6 +313,13 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
     ] {
         api.call(route, &NO_BODY, 200);
     }
+    api.call("POST /backup", &NO_BODY, 200);
+    api.call("PUT /backup/last", &json!({ "started_ms": 1 }), 204);
+    api.call(
+        "PUT /backup/last",
+        &json!({ "started_ms": 1_u64 << 60 }),
+        400,
+    );
     api.call("POST /upgrade", &NO_BODY, 409);
     api.call("DELETE /upgrade", &NO_BODY, 409);
     api.call("DELETE /nodes/node3", &NO_BODY, 409);
@@ -434,7 +441,8 @@ impl Api {
         };
         let mut response = response.unwrap_or_else(|error| panic!("{route}: {error}"));
         let media_type = response.body().mime_type().unwrap_or_default().to_owned();
-        let text = response.body_mut().read_to_string().unwrap();
+        let bytes = response.body_mut().read_to_vec().unwrap();
+        let text = String::from_utf8_lossy(&bytes);
         assert_eq!(response.status(), expected, "{route}: {text}");
         let parse = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| json!(text));
         let is_stream = media_type == "application/x-ndjson";

@@ -1,0 +1,93 @@
+//! `/backup`: streams a backup of the cluster, and records when one was stored.
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::response::{IntoResponse as _, Response};
+use futures::{StreamExt as _, stream};
+use magpie_access::Scope::Admin;
+use magpie_cluster::BackupError;
+use magpie_failpoint::wall_ms;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use crate::error::ApiError;
+use crate::extract::OptionalBody;
+use crate::route::Route;
+use crate::state::SharedState;
+
+/// Chunks read ahead of the client.
+const CHUNKS_AHEAD: usize = 4;
+/// How far the clock of the node that took a backup may be ahead of this node's.
+const CLOCK_SKEW_MS_MAX: u64 = 60_000;
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::post("/backup", take)
+            .scopes(&[Admin])
+            .audited("backup")
+            .doc("takeBackup", "Download a backup of the cluster. If it fails after the response has begun, the connection is aborted.")
+            .file("The backup file, which `magpie inspect` verifies.")
+            .response(409, "Another backup is running.")
+            .response(507, "This node has too little free disk space to collect a backup."),
+        Route::put("/backup/last", record)
+            .scopes(&[Admin])
+            .audited("backup.record")
+            .doc("recordBackup", "Record that a backup was stored. This sets the metric and `last_backup_ms` in `/status`.")
+            .response(204, "The time is recorded, unless a later one was.")
+            .response(409, "The cluster has not been upgraded to data format 4."),
+    ]
+}
+
+/// A backup that was verified and stored.
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct StoredBackup {
+    /// When the backup began, in milliseconds since the Unix epoch. The default is now.
+    pub started_ms: Option<u64>,
+}
+
+async fn take(State(state): State<SharedState>) -> Result<Response, ApiError> {
+    let backup = state.formed_cluster()?.backup().await.map_err(|error| {
+        let status = match error {
+            BackupError::Busy(_) => StatusCode::CONFLICT,
+            BackupError::Disk(_) => StatusCode::INSUFFICIENT_STORAGE,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        ApiError::new(status, error.to_string())
+    })?;
+    // The task ends when the body is dropped, which closes the channel.
+    let (output, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
+    let task = tokio::spawn(backup.run(output));
+    let chunks = stream::poll_fn(move |context| chunks.poll_recv(context)).map(Ok);
+    // An error aborts the response, so that no HTTP client takes a failed backup for a complete one.
+    let outcome = stream::once(async {
+        let outcome = task.await;
+        // Let the server flush the note with the reason first.
+        tokio::task::yield_now().await;
+        match outcome {
+            Ok(Ok(())) => Ok(axum::body::Bytes::new()),
+            _ => Err(std::io::Error::other("the backup failed")),
+        }
+    });
+    let headers = [
+        (CONTENT_TYPE, "application/octet-stream"),
+        (CACHE_CONTROL, "no-store"),
+    ];
+    Ok((headers, Body::from_stream(chunks.chain(outcome))).into_response())
+}
+
+async fn record(
+    State(state): State<SharedState>,
+    OptionalBody(stored): OptionalBody<StoredBackup>,
+) -> Result<StatusCode, ApiError> {
+    let now_ms = wall_ms();
+    let started_ms = stored.started_ms.unwrap_or(now_ms);
+    if started_ms > now_ms + CLOCK_SKEW_MS_MAX {
+        return Err(ApiError::bad_request(&"started_ms is in the future").field("started_ms"));
+    }
+    state.formed_cluster()?.record_backup(started_ms).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

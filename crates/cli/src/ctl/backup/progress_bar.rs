@@ -1,0 +1,66 @@
+//! The progress of a backup, on standard error if that is a terminal.
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::time::{Duration, Instant};
+
+use bytesize::ByteSize;
+use magpie_backup::Progress;
+
+const WIDTH: u64 = 30;
+const DRAW_EVERY: Duration = Duration::from_millis(100);
+
+/// One line that is redrawn, and erased when this value is dropped.
+pub(super) struct ProgressBar {
+    is_shown: bool,
+    drawn: Option<Instant>,
+    /// The size of the backup, as last reported.
+    total_bytes: u64,
+}
+
+impl ProgressBar {
+    pub(super) fn new() -> Self {
+        Self {
+            is_shown: io::stderr().is_terminal(),
+            drawn: None,
+            total_bytes: 0,
+        }
+    }
+
+    /// The node is collecting the rows.
+    pub(super) fn collecting(&mut self, progress: Progress) {
+        self.total_bytes = progress.bytes;
+        let (done, total) = (progress.groups_done.into(), progress.groups.into());
+        self.draw("collecting ", done, total, progress.bytes);
+    }
+
+    /// So many bytes of the backup have arrived.
+    pub(super) fn downloading(&mut self, bytes: u64) {
+        self.draw("downloading", bytes, self.total_bytes, bytes);
+    }
+
+    fn draw(&mut self, phase: &str, done: u64, total: u64, bytes: u64) {
+        if !self.is_shown || self.drawn.is_some_and(|at| at.elapsed() < DRAW_EVERY) {
+            return;
+        }
+        self.drawn = Some(Instant::now());
+        let percent = done.min(total).saturating_mul(100) / total.max(1);
+        let bar: String = (0..WIDTH)
+            .map(|at| if at < percent * WIDTH / 100 { '#' } else { '-' })
+            .collect();
+        replace_line(&format!("{phase} [{bar}] {percent:3}% {}", ByteSize(bytes)));
+    }
+}
+
+impl Drop for ProgressBar {
+    fn drop(&mut self) {
+        if self.drawn.is_some() {
+            replace_line("");
+        }
+    }
+}
+
+/// Bypasses `eprint!`, which would escape the control characters.
+fn replace_line(text: &str) {
+    // The backup does not depend on the terminal.
+    let _ = write!(io::stderr(), "\r\x1b[K{text}");
+}

@@ -1,0 +1,135 @@
+//! `magpie inspect`: verifies a backup, and summarizes it.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use bytesize::ByteSize;
+use clap::Args;
+use jiff::Timestamp;
+use magpie_backup::{Contents, Error, Group, Reader};
+use serde::Serialize;
+
+/// The input, and the form of the summary.
+#[derive(Args, Debug)]
+pub(crate) struct InspectArgs {
+    /// A backup that `magpie ctl backup` wrote; - is standard input
+    #[arg(value_name = "FILE")]
+    path: PathBuf,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// A verified backup. The field names appear in the JSON output.
+#[derive(Serialize)]
+struct BackupSummary {
+    kind: &'static str,
+    cluster_id: String,
+    started_ms: u64,
+    release: String,
+    data_format: u32,
+    partitions: u16,
+    bytes: u64,
+    uncompressed_bytes: u64,
+    #[serde(flatten)]
+    contents: Contents,
+    groups: Vec<GroupSummary>,
+}
+
+#[derive(Serialize)]
+struct GroupSummary {
+    /// `control`, or the number of the partition.
+    group: String,
+    index: u64,
+    term: u64,
+    rows: u64,
+    uncompressed_bytes: u64,
+}
+
+impl InspectArgs {
+    pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
+        let name = self.path.display();
+        let summary = if self.path == Path::new("-") {
+            summarize(io::stdin().lock()).context("standard input is refused")?
+        } else {
+            let file = File::open(&self.path).with_context(|| format!("{name} cannot be read"))?;
+            summarize(BufReader::new(file)).with_context(|| format!("{name} is refused"))?
+        };
+        match self.json {
+            true => println!("{}", serde_json::to_string_pretty(&summary)?),
+            false => summary.print(),
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Reads the whole backup. It loads one group at a time, which shows that this release can restore the rows.
+fn summarize(input: impl Read) -> Result<BackupSummary, Error> {
+    let mut reader = Reader::open(input)?;
+    let mut contents = Contents::default();
+    while let Some(section) = reader.next_section()? {
+        match section.group {
+            Group::Control => contents.add_control(&reader.load()?),
+            Group::Partition(_) => contents.add_partition(&reader.load()?),
+        }
+    }
+    let (header, bytes) = (reader.header().clone(), reader.offset());
+    let sections = reader.finish()?.sections;
+    let groups = sections.iter().map(|size| GroupSummary {
+        group: match size.section.group {
+            Group::Control => "control".to_owned(),
+            Group::Partition(partition) => partition.to_string(),
+        },
+        index: size.section.index,
+        term: size.section.term,
+        rows: size.rows,
+        uncompressed_bytes: size.bytes,
+    });
+    Ok(BackupSummary {
+        kind: "backup",
+        cluster_id: header.cluster.to_string(),
+        started_ms: header.started_ms,
+        release: header.release,
+        data_format: header.data_format.0,
+        partitions: header.partitions,
+        bytes,
+        uncompressed_bytes: sections.iter().map(|size| size.bytes).sum(),
+        contents,
+        groups: groups.collect(),
+    })
+}
+
+impl BackupSummary {
+    fn print(&self) {
+        let started = i64::try_from(self.started_ms).ok();
+        let started = started.and_then(|ms| Timestamp::from_millisecond(ms).ok());
+        let started = started.unwrap_or(Timestamp::MAX);
+        println!("The backup is complete and intact.\n");
+        println!("cluster            {}", self.cluster_id);
+        println!("taken              {started:.0}");
+        println!(
+            "release            {}, data format {}",
+            self.release, self.data_format
+        );
+        let (size, uncompressed) = (ByteSize(self.bytes), ByteSize(self.uncompressed_bytes));
+        println!("size               {size}, uncompressed {uncompressed}");
+        println!("partitions         {}", self.partitions);
+        print_contents(&self.contents);
+    }
+}
+
+fn print_contents(contents: &Contents) {
+    for (name, count) in [
+        ("users", contents.users),
+        ("ACL rules", contents.acl_rules),
+        ("bans", contents.bans),
+        ("sessions", contents.sessions),
+        ("stored messages", contents.messages),
+        ("retained messages", contents.retained_messages),
+    ] {
+        println!("{name:<19}{count}");
+    }
+}

@@ -1,0 +1,200 @@
+//! `ctl backup` and `inspect`, as an operator uses them.
+
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::common::{Process, free_ports, magpie, run, shell};
+
+/// Starts a cluster of one, and returns it with its HTTP address and its MQTT port.
+fn node(home: &Path) -> (Process, String, String) {
+    let ports = free_ports(3);
+    let address = |offset: u16| format!("127.0.0.1:{}", ports + offset);
+    let mut command = magpie(&["start", "--allow-anonymous", "--partitions", "2"]);
+    command.arg("--data-dir").arg(home.join("data"));
+    command.args(["--mqtt-listen", &address(0), "--http-listen", &address(1)]);
+    command.args(["--cluster-listen", &address(2)]);
+    let mut node = Process::start(command);
+    node.wait_for("listening");
+    for _ in 0..600 {
+        if run(&["health", "--http", &address(1)]).0 == 0 {
+            return (node, address(1), ports.to_string());
+        }
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
+    panic!("the node is not ready");
+}
+
+/// Runs a shell line in `home`, in which `magpie` is the binary and `ctl` talks to `http`. Returns the exit code and all output.
+fn sh(home: &Path, http: &str, line: &str) -> (i32, String) {
+    let binary = env!("CARGO_BIN_EXE_magpie");
+    let mut command = shell(&format!("magpie() {{ '{binary}' \"$@\"; }}; {line}"));
+    command.current_dir(home).env("MAGPIE_HTTP_LISTEN", http);
+    let output = command.output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
+fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).unwrap();
+    let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let mut names: Vec<_> = names.collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn a_backup_is_written_verified_recorded_and_pruned() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    let (_node, http, mqtt) = node(home);
+    let ok = |line: &str| {
+        let (code, text) = sh(home, &http, line);
+        assert_eq!(code, 0, "{line}: {text}");
+        text
+    };
+    let refused = |line: &str, why: &str| {
+        let (code, text) = sh(home, &http, line);
+        assert!(code == 1 && text.contains(why), "{line}: {code} {text}");
+    };
+    let parsed = |line: &str| serde_json::from_str::<Value>(&ok(line)).unwrap();
+    let last_ms = || parsed("magpie ctl --json status")["last_backup_ms"].clone();
+    ok(&format!(
+        "magpie sub -p {mqtt} -i phone -c -x 600 -q 1 -t news -E"
+    ));
+    ok(&format!("magpie pub -p {mqtt} -q 1 -t news -m queued"));
+    ok(&format!(
+        "magpie pub -p {mqtt} -q 1 -t state -r -m retained"
+    ));
+    ok("echo 'a secret' | magpie ctl user add ann");
+
+    // A backup that was not stored does not count.
+    refused("magpie ctl backup /dev/full", "/dev/full cannot be written");
+    refused("magpie ctl backup missing/a", "missing/a cannot be written");
+    refused("magpie ctl backup a --keep 2", "a is not a directory");
+    assert_eq!(last_ms(), Value::Null);
+
+    fs::write(home.join("a"), "the previous backup").unwrap();
+    let written = parsed("magpie ctl --json backup a");
+    let metadata = home.join("a").metadata().unwrap();
+    assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
+    assert_eq!(written["bytes"], metadata.len());
+    assert_eq!(written["started_ms"], last_ms());
+    let mut metrics = ureq::get(format!("http://{http}/metrics")).call().unwrap();
+    let seconds = last_ms().as_u64().unwrap() / 1000;
+    let metric = format!("\nmagpie_backup_last_timestamp_seconds {seconds}\n");
+    assert!(
+        metrics
+            .body_mut()
+            .read_to_string()
+            .unwrap()
+            .contains(&metric)
+    );
+
+    for line in [
+        "magpie inspect --json a",
+        "magpie ctl backup - 2>/dev/null | magpie inspect --json -",
+    ] {
+        let found = parsed(line);
+        let counts = [
+            "users",
+            "sessions",
+            "messages",
+            "retained_messages",
+            "partitions",
+        ];
+        assert_eq!(
+            json!(counts.map(|name| &found[name])),
+            json!([1, 1, 2, 1, 2])
+        );
+        assert_eq!(found["cluster_id"], written["cluster_id"]);
+    }
+    assert!(ok("magpie inspect a").contains("retained messages  1"));
+
+    let mut bytes = fs::read(home.join("a")).unwrap();
+    fs::write(home.join("short"), &bytes[..bytes.len() - 1]).unwrap();
+    refused(
+        "magpie inspect short",
+        &format!("truncated at byte {}, in the manifest", bytes.len() - 1),
+    );
+    let section = bytes.windows(14).position(|it| it == b"{\"partition\":1");
+    bytes[section.unwrap() + 70] ^= 1;
+    fs::write(home.join("damaged"), &bytes).unwrap();
+    refused(
+        "magpie inspect damaged",
+        "in partition 1: its checksum does not match",
+    );
+    refused("magpie inspect data/FORMAT", "not a MagpieMQ backup");
+
+    let directory = home.join("backups");
+    fs::create_dir(&directory).unwrap();
+    let [oldest, older] = [
+        "magpie-20200101T000000Z.backup",
+        "magpie-20210101T000000Z.backup",
+    ];
+    for name in [
+        oldest,
+        older,
+        "magpie-mine.backup",
+        ".magpie-backup-abc.partial",
+    ] {
+        let file = File::create(directory.join(name)).unwrap();
+        file.set_modified(UNIX_EPOCH).unwrap();
+    }
+    let written = parsed("magpie ctl --json backup backups --keep 2");
+    let newest = written["file"].as_str().unwrap().strip_prefix("backups/");
+    assert_eq!(
+        names(&directory),
+        [older, newest.unwrap(), "magpie-mine.backup"]
+    );
+    assert!(
+        !names(&home.join("data"))
+            .iter()
+            .any(|it| it.starts_with('.'))
+    );
+}
+
+#[test]
+fn an_unfinished_download_leaves_the_previous_backup_and_no_other_file() {
+    let start = magpie_backup::preamble();
+    let failed = [&start[..], &magpie_backup::failure_note("no quorum")].concat();
+    for (body, signal, expected) in [
+        (&start, None, "truncated at byte 12"),
+        (&failed, None, "the backup failed: no quorum"),
+        (&start, Some(Signal::INT), "the backup was interrupted"),
+    ] {
+        let home = tempfile::tempdir().unwrap();
+        let file = home.path().join("a");
+        fs::write(&file, "the previous backup").unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let http = listener.local_addr().unwrap().to_string();
+        let mut ctl = Process::start(magpie(&[
+            "ctl",
+            "--http",
+            &http,
+            "backup",
+            file.to_str().unwrap(),
+        ]));
+        let (mut stream, _) = listener.accept().unwrap();
+        let request = BufReader::new(&stream).lines().map(Result::unwrap);
+        request.take_while(|line| !line.is_empty()).for_each(drop);
+        stream
+            .write_all(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n")
+            .unwrap();
+        stream.write_all(body).unwrap();
+        match signal {
+            Some(signal) => ctl.signal(signal),
+            None => stream.shutdown(std::net::Shutdown::Write).unwrap(),
+        }
+        assert_eq!(ctl.end(), Some(1));
+        assert!(ctl.seen.contains(expected), "{}", ctl.seen);
+        assert_eq!(names(home.path()), ["a"]);
+        assert_eq!(fs::read(&file).unwrap(), b"the previous backup");
+    }
+}
