@@ -2,6 +2,7 @@
 #   cp .env.example .env     then set the secrets
 #   docker-compose up        or: docker compose up
 # MQTT clients connect to port 1883 of this host, browsers to ws://HOST:8083/mqtt. The dashboard is at http://127.0.0.1:9883/.
+# docs/guides/backup.md has a crontab line for daily backups.
 # Anonymous access is enabled. For authentication and TLS, see secure.yml.
 
 x-node: &node

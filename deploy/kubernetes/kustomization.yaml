@@ -6,6 +6,7 @@ resources:
   - services.yaml
   - disruption-budget.yaml
   - network-policy.yaml
+  - backup.yaml
 # A change of this file triggers a rolling restart.
 configMapGenerator:
   - name: magpie

@@ -119,6 +119,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} failed to reload its TLS certificate and still uses the old one"
+      # The threshold suits daily backups.
+      - alert: MagpieBackupOld
+        expr: time() - max by (job) (magpie_backup_last_timestamp_seconds > 0) > 26 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of {{ $labels.job }} is more than 26 hours old. Check the job that runs magpie ctl backup"
+      - alert: MagpieNoBackup
+        expr: max by (job) (magpie_backup_last_timestamp_seconds) == 0
+        for: 2d
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has never been backed up. Schedule magpie ctl backup"
       - alert: MagpieAuditGap
         expr: magpie_audit_lost_total > 0
         labels: {severity: warning}

@@ -63,7 +63,19 @@ def pods(magpie):
         for client in clients:
             check([m.payload for m in client.take(1)] == [b"hello"], "the message did not come")
             client.close()
+        run_backup_job(found["CronJob", "magpie-backup"], running[0], network)
     return f"ready after {ready:.1f} s"
+
+
+def run_backup_job(cron_job, pod, network):
+    """Runs the CronJob's container, with one pod standing in for the Service."""
+    spec = cron_job["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    (container,) = spec["containers"]
+    user = spec["securityContext"]["runAsUser"]
+    command = ["docker", "run", "--rm", "--read-only", "--network", network, "--add-host", f"magpie-http:{pod.address}", "--user", str(user),
+               "--tmpfs", f"{container['volumeMounts'][0]['mountPath']}:uid={user}", "--env", f"{container['env'][0]['name']}=the same for all"]
+    said = output([*command, IMAGE, *container["args"]], 60)
+    check(said.startswith("wrote /backups/magpie-"), f"the backup job said: {said}")
 
 
 def build_image(magpie):

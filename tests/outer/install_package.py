@@ -80,6 +80,7 @@ def package(magpie):
             client.publish("kept", b"from before", 1, retain=True)
             client.close()
             process = service(machine)
+            backup(machine)
 
             machine.run(f"apt-get install --yes /shared/{second}")
             check(machine.service("MainPID") not in ("0", process), "the upgrade has not restarted the node")
@@ -92,6 +93,7 @@ def package(magpie):
             check(not machine.succeeds("command -v magpie || pgrep --exact magpie"), "the program is still there")
             check(machine.succeeds("test -s /etc/magpie/magpie.toml -a -s /var/lib/magpie/FORMAT"), "settings or data went with the program")
             machine.run("apt-get purge --yes magpiemq")
+            check(machine.succeeds("rm /var/backups/magpie/*.backup && rmdir /var/backups/magpie"), "the backups went with the package")
             left = machine.run("find /etc /var /usr -name '*magpie*' -not -path '/var/lib/dpkg/*'")
             check(not left, f"left after the purge:\n{left}")
 
@@ -141,6 +143,15 @@ def service(machine):
     machine.run("systemd-analyze security --no-pager --threshold=25 magpie")
     check(machine.service("MainPID") == process, "the reload has ended the node")
     return process
+
+
+def backup(machine):
+    """The timer can be enabled, and its service writes a backup and removes the oldest."""
+    machine.run("cd /var/backups/magpie && touch magpie-2020010{1..7}T000000Z.backup", "magpie")
+    machine.run("systemctl enable --now magpie-backup.timer && systemctl start magpie-backup || { journalctl --unit magpie-backup; false; }")
+    files = machine.run("ls /var/backups/magpie").split()
+    check(len(files) == 7 and "20200102" in files[0], f"the directory holds {files}")
+    machine.run(f"magpie inspect /var/backups/magpie/{files[-1]} | grep 'retained messages  1'", "magpie")
 
 
 CASES = {"the package is installed, used, upgraded, removed and purged": package}

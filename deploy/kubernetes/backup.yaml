@@ -1,0 +1,73 @@
+# A daily backup of the cluster, of which the last seven are kept. See docs/guides/backup.md.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: magpie-backup
+  # Not the nodes' label, which the Services and the disruption budget select.
+  labels:
+    app.kubernetes.io/name: magpie-backup
+spec:
+  schedule: 0 3 * * *
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 4
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/name: magpie-backup
+            # The network policy admits these pods to the API.
+            magpiemq/api-client: "true"
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 10001
+            runAsGroup: 10001
+            fsGroup: 10001
+            fsGroupChangePolicy: OnRootMismatch
+            seccompProfile:
+              type: RuntimeDefault
+          containers:
+            - name: backup
+              image: magpiemq:local
+              args: [ctl, --http, "magpie-http:9883", backup, /backups, --keep, "7"]
+              env:
+                - name: MAGPIE_API_TOKEN
+                  valueFrom:
+                    secretKeyRef:
+                      name: magpie
+                      key: api-token
+              resources:
+                requests:
+                  cpu: 100m
+                  memory: 64Mi
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities:
+                  drop:
+                    - ALL
+              volumeMounts:
+                - name: backups
+                  mountPath: /backups
+          volumes:
+            - name: backups
+              persistentVolumeClaim:
+                claimName: magpie-backups
+---
+# Choose a storage class that survives the loss of the nodes' disks and zone.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: magpie-backups
+  labels:
+    app.kubernetes.io/name: magpie-backup
+spec:
+  accessModes:
+    - ReadWriteOnce
+  resources:
+    requests:
+      storage: 20Gi
