@@ -6,6 +6,7 @@ mod member;
 mod placement;
 mod raise;
 mod rows;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -18,6 +19,7 @@ pub use command::{ControlAnswer, ControlCommand, RouteChange};
 pub use member::{Member, MemberState, Settings};
 pub use placement::plan;
 pub use raise::Raise;
+pub use zones::Zones;
 
 use crate::{
     ClusterId, DecodeError, Incarnation, NodeId, NodeLife, PartitionId, Row, StateMachine, Version,
@@ -41,6 +43,7 @@ pub struct ControlState {
     members: BTreeMap<NodeId, Member>,
     /// Members that were removed or replaced; an identity never comes back.
     former: BTreeSet<NodeId>,
+    zones: Zones,
     /// Replicas of each partition, the preferred leader first.
     placement: BTreeMap<PartitionId, Vec<NodeId>>,
     /// First placement of each partition that no leader is known to have had yet: who may found its group.
@@ -62,6 +65,7 @@ impl Default for ControlState {
             raise: None,
             members: BTreeMap::new(),
             former: BTreeSet::new(),
+            zones: Zones::default(),
             placement: BTreeMap::new(),
             founders: BTreeMap::new(),
             routes: RouteTable::with_limits(ROUTE_LIMITS),
@@ -208,6 +212,7 @@ impl StateMachine for ControlState {
             Ok(ControlCommand::Announce { member, previous }) => self.announce(member, previous),
             Ok(ControlCommand::Down { node, incarnation }) => self.down(node, incarnation),
             Ok(ControlCommand::Remove { node }) => self.remove(node),
+            Ok(ControlCommand::SetZone { node, zone }) => self.set_zone(node, zone),
             Ok(ControlCommand::Place {
                 partition,
                 replicas,
@@ -394,6 +399,9 @@ impl ControlState {
         self.drop_routes(node);
         self.members.remove(&node);
         self.former.insert(node);
+        if self.zones.0.remove(&node).is_some() {
+            self.changed.insert(rows::zone_key(node));
+        }
         self.changed.insert(rows::member_key(node));
         self.changed.insert(rows::former_key(node));
     }

@@ -44,6 +44,7 @@ impl Version {
     /// subscription. A share group reassigns a message that is too large for a member. A message in flight records the subscription
     /// that it is a copy for. The digest of an idempotency key leaves out the Message Expiry Interval.
     /// The control group records the time of the last backup.
+    /// Members have zones.
     /// Users may have PBKDF2 hashes of EMQX, and argon2id hashes with salts above 48 bytes.
     /// A share group pauses a stalled member, and nodes redirect its direct messages.
     /// Messages carry their sender.

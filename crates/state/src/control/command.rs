@@ -57,6 +57,13 @@ pub enum ControlCommand {
         /// The member that is meant.
         node: NodeId,
     },
+    /// A member has reported another zone. From version 4 on.
+    SetZone {
+        /// The member that is meant.
+        node: NodeId,
+        /// `None` if it no longer has a zone.
+        zone: Option<String>,
+    },
     /// Where a partition's replicas are to be.
     Place {
         /// Partition that this is about.
@@ -169,6 +176,10 @@ enum Rare {
     Remove {
         node: NodeId,
     },
+    SetZone {
+        node: NodeId,
+        zone: Option<String>,
+    },
     Place {
         partition: PartitionId,
         replicas: Vec<NodeId>,
@@ -238,6 +249,7 @@ impl ControlCommand {
             Self::Announce { member, previous } => Rare::Announce { member, previous },
             Self::Down { node, incarnation } => Rare::Down { node, incarnation },
             Self::Remove { node } => Rare::Remove { node },
+            Self::SetZone { node, zone } => Rare::SetZone { node, zone },
             Self::Place {
                 partition,
                 replicas,
@@ -319,6 +331,7 @@ impl From<Rare> for ControlCommand {
             Rare::Announce { member, previous } => Self::Announce { member, previous },
             Rare::Down { node, incarnation } => Self::Down { node, incarnation },
             Rare::Remove { node } => Self::Remove { node },
+            Rare::SetZone { node, zone } => Self::SetZone { node, zone },
             Rare::Place {
                 partition,
                 replicas,

@@ -1,5 +1,6 @@
 //! Where partitions should be.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::{ControlState, MemberState};
@@ -7,109 +8,157 @@ use crate::{NodeId, PartitionId};
 
 /// The next step towards a good placement, or `None` when it is good: the partition and its new replicas, preferred leader first.
 ///
-/// Good means: every partition has as many replicas as the replication factor and the members allow, loads differ by at most one, and so
-/// do preferred leaderships. A replica on a member that is down stays where it is (the member usually comes back; a wiped one takes its
-/// former place when it joins); it is moved only once that member is removed. One step changes one partition, and by one replica where
-/// replicas exist already, so that data moves one at a time.
+/// The goals, in order of priority:
+/// 1. Every partition has as many replicas as the replication factor and the members allow.
+/// 2. No zone has more replicas of a partition than it must.
+/// 3. Loads differ by at most one, as far as single moves within the second goal can achieve that. So do preferred leaderships.
+///
+/// A replica on a member that is down stays where it is (the member usually comes back; a wiped one takes its former place when it joins);
+/// it is moved only once that member is removed. One step changes one partition, and by one replica where replicas exist already, so that
+/// data moves one at a time.
 #[must_use]
 pub fn plan(state: &ControlState) -> Option<(PartitionId, Vec<NodeId>)> {
-    let factor = usize::from(state.settings.replication_factor)
-        .min(state.members.len())
-        .max(1);
-    let up = || {
-        state
-            .members
-            .values()
-            .filter(|member| member.state == MemberState::Up)
-            .map(|member| member.id)
-    };
-    let load = |of: NodeId| {
-        state
-            .placement
-            .values()
-            .filter(|replicas| replicas.contains(&of))
-            .count()
-    };
-    let leads = |of: NodeId| {
-        state
-            .placement
-            .values()
-            .filter(|replicas| replicas[0] == of)
-            .count()
-    };
-    let least = |not: &[NodeId]| {
-        up().filter(|node| !not.contains(node))
-            .min_by_key(|node| (load(*node), *node))
-    };
-
-    for number in 0..state.settings.partitions {
-        let partition = PartitionId(number);
-        let Some(replicas) = state.placement.get(&partition) else {
-            return place_new(partition, up().collect(), factor, load, leads);
-        };
-        let mut kept: Vec<NodeId> = replicas
-            .iter()
-            .copied()
-            .filter(|node| state.members.contains_key(node))
-            .collect();
-        if kept.len() < factor
-            && let Some(another) = least(&kept)
-        {
-            kept.push(another);
-            return Some((partition, kept));
-        }
-        if kept.len() != replicas.len() && !kept.is_empty() {
-            return Some((partition, kept));
-        }
-    }
-    spread_replicas(state, load, up().collect()).or_else(|| spread_leaders(&state.placement, leads))
+    let planner = Planner::new(state);
+    (0..state.settings.partitions)
+        .find_map(|number| planner.complete(PartitionId(number)))
+        .or_else(|| planner.spread_zones())
+        .or_else(|| planner.spread_replicas())
+        .or_else(|| planner.spread_leaders())
 }
 
-/// A partition that has no data yet: the least loaded members, led by the one that leads least.
-fn place_new(
-    partition: PartitionId,
-    mut up: Vec<NodeId>,
+/// A partition and its new replicas.
+type Step = (PartitionId, Vec<NodeId>);
+
+/// The figures that one step is derived from.
+struct Planner<'a> {
+    state: &'a ControlState,
+    /// The number of replicas that each partition should have.
     factor: usize,
-    load: impl Fn(NodeId) -> usize,
-    leads: impl Fn(NodeId) -> usize,
-) -> Option<(PartitionId, Vec<NodeId>)> {
-    up.sort_by_key(|node| (load(*node), *node));
-    up.truncate(factor);
-    up.sort_by_key(|node| (leads(*node), *node));
-    (!up.is_empty()).then_some((partition, up))
+    /// The most replicas of one partition in one zone. Members that are down count, so that an outage does not raise it.
+    per_zone_max: usize,
+    /// The number of replicas on each member that is up.
+    loads: BTreeMap<NodeId, usize>,
+    /// The number of partitions that prefer each node as their leader.
+    leads: BTreeMap<NodeId, usize>,
 }
 
-/// Moves one replica from the most loaded member to the least loaded one that is up, if they differ by more than one.
-fn spread_replicas(
-    state: &ControlState,
-    load: impl Fn(NodeId) -> usize,
-    up: Vec<NodeId>,
-) -> Option<(PartitionId, Vec<NodeId>)> {
-    let to = up.iter().copied().min_by_key(|node| (load(*node), *node))?;
-    let from = up.iter().copied().max_by_key(|node| (load(*node), *node))?;
-    if load(from) <= load(to) + 1 {
-        return None;
+impl<'a> Planner<'a> {
+    fn new(state: &'a ControlState) -> Self {
+        let members = state.members.keys().copied().collect();
+        let factor = usize::from(state.settings.replication_factor)
+            .min(state.members.len())
+            .max(1);
+        let up = state.members.values();
+        let up = up.filter(|member| member.state == MemberState::Up);
+        let mut loads: BTreeMap<NodeId, usize> = up.map(|member| (member.id, 0)).collect();
+        let mut leads = BTreeMap::new();
+        for replicas in state.placement.values() {
+            for node in replicas {
+                loads.entry(*node).and_modify(|load| *load += 1);
+            }
+            *leads.entry(replicas[0]).or_default() += 1;
+        }
+        Self {
+            state,
+            factor,
+            per_zone_max: state.zones.per_zone_max(&members, factor),
+            loads,
+            leads,
+        }
     }
-    let (partition, replicas) = state
-        .placement
-        .iter()
-        .find(|(_, replicas)| replicas.contains(&from) && !replicas.contains(&to))?;
-    let moved = replicas
-        .iter()
-        .map(|node| if *node == from { to } else { *node })
-        .collect();
-    Some((*partition, moved))
-}
 
-/// Moves one preferred leadership within a partition's replicas, if that evens them out.
-fn spread_leaders(
-    placement: &BTreeMap<PartitionId, Vec<NodeId>>,
-    leads: impl Fn(NodeId) -> usize,
-) -> Option<(PartitionId, Vec<NodeId>)> {
-    placement.iter().find_map(|(partition, replicas)| {
-        let at = (1..replicas.len()).find(|at| leads(replicas[*at]) + 1 < leads(replicas[0]))?;
-        let mut reordered = replicas.clone();
-        reordered.swap(0, at);
-        Some((*partition, reordered))
-    })
+    /// Places a new partition, adds a missing replica, or drops those of former members.
+    fn complete(&self, partition: PartitionId) -> Option<Step> {
+        let Some(replicas) = self.state.placement.get(&partition) else {
+            return self.place_new(partition);
+        };
+        let mut kept = replicas.clone();
+        kept.retain(|node| self.state.members.contains_key(node));
+        if kept.len() < self.factor {
+            kept.extend(self.next_replica(&kept));
+        }
+        (kept != *replicas && !kept.is_empty()).then_some((partition, kept))
+    }
+
+    /// Places a partition that has no data yet. Its preferred leader is the replica that leads least.
+    fn place_new(&self, partition: PartitionId) -> Option<Step> {
+        let mut replicas = Vec::new();
+        for _ in 0..self.factor {
+            replicas.extend(self.next_replica(&replicas));
+        }
+        replicas.sort_by_key(|node| (self.leads(*node), *node));
+        (!replicas.is_empty()).then_some((partition, replicas))
+    }
+
+    /// The least loaded member in a zone with capacity left. If all of those are down, a replica in a full zone is better than none.
+    fn next_replica(&self, replicas: &[NodeId]) -> Option<NodeId> {
+        let excess = |node| {
+            let in_zone = self.state.zones.count_with(node, replicas.iter().copied());
+            (in_zone + 1).saturating_sub(self.per_zone_max)
+        };
+        let others = self.loads.iter();
+        let others = others.filter(|(node, _)| !replicas.contains(node));
+        let best = others.min_by_key(|(node, load)| (excess(**node), **load));
+        best.map(|(node, _)| *node)
+    }
+
+    /// Moves one replica out of a zone that has too many of its partition.
+    fn spread_zones(&self) -> Option<Step> {
+        self.best_move(|replicas, from, _| {
+            let in_zone = self.state.zones.count_with(from, replicas.iter().copied());
+            (in_zone > self.per_zone_max).then_some(usize::MAX)
+        })
+    }
+
+    /// Moves one replica to a member that has at least two fewer.
+    fn spread_replicas(&self) -> Option<Step> {
+        self.best_move(|_, _, load| load.checked_sub(2))
+    }
+
+    /// The move from the most loaded to the least loaded member that the zones allow. `target_load_max` gets a partition's replicas, one of
+    /// them and its load. It returns the highest load of a member that may take this replica, or `None` if the replica stays.
+    fn best_move(
+        &self,
+        target_load_max: impl Fn(&[NodeId], NodeId, usize) -> Option<usize>,
+    ) -> Option<Step> {
+        let mut targets: Vec<_> = self.loads.iter().map(|(to, load)| (*load, *to)).collect();
+        targets.sort_unstable();
+        let placement = self.state.placement.iter();
+        let sources = placement.flat_map(|(partition, replicas)| {
+            replicas
+                .iter()
+                .map(move |from| (*partition, replicas, *from))
+        });
+        let moves = sources.filter_map(|(partition, replicas, from)| {
+            let load = *self.loads.get(&from)?;
+            let load_max = target_load_max(replicas, from, load)?;
+            let staying = || replicas.iter().copied().filter(|node| *node != from);
+            let mut targets = targets.iter().take_while(|(load, _)| *load <= load_max);
+            let target = targets.find(|(_, to)| {
+                !replicas.contains(to)
+                    && self.state.zones.count_with(*to, staying()) < self.per_zone_max
+            })?;
+            Some((Reverse((load, from)), *target, partition))
+        });
+        let (Reverse((_, from)), (_, to), partition) = moves.min()?;
+        let replicas = self.state.placement[&partition].iter();
+        let moved = replicas.map(|node| if *node == from { to } else { *node });
+        Some((partition, moved.collect()))
+    }
+
+    /// Moves one preferred leadership within a partition's replicas, if that evens them out.
+    fn spread_leaders(&self) -> Option<Step> {
+        let mut placement = self.state.placement.iter();
+        placement.find_map(|(partition, replicas)| {
+            let leads = |at: usize| self.leads(replicas[at]);
+            let at = (1..replicas.len()).find(|at| leads(*at) + 1 < leads(0))?;
+            let mut reordered = replicas.clone();
+            reordered.swap(0, at);
+            Some((*partition, reordered))
+        })
+    }
+
+    fn leads(&self, node: NodeId) -> usize {
+        self.leads.get(&node).copied().unwrap_or(0)
+    }
 }

@@ -14,6 +14,7 @@ mod table {
     pub(super) const SETTINGS: u8 = b'c';
     pub(super) const MEMBER: u8 = b'm';
     pub(super) const FORMER: u8 = b'x';
+    pub(super) const ZONE: u8 = b'z';
     pub(super) const PLACEMENT: u8 = b'p';
     pub(super) const FOUNDERS: u8 = b'f';
     pub(super) const LAST_BACKUP: u8 = b'b';
@@ -51,6 +52,10 @@ pub(super) fn member_key(node: NodeId) -> Vec<u8> {
 
 pub(super) fn former_key(node: NodeId) -> Vec<u8> {
     node_key(table::FORMER, node)
+}
+
+pub(super) fn zone_key(node: NodeId) -> Vec<u8> {
+    node_key(table::ZONE, node)
 }
 
 pub(super) fn placement_key(partition: PartitionId) -> Vec<u8> {
@@ -115,6 +120,7 @@ impl ControlState {
             .into_iter()
             .chain(self.members.keys().map(|node| member_key(*node)))
             .chain(self.former.iter().map(|node| former_key(*node)))
+            .chain(self.zones.0.keys().map(|node| zone_key(*node)))
             .chain(
                 self.placement
                     .keys()
@@ -146,6 +152,7 @@ impl ControlState {
             table::TOPIC_MEMBERSHIPS => self.uses_topic_memberships.then(Vec::new),
             table::MEMBER => self.members.get(&node()?).map(to_json),
             table::FORMER => self.former.contains(&node()?).then(Vec::new),
+            table::ZONE => self.zones.0.get(&node()?).map(to_json),
             table::PLACEMENT => self.placement.get(&partition()?).map(to_json),
             table::FOUNDERS => self.founders.get(&partition()?).map(to_json),
             table::LAST_BACKUP => self.last_backup_ms.as_ref().map(to_json),
@@ -188,6 +195,10 @@ impl ControlState {
             table::FORMER => {
                 self.former
                     .insert(NodeId(read_u64(&mut key, "former member")?));
+            }
+            table::ZONE => {
+                let node = NodeId(read_u64(&mut key, "zone")?);
+                self.zones.0.insert(node, from_json(&value, "zone")?);
             }
             table::PLACEMENT => {
                 let partition = PartitionId(read_u16(&mut key, "partition")?);
