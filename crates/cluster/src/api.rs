@@ -178,6 +178,18 @@ impl Cluster {
         status
     }
 
+    /// Why this ready node does not count towards the majorities of its Raft groups yet. After the first `None`, it stays `None`.
+    #[must_use]
+    pub fn sync_objection(&self) -> Option<String> {
+        self.inner.membership.sync_objection()
+    }
+
+    /// Why stopping this node now would cost a Raft group its majority.
+    #[must_use]
+    pub fn stop_objection(&self) -> Option<String> {
+        self.inner.membership.stop_objection()
+    }
+
     /// Whether the cluster has reached `version`, so that this node may write data in that format. Costs one atomic load; once true, it
     /// stays true. See [`Version`].
     #[must_use]

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use magpie_rpc::{NodeTls, TlsError, TlsFiles};
-use magpie_state::control::Settings;
+use magpie_state::control::{Settings, Zones};
 use magpie_state::partition::PartitionLimits;
 use magpie_state::{MembershipLimits, Version};
 
@@ -25,6 +25,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The node's human-readable name.
     pub node_name: String,
+    /// The node's rack or availability zone.
+    pub zone: Option<String>,
     /// Identifies this build. The consistency check compares only replicas on the same build.
     pub build: String,
     /// `ADDR:PORT` of the gRPC listener for other nodes.
@@ -153,6 +155,7 @@ impl Default for Config {
         Self {
             data_dir: PathBuf::from("./data"),
             node_name: String::from("magpie"),
+            zone: None,
             build: String::new(),
             cluster_listen: String::from("127.0.0.1:7883"),
             cluster_advertise: String::from("127.0.0.1:7883"),
@@ -280,6 +283,12 @@ impl Config {
         }
         if self.replication_factor == 0 || self.replication_factor > 7 {
             problem("replication_factor", "must be 1 to 7");
+        }
+        if self.zone.as_deref().is_some_and(|it| !Zones::is_name(it)) {
+            problem(
+                "zone",
+                "must be at most 63 ASCII letters, digits, hyphens, underscores and dots, such as eu-west-1a",
+            );
         }
         if !self.seeds.is_empty() && self.cluster_secret.as_deref().is_none_or(str::is_empty) {
             problem(

@@ -6,7 +6,8 @@
 //! [`formation`] forms or joins a cluster, and [`announce`] registers each incarnation. [`ping`] monitors the members and learns the
 //! leaders, and [`addresses`] finds members that have moved. [`replicas`] starts and stops replicas according to the placement.
 //! [`control_leader`] and [`partition_leader`] hold the leaders' periodic tasks. [`consistency_check`] detects diverged replicas, and
-//! [`foreign_seeds`] detects seeds of another cluster.
+//! [`foreign_seeds`] detects seeds of another cluster. [`zones`] records the members' zones, and [`restart_safety`] decides whether
+//! this node may stop.
 
 mod access;
 mod addresses;
@@ -28,9 +29,11 @@ mod ping;
 mod proto;
 mod readiness;
 mod replicas;
+mod restart_safety;
 mod service;
 mod throttled_log;
 mod versions;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -127,6 +130,8 @@ struct LocalMember {
     /// Notified when another node rejects this incarnation.
     incarnation_rejected: Notify,
     is_draining: AtomicBool,
+    /// Whether this incarnation has been seen to count towards all its majorities.
+    has_synced: AtomicBool,
     load: OwnLoad,
     versions: versions::Versions,
     compared: consistency_check::Comparisons,
@@ -180,6 +185,7 @@ impl Membership {
                 is_policy_current: AtomicBool::new(false),
                 incarnation_rejected: Notify::new(),
                 is_draining: AtomicBool::new(false),
+                has_synced: AtomicBool::new(false),
                 load: OwnLoad::default(),
                 versions: versions::Versions::default(),
                 compared: consistency_check::Comparisons::default(),

@@ -28,6 +28,21 @@ pub struct Status {
     pub log: LogStatus,
     /// Seeds of this node that belong to another cluster.
     pub foreign_seeds: Vec<ForeignSeed>,
+    /// The members' zones, by name.
+    pub zones: Vec<ZoneStatus>,
+}
+
+/// A zone, and the Raft groups that would have no majority without it.
+#[derive(Debug, Clone, Serialize)]
+pub struct ZoneStatus {
+    /// The name that its nodes report.
+    pub name: String,
+    /// False before data format 4.
+    pub affects_placement: bool,
+    /// Whether its loss would stop the control group.
+    pub stops_control: bool,
+    /// The partitions that its loss would stop, in ascending order.
+    pub stops_partitions: Vec<u16>,
 }
 
 /// A seed that answers with another cluster id than this node's.
@@ -116,6 +131,8 @@ pub struct MemberStatus {
     pub mqtt_addr: String,
     /// `HOST:PORT` of the HTTP API.
     pub http_addr: String,
+    /// The zone that it last reported.
+    pub zone: Option<String>,
     /// Whether it votes in the control group.
     pub voter: bool,
     /// Whether it is the reporting node.

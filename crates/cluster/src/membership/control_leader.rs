@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use magpie_raft::{Members, RaftGroup};
-use magpie_state::control::{ControlCommand, ControlState, Member, MemberState, plan};
+use magpie_state::control::{ControlCommand, ControlState, Member, MemberState, Zones, plan};
 use magpie_state::{NodeId, NodeLife, PartitionId};
 use tokio::time::Instant;
 
@@ -72,8 +72,10 @@ impl Membership {
             return;
         }
         self.declare_down(detector).await;
-        self.keep_voters(control).await;
-        self.place_partitions().await;
+        if self.record_zones().await {
+            self.keep_voters(control).await;
+            self.place_partitions().await;
+        }
         self.lead_versions(repeated).await;
     }
 
@@ -112,7 +114,11 @@ impl Membership {
         let now = control.members();
         let metrics = control.metrics();
         let caught_up = |node| node == self.node() || metrics.has_caught_up(node);
-        let Some((voters, learners)) = next_members(&members, &now, self.node(), caught_up) else {
+        let spread = self.state(|state| {
+            Spread::new(&members, state.zones(), state.settings().replication_factor)
+        });
+        let next = next_members(&members, &spread, &now, self.node(), caught_up);
+        let Some((voters, learners)) = next else {
             return;
         };
         tracing::info!(
@@ -195,12 +201,61 @@ impl Membership {
     }
 }
 
+/// How the control group's voters are spread over zones.
+struct Spread {
+    zones: Zones,
+    /// The wanted number of voters.
+    voters: usize,
+    per_zone_max: usize,
+}
+
+impl Spread {
+    fn new(members: &[Member], zones: &Zones, replication_factor: u8) -> Self {
+        let ids = members.iter().map(|member| member.id).collect();
+        let minority = |voters: usize| voters.saturating_sub(1) / 2;
+        let survives = |voters| zones.per_zone_max(&ids, voters) <= minority(voters);
+        let usual = voter_count(members.len());
+        // With zones of 3, 1 and 1 nodes, three voters survive the loss of any zone, and five do not. Five stay if partitions tolerate two
+        // failed nodes.
+        let is_fewer_better =
+            usual > 3 && replication_factor < 5 && !survives(usual) && survives(3);
+        let voters = if is_fewer_better { 3 } else { usual };
+        Self {
+            zones: zones.clone(),
+            voters,
+            per_zone_max: zones.per_zone_max(&ids, voters).max(minority(voters)),
+        }
+    }
+
+    /// The first `count` candidates, skipping those in a full zone while others are left. A voter that is down thus keeps its zone's place,
+    /// unless that would leave no majority up.
+    fn choose(&self, candidates: &[&Member], count: usize) -> BTreeSet<NodeId> {
+        let (mut chosen, mut skipped) = (Vec::<&Member>::new(), Vec::new());
+        for member in candidates {
+            let earlier = chosen.iter().map(|member| member.id);
+            match self.zones.count_with(member.id, earlier) < self.per_zone_max {
+                true => chosen.push(member),
+                false => skipped.push(*member),
+            }
+        }
+        chosen.append(&mut skipped);
+        let up = chosen.iter().take(count);
+        let up = up.filter(|member| member.state == MemberState::Up);
+        let order = match up.count() * 2 > count {
+            true => chosen.as_slice(),
+            false => candidates,
+        };
+        order.iter().take(count).map(|member| member.id).collect()
+    }
+}
+
 /// The next voters and learners of the control group, or `None` if no change is due.
 ///
 /// Every member joins the group as a learner, and may vote once it has caught up. Voters are chosen in this order: the leader, members that
 /// are up before those that are down, and current voters before new ones.
 fn next_members(
     members: &[Member],
+    spread: &Spread,
     now: &Members,
     leader: NodeId,
     caught_up: impl Fn(NodeId) -> bool,
@@ -222,7 +277,7 @@ fn next_members(
         let is_new = !now.voters.contains(&member.id);
         (member.id != leader, is_down, is_new, member.id)
     });
-    let wanted = voter_count(members.len());
+    let wanted = spread.voters;
     let is_catching_up = |member: &Member| {
         member.state == MemberState::Up && !now.voters.contains(&member.id) && !caught_up(member.id)
     };
@@ -234,11 +289,7 @@ fn next_members(
         few if few < wanted => voter_count(few).max(1),
         _ => wanted,
     };
-    let voters: BTreeSet<NodeId> = candidates
-        .iter()
-        .take(count)
-        .map(|member| member.id)
-        .collect();
+    let voters = spread.choose(&candidates, count);
     if candidates.len() < wanted && voters.len() <= now.voters.intersection(&ids).count() {
         // The change gains no voter, so it is only needed to drop a removed member or to leave a joint configuration.
         if now.voters.is_subset(&ids) && in_group.is_subset(&ids) && !now.is_joint {

@@ -41,6 +41,7 @@ impl Membership {
             .into_iter()
             .filter_map(|(node, supported_versions)| Some((node, supported_versions?)))
             .collect();
+        let zones = self.reported_zones();
         let (members, routes) = self.state(|state| {
             let members = state.members().values().map(|member| MemberStatus {
                 version: member_versions.get(&member.id).map(|it| it.release.clone()),
@@ -63,6 +64,7 @@ impl Membership {
                 cluster_addr: member.cluster_addr.clone(),
                 mqtt_addr: member.mqtt_addr.clone(),
                 http_addr: member.http_addr.clone(),
+                zone: zones.of(member.id).map(str::to_owned),
                 voter: voters.contains(&member.id),
                 this: member.id == self.node(),
             });
@@ -88,6 +90,7 @@ impl Membership {
             groups: control.into_iter().chain(partitions).collect(),
             routes,
             foreign_seeds: self.foreign_seeds(),
+            zones: self.zone_status(&zones),
             log: LogStatus::of(&self.inner.log),
         }
     }

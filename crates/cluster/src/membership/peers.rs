@@ -51,6 +51,8 @@ pub(super) struct Answer {
     pub(super) digests: HashMap<GroupId, (u64, u64)>,
     /// Its build; empty if it does not report one.
     pub(super) build: String,
+    /// Its configured zone.
+    pub(super) zone: Option<String>,
     /// The previous incarnation, and the time of its last reply. Set by [`Peers::answered`].
     pub(super) former: Option<(NodeLife, Instant)>,
 }
@@ -63,6 +65,8 @@ pub(super) struct Report {
     /// When the ping was sent.
     pub(super) asked: Instant,
     pub(super) members: Members,
+    /// The members that have not caught up with the leader's log.
+    pub(super) lagging: BTreeSet<NodeId>,
 }
 
 impl Peers {
@@ -189,6 +193,14 @@ impl Peers {
         (answer.life == life && answer.asked.elapsed() <= age).then_some(answer.load)
     }
 
+    /// The zone that `node` last reported, or `assumed` if it has never answered.
+    pub(super) fn zone_of(&self, node: NodeId, assumed: Option<&str>) -> Option<String> {
+        let known = self.known.lock();
+        let answer = known.answers.get(&node);
+        let zone = answer.map_or(assumed, |answer| answer.zone.as_deref());
+        zone.map(str::to_owned)
+    }
+
     /// The data formats that `node` last reported.
     pub(super) fn supported_versions(&self, node: NodeId) -> Option<SupportedVersions> {
         self.supported_versions_within(node, Duration::MAX)
@@ -288,6 +300,7 @@ mod tests {
             supported_versions: SupportedVersions::default(),
             digests: HashMap::new(),
             build: String::new(),
+            zone: None,
             former: None,
         };
         let start = Instant::now();

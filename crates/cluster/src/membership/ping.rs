@@ -5,6 +5,7 @@ use std::time::Duration;
 use magpie_failpoint::wall_ms;
 use magpie_raft::{GroupId, Members, RaftGroup};
 use magpie_rpc::{Purpose, Secret};
+use magpie_state::control::Zones;
 use magpie_state::{Incarnation, NodeId, NodeLife};
 use tokio::time::Instant;
 use tonic::Code;
@@ -89,18 +90,7 @@ impl Membership {
 
     fn learn(&self, node: NodeId, asked: Instant, reply: &proto::PingReply) -> Answer {
         for led in &reply.led {
-            let group = GroupId(led.group);
-            let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
-            let members = Members {
-                voters: nodes(&led.voters),
-                learners: nodes(&led.learners),
-                is_joint: led.is_joint,
-                index: 0,
-            };
-            let proven = asked
-                .checked_sub(Duration::from_millis(led.since_quorum_ms))
-                .unwrap_or(asked);
-            self.led(group, node, led.term, proven, asked, members);
+            self.led(node, asked, led);
         }
         let here_ms = wall_ms() as i64 - (asked.elapsed().as_millis() / 2) as i64;
         Answer {
@@ -123,6 +113,7 @@ impl Membership {
             ),
             digests: reply.digests.iter().map(read_digest).collect(),
             build: reply.build.clone(),
+            zone: Zones::is_name(&reply.zone).then(|| reply.zone.clone()),
             former: None,
         }
     }
@@ -131,34 +122,29 @@ impl Membership {
     fn confirm_own(&self) {
         let now = Instant::now();
         for led in self.led_here() {
-            let since = Duration::from_millis(led.proto.since_quorum_ms);
-            let proven = now.checked_sub(since).unwrap_or(now);
-            self.led(
-                led.group,
-                self.node(),
-                led.proto.term,
-                proven,
-                now,
-                led.members,
-            );
+            self.led(self.node(), now, &led);
         }
     }
 
-    fn led(
-        &self,
-        group: GroupId,
-        leader: NodeId,
-        term: u64,
-        proven: Instant,
-        asked: Instant,
-        members: Members,
-    ) {
+    /// Records a leader's report of one group.
+    fn led(&self, leader: NodeId, asked: Instant, led: &proto::Led) {
+        let (group, term) = (GroupId(led.group), led.term);
+        let proven = asked
+            .checked_sub(Duration::from_millis(led.since_quorum_ms))
+            .unwrap_or(asked);
         self.inner.leaders.confirm(group, leader, term, proven);
+        let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
         let report = Report {
             leader,
             term,
             asked,
-            members,
+            members: Members {
+                voters: nodes(&led.voters),
+                learners: nodes(&led.learners),
+                is_joint: led.is_joint,
+                index: 0,
+            },
+            lagging: nodes(&led.lagging),
         };
         self.inner.peers.report(group, report);
     }
@@ -183,7 +169,7 @@ impl Membership {
             counter: life.counter,
             nonce: life.nonce,
             wall_ms: wall_ms(),
-            led: self.led_here().into_iter().map(|led| led.proto).collect(),
+            led: self.led_here(),
             hosted: control.into_iter().chain(partitions).collect(),
             is_draining: self.is_draining(),
             load: Some(self.own_load().into()),
@@ -192,11 +178,12 @@ impl Membership {
             release: supported_versions.release,
             digests: digests.collect(),
             build: self.inner.config.build.clone(),
+            zone: self.inner.config.zone.clone().unwrap_or_default(),
         }
     }
 
     /// Groups that this node leads with a live quorum.
-    fn led_here(&self) -> Vec<LedHere> {
+    fn led_here(&self) -> Vec<proto::Led> {
         let groups = &self.inner.groups;
         let within = self.inner.config.quorum_lost_after;
         let control = groups
@@ -212,18 +199,11 @@ impl Membership {
     }
 }
 
-/// A group that this node leads.
-struct LedHere {
-    group: GroupId,
-    members: Members,
-    proto: proto::Led,
-}
-
 fn led_here<M: magpie_state::StateMachine>(
     group: &RaftGroup<M>,
     this: NodeId,
     within: Duration,
-) -> Option<LedHere> {
+) -> Option<proto::Led> {
     if !group.is_leader() {
         return None;
     }
@@ -236,17 +216,16 @@ fn led_here<M: magpie_state::StateMachine>(
         metrics.since_quorum.filter(|since| *since <= within)?
     };
     let ids = |nodes: &std::collections::BTreeSet<NodeId>| nodes.iter().map(|id| id.0).collect();
-    Some(LedHere {
-        group: group.group(),
-        proto: proto::Led {
-            group: group.group().0,
-            term: metrics.term,
-            since_quorum_ms: since_quorum.as_millis() as u64 + 1,
-            voters: ids(&members.voters),
-            learners: ids(&members.learners),
-            is_joint: members.is_joint,
-        },
-        members,
+    let lagging = members.all();
+    let lagging = lagging.filter(|node| *node != this && !metrics.has_caught_up(*node));
+    Some(proto::Led {
+        group: group.group().0,
+        term: metrics.term,
+        since_quorum_ms: since_quorum.as_millis() as u64 + 1,
+        voters: ids(&members.voters),
+        learners: ids(&members.learners),
+        is_joint: members.is_joint,
+        lagging: lagging.map(|node| node.0).collect(),
     })
 }
 

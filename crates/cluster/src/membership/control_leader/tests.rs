@@ -22,7 +22,13 @@ fn ids(ids: &[u64]) -> BTreeSet<NodeId> {
 }
 
 /// `up` and `down` members, `voters` and `learners` now, those that have caught up: the next voters and learners.
-fn check(
+fn check(members: [&[u64]; 2], now: [&[u64]; 2], caught_up: &[u64], expected: Option<[&[u64]; 2]>) {
+    check_in("", members, now, caught_up, expected);
+}
+
+/// The same with a zone for each node from 1 on, as a letter.
+fn check_in(
+    zones: &str,
     [up, down]: [&[u64]; 2],
     [voters, learners]: [&[u64]; 2],
     caught_up: &[u64],
@@ -35,7 +41,10 @@ fn check(
         index: 1,
     };
     let caught_up = ids(caught_up);
-    let next = next_members(&members(up, down), &now, NodeId(1), |node| {
+    let zones = (1..).map(NodeId).zip(zones.chars().map(String::from));
+    let members = members(up, down);
+    let spread = Spread::new(&members, &zones.collect(), 3);
+    let next = next_members(&members, &spread, &now, NodeId(1), |node| {
         caught_up.contains(&node)
     });
     assert_eq!(
@@ -105,5 +114,48 @@ fn a_voter_that_is_down_gives_way_to_a_learner() {
         [&[1, 2, 3], &[4]],
         &[1, 2, 4],
         Some([&[1, 2, 4], &[3]]),
+    );
+}
+
+#[test]
+fn voters_spread_over_zones() {
+    let (four, six) = (&[1, 2, 3, 4], &[1, 2, 3, 4, 5, 6]);
+    let spread: [&[u64]; 2] = [&[1, 3, 4], &[2]];
+    check_in("aabc", [four, &[]], [&[1, 2, 3], &[4]], four, Some(spread));
+    check_in("aabc", [four, &[]], spread, four, None);
+    check_in("aabc", [four, &[]], [&[1, 2, 3], &[4]], &[1, 2, 3], None);
+    let first_five: [&[u64]; 2] = [&[1, 2, 3, 4, 5], &[6]];
+    check_in("aabbcc", [six, &[]], first_five, six, None);
+    let spread: [&[u64]; 2] = [&[1, 2, 4, 5, 6], &[3]];
+    check_in("aaabbc", [six, &[]], first_five, six, Some(spread));
+}
+
+#[test]
+fn three_voters_replace_five_that_would_depend_on_one_zone() {
+    let five = &[1, 2, 3, 4, 5];
+    let three: [&[u64]; 2] = [&[1, 4, 5], &[2, 3]];
+    check_in("aaabc", [five, &[]], [five, &[]], five, Some(three));
+    check_in("aaabc", [five, &[]], three, five, None);
+    // Fewer voters do not help with two zones.
+    check_in("aaabb", [five, &[]], [five, &[]], five, None);
+}
+
+#[test]
+fn a_voter_that_is_down_gives_way_only_where_the_spread_stays() {
+    let now: [&[u64]; 2] = [&[1, 2, 3], &[4]];
+    let up = &[1, 2, 4];
+    check_in("abca", [up, &[3]], now, up, None);
+    check_in("abcc", [up, &[3]], now, up, Some([up, &[3]]));
+}
+
+#[test]
+fn the_spread_never_leaves_a_majority_of_the_voters_down() {
+    let (up, down) = (&[1, 2, 3], &[4, 5]);
+    check_in(
+        "aaabc",
+        [up, down],
+        [&[1, 2, 3, 4, 5], &[]],
+        up,
+        Some([up, down]),
     );
 }

@@ -86,6 +86,7 @@ pub(super) struct Nodes {
     pub(super) upgrade_after: Duration,
     pub(super) down_after: Duration,
     pub(super) replication_factor: u8,
+    pub(super) zone: Option<&'static str>,
 }
 
 pub(super) const PARTITIONS: u16 = 4;
@@ -102,6 +103,7 @@ impl Nodes {
             upgrade_after: Config::default().upgrade_after,
             down_after: Duration::from_secs(6),
             replication_factor: 3,
+            zone: None,
         }
     }
 
@@ -145,6 +147,7 @@ impl Nodes {
         let seeds = self.seeds.clone();
         Config {
             node_name: format!("node-{number}"),
+            zone: self.zone.map(String::from),
             cluster_advertise: self.address(number),
             seeds: seeds.into_iter().map(|seed| self.address(seed)).collect(),
             cluster_secret: Some(String::from("secret")),

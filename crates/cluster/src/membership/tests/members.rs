@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use magpie_state::control::MemberState;
-use magpie_state::{NodeId, PartitionId};
+use magpie_state::{NodeId, PartitionId, Version};
 
 use super::harness::{Nodes, PARTITIONS, are, eventually};
 use crate::Error;
@@ -58,6 +58,50 @@ fn a_fourth_node_joins_and_gets_replicas() {
     nodes.kill(4);
     nodes.start(4);
     nodes.all_ready();
+}
+
+#[test]
+fn zones_move_replicas_only_after_the_upgrade_to_format_4() {
+    let mut nodes = Nodes::new(&[1, 2, 3, 4]);
+    nodes.newest = Version::THIRD;
+    for (number, zone) in [(1, "a"), (2, "a"), (3, "b"), (4, "c")] {
+        nodes.zone = Some(zone);
+        nodes.start(number);
+        nodes.newest = Version::NEWEST;
+    }
+    nodes.all_ready();
+    let loads = |nodes: &Nodes| [1, 2, 3, 4].map(|it| nodes.node(it).groups.partitions().len());
+    let zone_a = |nodes: &Nodes| nodes.node(3).membership.status().zones.remove(0);
+    let reach = |nodes: &Nodes, expected: [usize; 4], stopped: usize| {
+        eventually(
+            || (loads(nodes), zone_a(nodes)),
+            || {
+                let is_reported = zone_a(nodes).stops_partitions.len() == stopped;
+                (is_settled(nodes) && loads(nodes) == expected && is_reported).then_some(())
+            },
+        );
+    };
+    reach(&nodes, [3, 3, 3, 3], 2);
+    assert!(!zone_a(&nodes).affects_placement);
+    assert!(nodes.node(3).state(|state| state.zones().is_empty()));
+
+    nodes.kill(1);
+    nodes.zone = Some("a");
+    nodes.start(1);
+    nodes.all_ready();
+    let asked = nodes.node(3);
+    eventually(
+        || asked.membership.upgrade_status(),
+        || {
+            let _ = asked.block_on(asked.membership.upgrade());
+            asked.membership.allows(Version::FOURTH).then_some(())
+        },
+    );
+    reach(&nodes, [2, 2, 4, 4], 0);
+    eventually(
+        || zone_a(&nodes),
+        || (!zone_a(&nodes).stops_control).then_some(()),
+    );
 }
 
 #[test]
