@@ -1,9 +1,9 @@
-//! `/livez`, `/readyz` and `/metrics`: for load balancers, container runtimes and scripts.
+//! The health checks and `/metrics`: for load balancers, container runtimes and scripts.
 
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, StatusCode};
-use magpie_cluster::Readiness;
+use magpie_cluster::{Cluster, Readiness};
 
 use crate::state::SharedState;
 
@@ -15,8 +15,30 @@ pub(crate) async fn livez() -> &'static str {
 /// 200 while the node accepts clients, else 503 with the reason in one line.
 pub(crate) async fn readyz(State(state): State<SharedState>) -> (StatusCode, String) {
     match state.readiness() {
-        Readiness::Ready => (StatusCode::OK, "ready\n".to_owned()),
-        Readiness::NotReady(why) => (
+        Readiness::Ready => verdict("ready", None),
+        Readiness::NotReady(why) => verdict("ready", Some(why)),
+    }
+}
+
+/// As [`readyz`], but after a start only once the node counts towards the majorities of its Raft groups.
+pub(crate) async fn syncedz(State(state): State<SharedState>) -> (StatusCode, String) {
+    let objection = match state.readiness() {
+        Readiness::Ready => state.cluster().ok().and_then(Cluster::sync_objection),
+        Readiness::NotReady(why) => Some(why),
+    };
+    verdict("synced", objection)
+}
+
+/// 200 unless stopping the node now would cost a Raft group its majority.
+pub(crate) async fn stoppablez(State(state): State<SharedState>) -> (StatusCode, String) {
+    let objection = state.cluster().ok().and_then(Cluster::stop_objection);
+    verdict("stoppable", objection)
+}
+
+fn verdict(passed: &str, objection: Option<String>) -> (StatusCode, String) {
+    match objection {
+        None => (StatusCode::OK, format!("{passed}\n")),
+        Some(why) => (
             StatusCode::SERVICE_UNAVAILABLE,
             format!("{}\n", why.replace('\n', " ")),
         ),

@@ -179,6 +179,8 @@ fn router(state: SharedState, config: &Config, address: SocketAddr) -> Router {
     let open = Router::new()
         .route("/livez", get(health::livez))
         .route("/readyz", get(health::readyz))
+        .route("/syncedz", get(health::syncedz))
+        .route("/stoppablez", get(health::stoppablez))
         .route("/metrics", get(health::metrics))
         // The same for everybody, and without a word about this cluster: the page has to be there before it can ask for the token.
         .route("/dashboard/{file}", get(dashboard::file));

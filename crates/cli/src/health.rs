@@ -21,6 +21,12 @@ pub(crate) struct HealthArgs {
     /// Check liveness instead of readiness; use this to decide on restarts. A node that has no quorum or is draining is alive but not ready
     #[arg(long)]
     live: bool,
+    /// Check that the node is ready and has caught up since its start; wait for this before you restart the next node
+    #[arg(long, conflicts_with = "live")]
+    synced: bool,
+    /// Check that stopping the node now would cost no Raft group its majority
+    #[arg(long, conflicts_with_all = ["live", "synced"])]
+    stoppable: bool,
 }
 
 impl HealthArgs {
@@ -29,9 +35,11 @@ impl HealthArgs {
             Some(http) => http,
             None => ConfigArgs::from_environment().layers().http_listen(),
         };
-        let (path, good, bad) = match self.live {
-            true => ("/livez", "alive", "not alive"),
-            false => ("/readyz", "ready", "not ready"),
+        let (path, good, bad) = match (self.live, self.synced, self.stoppable) {
+            (true, _, _) => ("/livez", "alive", "not alive"),
+            (_, true, _) => ("/syncedz", "synced", "not synced"),
+            (_, _, true) => ("/stoppablez", "stoppable", "not stoppable"),
+            _ => ("/readyz", "ready", "not ready"),
         };
         let node = NodeHttp::open(&http, self.cafile.as_deref(), None, Duration::from_secs(3))?;
         let (is_good, why) = node.health(path)?;

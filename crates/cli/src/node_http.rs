@@ -140,7 +140,7 @@ impl NodeHttp {
         Self::with_tls(address, self.tls.clone(), self.token.clone(), self.timeout)
     }
 
-    /// Whether a health check, `/readyz` or `/livez`, answers 200, and what it says.
+    /// Whether a health check, such as `/readyz`, answers 200, and what it says.
     ///
     /// # Errors
     /// If nothing answers.

@@ -16,7 +16,7 @@ curl -H "Authorization: Bearer $MAGPIE_API_TOKEN" 'http://127.0.0.1:9883/api/v1/
 ```
 
 - **Authentication.** Send an [API key or the API token](../guides/api-keys.md) as a bearer token, or as the password of basic authentication. A key must
-  have one of the route's scopes; the token is `admin`. `/livez`, `/readyz` and [`/metrics`](metrics.md) are outside `/api/v1` and need neither.
+  have one of the route's scopes; the token is `admin`. The [health checks](../guides/load-balancer.md#health-checks) and [`/metrics`](metrics.md) are outside `/api/v1` and need neither.
 - **Requests.** Bodies are JSON, with `Content-Type: application/json`. Percent-encode path parameters (`chat%2F42`). Unknown parameters and fields are rejected.
 - **Paging.** A list returns at most `limit` entries. Pass its `next` as `after` to get the next page; `next` is null on the last one.
 - **Partial results.** `missing` lists the nodes that did not respond. Their part is not in the response.

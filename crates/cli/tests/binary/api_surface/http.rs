@@ -32,7 +32,14 @@ fn the_http_api_stays() {
         }
     }
     // Those beside the API. A node that has just started may not be ready.
-    for path in ["/", "/livez", "/readyz", "/metrics"] {
+    for path in [
+        "/",
+        "/livez",
+        "/readyz",
+        "/syncedz",
+        "/stoppablez",
+        "/metrics",
+    ] {
         if matches!(ask(path), Ok(_) | Err(ureq::Error::StatusCode(503))) {
             found.insert(format!("get {path} outside of the API"));
         }
