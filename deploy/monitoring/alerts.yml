@@ -55,6 +55,12 @@ groups:
           summary: "Partition {{ $labels.partition }} dropped queued messages. Raise cluster.message_hold_bytes"
 
       # Investigate within a day.
+      - alert: MagpieZoneCritical
+        expr: max by (job, zone) (magpie_zone_dependent_groups) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Raft groups that the loss of zone {{ $labels.zone }} would stop: {{ $value }}. Run magpie ctl alarms for the remedy"
       - alert: MagpieSlowDisk
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(magpie_log_fsync_seconds_bucket[5m]))) > 0.1
         for: 10m

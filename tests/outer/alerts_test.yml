@@ -190,3 +190,17 @@ tests:
         exp_alerts:
           - exp_labels: {job: magpie, instance: b, severity: warning}
             exp_annotations: {summary: "Members of shared subscriptions on b acknowledge nothing: 1. Run magpie ctl alarms to list them"}
+
+  - name: groups depend on zone a, and on zone b only while replicas move
+    interval: 1m
+    input_series:
+      - {series: 'magpie_zone_dependent_groups{job="magpie",instance="a",zone="a"}', values: '3x30'}
+      - {series: 'magpie_zone_dependent_groups{job="magpie",instance="b",zone="a"}', values: '3x30'}
+      - {series: 'magpie_zone_dependent_groups{job="magpie",instance="a",zone="b"}', values: '0x10 2x10 0x10'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MagpieZoneCritical
+        exp_alerts:
+          - exp_labels: {severity: warning, job: magpie, zone: a}
+            exp_annotations:
+              summary: "Raft groups that the loss of zone a would stop: 3. Run magpie ctl alarms for the remedy"

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 mod counters;
+mod zones;
 
 pub(crate) use counters::Counts;
 use counters::{CERTIFICATE, CLUSTER_CERTIFICATE, RISING};
@@ -224,12 +225,13 @@ fn of_cluster(status: &Status) -> Vec<Alarm> {
             partition => format!("Partition {partition} has no leader, and accepts no QoS 1 or 2 messages: start the nodes that are down"),
         },
     }));
+    alarms.extend(zones::of_zones(status));
     alarms
 }
 
 #[cfg(test)]
 mod tests {
-    use magpie_cluster::{LogStatus, MemberStatus, PartitionContents};
+    use magpie_cluster::{LogStatus, MemberStatus, PartitionContents, ZoneStatus};
 
     use super::*;
 
@@ -244,6 +246,7 @@ mod tests {
             cluster_addr: String::new(),
             mqtt_addr: String::new(),
             http_addr: String::new(),
+            zone: None,
             voter: true,
             this: name == "node1",
             version: None,
@@ -272,6 +275,7 @@ mod tests {
             groups: vec![group("control"), group("3")],
             routes: 0,
             foreign_seeds: Vec::new(),
+            zones: Vec::new(),
             log: LogStatus {
                 space: "ok".into(),
                 ..LogStatus::default()
@@ -352,6 +356,32 @@ mod tests {
         });
         let expected = [(Severity::Critical, "node1", "stray:7883")];
         check(&status, &Watched::default(), "", &expected);
+    }
+
+    #[test]
+    fn a_zone_that_groups_depend_on_is_an_alarm() {
+        let mut status = status();
+        status.members[0].zone = Some("a".into());
+        status.zones.push(ZoneStatus {
+            name: "a".into(),
+            affects_placement: true,
+            stops_control: false,
+            stops_partitions: Vec::new(),
+        });
+        let expect = |status: &Status, node, text| {
+            let expected = [(Severity::Warning, node, text)];
+            check(status, &Watched::default(), "", &expected);
+        };
+        expect(&status, "node2", "has no zone");
+        status.members[1].zone = Some("a".into());
+        check(&status, &Watched::default(), "", &[]);
+        status.zones[0].stops_partitions = vec![2, 5];
+        expect(&status, "", "zone a would stop partitions 2, 5: unless");
+        status.zones[0].stops_partitions = (0..8).collect();
+        status.zones[0].stops_control = true;
+        expect(&status, "", "stop the control group and 8 partitions");
+        status.zones[0].affects_placement = false;
+        expect(&status, "", "run magpie ctl upgrade");
     }
 
     #[test]

@@ -68,6 +68,8 @@ pub struct Node {
     pub mqtt_addr: String,
     /// `HOST:PORT` of this API.
     pub http_addr: String,
+    /// Its rack or availability zone; null if it has none.
+    pub zone: Option<String>,
     /// Whether it is a voter of the control group.
     pub voter: bool,
     /// Whether it is the responding node.
@@ -129,6 +131,7 @@ pub(super) fn with_loads(cluster: &Cluster, members: Vec<MemberStatus>) -> Vec<N
         cluster_addr: member.cluster_addr,
         mqtt_addr: member.mqtt_addr,
         http_addr: member.http_addr,
+        zone: member.zone,
         voter: member.voter,
         this: member.this,
         version: member.version,

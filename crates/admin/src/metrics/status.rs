@@ -94,6 +94,10 @@ fn report(status: &Status) {
     gauge!("magpie_members_reachable").set(reachable as f64);
     gauge!("magpie_members_unreachable").set((status.members.len() - reachable) as f64);
     gauge!("magpie_foreign_seeds").set(status.foreign_seeds.len() as f64);
+    for zone in &status.zones {
+        let groups = zone.stops_partitions.len() + usize::from(zone.stops_control);
+        gauge!("magpie_zone_dependent_groups", "zone" => zone.name.clone()).set(groups as f64);
+    }
     gauge!("magpie_routes").set(status.routes as f64);
     report_log(&status.log);
     for group in &status.groups {
@@ -270,6 +274,10 @@ fn describe_cluster() {
     describe_gauge!(
         "magpie_foreign_seeds",
         "Seeds of this node that belong to another cluster."
+    );
+    describe_gauge!(
+        "magpie_zone_dependent_groups",
+        "Raft groups that the loss of this zone would leave without a majority."
     );
     describe_gauge!(
         "magpie_api_keys",

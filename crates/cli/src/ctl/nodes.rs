@@ -32,7 +32,7 @@ pub(super) fn nodes(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         return Ok(());
     }
     let mut table = Table::new(&[
-        "NAME", "STATE", "VOTER", "MQTT", "HTTP", "CLUSTER", "ID", "VERSION",
+        "NAME", "STATE", "VOTER", "MQTT", "HTTP", "CLUSTER", "ID", "VERSION", "ZONE",
     ]);
     for member in members(node)? {
         let name = if member.this {
@@ -50,6 +50,7 @@ pub(super) fn nodes(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
             &member.cluster_addr,
             &member.id,
             &member.version.as_deref().unwrap_or("-"),
+            &member.zone.as_deref().unwrap_or("-"),
         ]);
     }
     print!("{table}");

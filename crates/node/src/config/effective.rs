@@ -52,6 +52,7 @@ const PUBLIC_KEYS: &[&str] = &[
     "session.server_reference",
     "websocket.origins",
     "websocket.path",
+    "zone",
 ];
 
 /// Settings with a URL. Its user name, password, path and query can all be credentials.

@@ -147,6 +147,7 @@ impl NodeConfig {
         let mut cluster = magpie_cluster::Config {
             data_dir: settings.data_dir.clone(),
             node_name: settings.node_name.clone(),
+            zone: settings.zone.clone().filter(|zone| !zone.is_empty()),
             cluster_listen: settings.cluster_listen.to_string(),
             http_addr: announced(settings.http_listen),
             mqtt_addr: settings

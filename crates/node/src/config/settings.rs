@@ -16,6 +16,9 @@ pub(crate) struct Settings {
     pub(crate) data_dir: PathBuf,
     /// Name of the node in logs and lists. The node's identity is a random id in the data directory, not this name.
     pub(crate) node_name: String,
+    /// Rack or availability zone of the node. Replicas are spread over zones, so that a cluster in three or more survives the loss of one. An empty
+    /// value means no zone.
+    pub(crate) zone: Option<String>,
     #[serde(flatten)]
     pub(crate) listener: magpie_broker::ListenerConfig,
     /// Address and port for connections from other nodes.
@@ -101,6 +104,7 @@ impl Default for Settings {
         Self {
             data_dir: PathBuf::from("./data"),
             node_name: host_name(),
+            zone: None,
             listener: magpie_broker::ListenerConfig::default(),
             cluster_listen: SocketAddr::from(([127, 0, 0, 1], 7883)),
             cluster_advertise: None,
