@@ -3,7 +3,7 @@
 #   docker-compose up        or: docker compose up
 # MQTT clients connect to port 1883 of this host, browsers to ws://HOST:8083/mqtt. The dashboard is at http://127.0.0.1:9883/.
 # docs/guides/backup.md has a crontab line for daily backups.
-# Anonymous access is enabled. For authentication and TLS, see secure.yml.
+# Anonymous access is enabled. For authentication and TLS, see secure.yml. For the ulimits that many clients need, see limits.yml.
 
 x-node: &node
   image: magpiemq:local
@@ -15,6 +15,9 @@ x-node: &node
       PROFILE: ${PROFILE:-dist}
       MAGPIE_COMMIT: ${MAGPIE_COMMIT:-}
   restart: unless-stopped
+  # Prevents a restart loop after the exit codes 71 and 72.
+  entrypoint: [compose-entrypoint]
+  command: [start]
   # On shutdown, a node first transfers its leaderships and drains its clients.
   stop_grace_period: 30s
 
@@ -40,6 +43,11 @@ services:
       MAGPIE_NODE_NAME: node1
       MAGPIE_CLUSTER_ADVERTISE: node1:7883
     volumes: ["node1-data:/var/lib/magpie"]
+    networks:
+      default: {aliases: [node1-1]}
+      link2: {aliases: [node1-2]}
+      link3: {aliases: [node1-3]}
+      link4: {aliases: [node1-4]}
 
   node2:
     <<: *node
@@ -49,6 +57,11 @@ services:
       MAGPIE_NODE_NAME: node2
       MAGPIE_CLUSTER_ADVERTISE: node2:7883
     volumes: ["node2-data:/var/lib/magpie"]
+    networks:
+      default: {aliases: [node2-1]}
+      link2: {aliases: [node2-2]}
+      link3: {aliases: [node2-3]}
+      link4: {aliases: [node2-4]}
 
   node3:
     <<: *node
@@ -58,6 +71,11 @@ services:
       MAGPIE_NODE_NAME: node3
       MAGPIE_CLUSTER_ADVERTISE: node3:7883
     volumes: ["node3-data:/var/lib/magpie"]
+    networks:
+      default: {aliases: [node3-1]}
+      link2: {aliases: [node3-2]}
+      link3: {aliases: [node3-3]}
+      link4: {aliases: [node3-4]}
 
   balancer:
     image: magpiemq-haproxy:local
@@ -65,6 +83,10 @@ services:
       context: ../docker
       dockerfile: haproxy.Dockerfile
     restart: unless-stopped
+    networks: [default, link2, link3, link4]
+    sysctls:
+      # 64,000 source ports instead of 28,000.
+      net.ipv4.ip_local_port_range: 1024 65535
     environment:
       MQTT_INSIDE: "1883"
       WEBSOCKET_INSIDE: "8083"
@@ -73,6 +95,12 @@ services:
       - "${MQTT_PORT:-1883}:1883"
       - "${WS_PORT:-8083}:8083"
       - "127.0.0.1:${HTTP_PORT:-9883}:9883"
+
+# Each client takes one source port between the load balancer and its node. Every network adds a source address with its own ports.
+networks:
+  link2: {internal: true}
+  link3: {internal: true}
+  link4: {internal: true}
 
 volumes:
   node1-data:

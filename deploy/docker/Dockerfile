@@ -26,6 +26,7 @@ RUN apt-get update \
 RUN useradd --system --uid 10001 --user-group --no-create-home --home-dir /var/lib/magpie magpie \
     && install -d -o magpie -g magpie -m 0700 /var/lib/magpie
 COPY --from=build /magpie /usr/local/bin/magpie
+COPY deploy/docker/compose-entrypoint /usr/local/bin/
 USER magpie
 VOLUME /var/lib/magpie
 # The configuration file and environment variables override these defaults.

@@ -4,12 +4,16 @@
 import argparse
 import json
 import os
+import re
+import resource
 import shutil
+import ssl
 import subprocess
 import sys
 import tempfile
 import threading
 import time
+from http.client import HTTPConnection
 from pathlib import Path
 
 from clients import Paho, Patient
@@ -19,6 +23,8 @@ from report import Failure, Suite, check, say, wait_until
 
 NODES = ("node1", "node2", "node3")
 DIRECTORY = Path(__file__).resolve().parents[2] / "deploy" / "compose"
+# Not Docker's default, and within what this machine grants.
+OPEN_FILES = min(resource.getrlimit(resource.RLIMIT_NOFILE)[1], 65536) - 1
 
 
 class Compose:
@@ -29,7 +35,8 @@ class Compose:
         self.mqtt, self.http, self.ws = (base := free_ports(3)), base + 1, Door(base + 2, "ws")
         secrets = {name: f"{suite.random.getrandbits(128):032x}" for name in ("MAGPIE_CLUSTER_SECRET", "MAGPIE_API_TOKEN")}
         self.environment = {**os.environ, **secrets, "MQTT_PORT": str(self.mqtt), "HTTP_PORT": str(self.http),
-                            "WS_PORT": str(int(self.ws)), "PROFILE": profile}
+                            "WS_PORT": str(int(self.ws)), "PROFILE": profile, "COMPOSE_FILE": "docker-compose.yml:limits.yml",
+                            "OPEN_FILES": str(OPEN_FILES)}
         if git := output_or_none(["git", "-C", str(DIRECTORY), "rev-parse", "--short=10", "HEAD"]):
             self.environment["MAGPIE_COMMIT"] = git
         plugin = subprocess.run(["docker", "compose", "version"], capture_output=True, check=False).returncode == 0
@@ -46,7 +53,7 @@ class Compose:
         return json.loads(output(["docker", "inspect", self.container(service)], 30))[0]
 
     def address(self, service):
-        (network,) = self.inspect(service)["NetworkSettings"]["Networks"].values()
+        network = self.inspect(service)["NetworkSettings"]["Networks"][f"{self.project}_default"]
         return network["IPAddress"], network["Gateway"]
 
     def clients(self, service="node1"):
@@ -99,11 +106,15 @@ def main():
             suite.step("the image is small, and the node is not root", image, compose)
             suite.step("messages go through the balancer", through_the_balancer, compose)
             suite.step("the nodes know the clients' addresses", addresses, compose)
+            suite.step("the balancer has source ports and files for many clients", capacity, compose)
+            suite.step("API requests are spread, and the dashboard stays on one node", spread, compose)
             suite.step("a client inside the network uses the plain listener", plain, compose)
             suite.step("node2 is killed: its clients go on elsewhere", lose, compose, "node2")
             suite.step("node2 is started again", recover, compose)
+            suite.step("without a quorum, the dashboard and the API still answer", lose_quorum, compose)
+            suite.step("a node is restarted after a crash, but not after exit code 71 or 72", restart_policy, compose, "node2")
             suite.step("node3 is made anew, with another address", renew, compose, "node3")
-            suite.step("one line makes it a cluster with users and TLS", secure, compose)
+            suite.step("one line makes it a cluster with users and TLS; its certificate is reloaded", secure, compose)
         if suite.failed:
             say(compose.run("logs", "--no-color", "--tail", "40"))
     finally:
@@ -139,7 +150,7 @@ def image(compose):
 def through_the_balancer(compose):
     """So many clients that each node has some; each publishes to all."""
     wait_until("the balancer has all nodes", 30, lambda: len(reached(compose)) == 3)
-    count = 12
+    count = 18
     doors = (compose.mqtt, compose.mqtt, compose.ws)
     clients = [Paho(doors[number % 3], 4 + number % 2, f"balanced{number}") for number in range(count)]
     for client in clients:
@@ -157,7 +168,7 @@ def through_the_balancer(compose):
 
 def reached(compose):
     """The nodes that some clients come to."""
-    probes = [Paho(compose.mqtt, 5, f"probe{number}") for number in range(8)]
+    probes = [Paho(compose.mqtt, 5, f"probe{number}") for number in range(12)]
     try:
         return {client["node"] for client in compose.clients() if client["id"].startswith("probe")}
     finally:
@@ -175,6 +186,101 @@ def addresses(compose):
     check(remote != balancer, "the node takes the balancer for the client")
     check(remote == gateway, f"the client is {remote}, the gateway {gateway}")
     return f"{told['remote']} is the client, {balancer} the balancer"
+
+
+def capacity(compose):
+    def open_files(service):
+        return compose.run("exec", "-T", service, "sh", "-c", "ulimit -Hn").strip()
+
+    check({open_files(service) for service in (*NODES, "balancer")} == {str(OPEN_FILES)}, "limits.yml has no effect")
+    first, last = map(int, compose.run("exec", "-T", "balancer", "cat", "/proc/sys/net/ipv4/ip_local_port_range").split())
+    per_address = max(map(int, re.findall(r"default-server maxconn (\d+)", (DIRECTORY / "haproxy.cfg").read_text())))
+    check(per_address < last - first, f"{per_address} connections do not fit into the ports {first} to {last}")
+    own = {network["IPAddress"] for network in compose.inspect("balancer")["NetworkSettings"]["Networks"].values()}
+    clients = [Paho(compose.mqtt, 5, f"source{number}") for number in range(36)]
+    try:
+        for node in NODES:
+            sockets = [line.split() for line in compose.run("exec", "-T", node, "cat", "/proc/net/tcp").splitlines()[1:]]
+            remotes = [remote for _, local, remote, state, *_ in sockets if local.endswith(f":{1883:04X}") and state == "01"]
+            sources = {".".join(map(str, bytes.fromhex(remote[:8])[::-1])) for remote in remotes}
+            check(sources == own and len(own) == 4, f"{node} is reached from {sources}, and the balancer has {own}")
+    finally:
+        for client in clients:
+            client.close()
+    return f"{len(own) * per_address} connections per node"
+
+
+def api(compose, path, count=1, headers=()):
+    """The answers to requests on one connection, as a backend's HTTP library sends them."""
+    connection = HTTPConnection("127.0.0.1", compose.http, timeout=30)
+    answers = []
+    try:
+        for _ in range(count):
+            connection.request("GET", path, headers={"Authorization": f"Bearer {compose.environment['MAGPIE_API_TOKEN']}", **dict(headers)})
+            answer = connection.getresponse()
+            body = answer.read().decode()
+            check(answer.status == 200, f"{path}: {answer.status} {body}")
+            answers.append(body)
+    finally:
+        connection.close()
+    return answers
+
+
+def spread(compose):
+    def serving(headers=()):
+        return {node["name"] for answer in api(compose, "/api/v1/nodes", 9, headers) for node in json.loads(answer)["nodes"] if node["this"]}
+
+    check((nodes := serving()) == set(NODES), f"only {nodes} serve the API")
+    check(len(nodes := serving({"magpie-dashboard": "1"})) == 1, f"the dashboard alternates between {nodes}")
+
+
+def lose_quorum(compose):
+    balancer_log = ["docker", "logs", "--since", str(time.time()), compose.container("balancer")]
+    output(["docker", "kill", compose.container("node1"), compose.container("node2")], 30)
+    try:
+        wait_until("the balancer has no ready node", 30, lambda: "backend mqtt has no server" in output(balancer_log, 30), every=0.5)
+        wait_until("the reason is served", 30, lambda: "no quorum" in http(compose.http, "/readyz")[1])
+        check("<script" in api(compose, "/")[0] and api(compose, "/dashboard/main.js")[0], "this is not the dashboard")
+        check(json.loads(api(compose, "/api/v1/status")[0])["node_name"] == "node3", "another node answers")
+        check("The control group has no leader" in api(compose, "/api/v1/alarms")[0], "no alarm names the cause")
+    finally:
+        recover(compose)
+
+
+def restart_policy(compose, node):
+    container = compose.container(node)
+
+    def inside(script):
+        return output(["docker", "exec", container, "sh", "-c", script], 30)
+
+    def crash():
+        """Kills the node's process, and returns the container's restart count."""
+        before = compose.inspect(node)["RestartCount"]
+        # The container may end before this command does.
+        output_or_none(["docker", "exec", container, "sh", "-c", "kill -KILL $(cat /proc/1/task/1/children)"])
+        wait_until("Docker restarts the container", 60, lambda: compose.inspect(node)["RestartCount"] > before, every=0.2)
+        return before + 1
+
+    def logs():
+        return compose.run("logs", "--tail", "5", node)
+
+    crash()
+    compose.wait_ready()
+    for code, file, text in ((72, "FORMAT", "999"), (71, "node.json", "damaged")):
+        path = f"/var/lib/magpie/{file}"
+        inside(f"cp {path} /tmp/intact && echo {text} >{path}")
+        restarts = crash()
+        wait_until("the log names the exit code", 60, lambda: f"code {code} and is not restarted" in logs(), every=0.5)
+        time.sleep(2)
+        state = compose.inspect(node)
+        check(state["State"]["Running"] and state["RestartCount"] == restarts, f"the container is in a restart loop: {state['State']}")
+        inside(f"cp /tmp/intact {path}")
+        compose.run("stop", node)
+        check((ended := compose.inspect(node)["State"]["ExitCode"]) == code, f"the container ended with {ended}")
+        recover(compose)
+    compose.run("stop", node)
+    check((ended := compose.inspect(node)["State"]["ExitCode"]) == 0, f"a regular stop ended with {ended}")
+    recover(compose)
 
 
 def plain(compose):
@@ -290,8 +396,29 @@ def secure(compose):
         clients[0].publish("home/door", b"open", 1)
         for client in clients:
             check([m.payload for m in client.take(1)] == [b"open"], "the message did not come")
+        reload_certificate(compose, home, tls)
+        clients[0].publish("home/door", b"closed", 1)
+        for client in clients:
+            check(b"closed" in [m.payload for m in client.take(1)], "a connection did not survive the reload")
             client.close()
     return f"ready after {ready:.1f} s"
+
+
+def reload_certificate(compose, home, tls):
+    """With the command that secure.yml prints."""
+    make_certificate(home)
+    for source, target in (("server.pem", "tls.crt"), ("server.key", "tls.key")):
+        shutil.copyfile(home / source, tls / target)
+    (printed,) = re.findall(r"^#   (.*HUP.*)$", (DIRECTORY / "secure.yml").read_text(), re.MULTILINE)
+    # Docker counts every signal that it sends itself as a manual stop, and then does not start the container after a reboot.
+    check("docker-compose exec" in printed and "docker-compose kill" not in printed, printed)
+    command = printed.replace("docker-compose", " ".join([*compose.command, "--project-name", compose.project]))
+    output(["sh", "-ec", command], 120, cwd=DIRECTORY, env=compose.environment)
+    renewed = (tls / "tls.crt").read_text()
+    port = int(compose.environment["MQTTS_PORT"])
+    # So many connections reach every node.
+    wait_until("all nodes serve the new certificate", 30, lambda: all(
+        ssl.get_server_certificate(("127.0.0.1", port), timeout=10) == renewed for _ in range(24)))
 
 
 def refused(door, user=None):
