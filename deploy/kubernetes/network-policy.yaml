@@ -1,4 +1,4 @@
-# Only the nodes may reach the cluster port. Add a port for each additional listener.
+# Only the nodes may reach the cluster port, and only labelled pods the API. Add a port for each additional listener.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -16,9 +16,17 @@ spec:
             matchLabels: *labels
       ports:
         - port: 7883
+    # Label the pods of backends in this namespace, or a whole other namespace, such as that of Prometheus.
+    - from:
+        - podSelector:
+            matchLabels: &api-client
+              magpiemq/api-client: "true"
+        - namespaceSelector:
+            matchLabels: *api-client
+      ports:
+        - port: 9883
     - ports:
         - port: 1883
         - port: 8083
         - port: 8084
         - port: 8883
-        - port: 9883

@@ -41,3 +41,18 @@ spec:
     - name: cluster
       port: 7883
       targetPort: cluster
+---
+# Has a DNS record only while a pod is ready and not terminating. The preStop hook of the StatefulSet looks it up.
+apiVersion: v1
+kind: Service
+metadata:
+  name: magpie-ready
+  labels: &labels
+    app.kubernetes.io/name: magpie
+spec:
+  clusterIP: None
+  selector: *labels
+  ports:
+    - name: cluster
+      port: 7883
+      targetPort: cluster

@@ -8,7 +8,7 @@ spec:
   serviceName: magpie-nodes
   # Additional nodes join automatically. To scale down, see docs/guides/install.md.
   replicas: 3
-  # A new cluster forms only when all seeds are running.
+  # A cluster forms, and regains a lost quorum, only if pods start without waiting for each other.
   podManagementPolicy: Parallel
   selector:
     matchLabels: *labels
@@ -16,8 +16,8 @@ spec:
     metadata:
       labels: *labels
     spec:
-      # On shutdown, a node first transfers its leaderships and drains its clients.
-      terminationGracePeriodSeconds: 30
+      # Limits the wait of the preStop hook. The shutdown itself takes seconds.
+      terminationGracePeriodSeconds: 86400
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -29,8 +29,15 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: *labels
+      # DoNotSchedule would exclude every host without a zone label.
       topologySpreadConstraints:
-        - topologyKey: kubernetes.io/hostname
+        - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
@@ -43,6 +50,11 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            # Kubernetes copies this label from the host since 1.35. Without it, the node has no zone.
+            - name: MAGPIE_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
             - name: MAGPIE_CLUSTER_ADVERTISE
               value: $(MAGPIE_NODE_NAME).magpie-nodes:7883
             # The nodes that form the cluster. Leave the list as it is when you add nodes.
@@ -67,10 +79,26 @@ spec:
               containerPort: 7883
             - name: http
               containerPort: 9883
-          # A node without a quorum receives no new clients, and recovers without a restart.
+          # With Parallel, a rollout deletes a pod even while another one is down. This hook keeps the node running until the cluster can
+          # spare it. It gives up if the node is unresponsive or no other pod is ready, as when the whole StatefulSet is deleted.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - |
+                    magpie health --stoppable 2>/proc/1/fd/2 && exit
+                    misses=0
+                    until [ "$misses" -ge 5 ] || magpie health --stoppable; do
+                      if magpie health --live && getent hosts magpie-ready; then misses=0; else misses=$((misses + 1)); fi
+                      sleep 2
+                    done >/dev/null 2>&1
+          # A node without a quorum receives no new clients, and recovers without a restart. Unlike /readyz, this probe passes only once a
+          # started node has caught up and votes, so rollouts and the disruption budget wait for that.
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /syncedz
               port: http
             periodSeconds: 2
             timeoutSeconds: 2
@@ -82,6 +110,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            terminationGracePeriodSeconds: 30
           resources:
             requests:
               cpu: 500m

@@ -1,9 +1,11 @@
 """The manifests for Kubernetes: against its schemas, and as containers that have what the manifests give them."""
 
 import contextlib
+import json
 import os
 import re
 import shutil
+import subprocess
 import sys
 import tempfile
 import time
@@ -20,6 +22,7 @@ ROOT = Path(__file__).resolve().parents[2]
 # The oldest and the newest that they are for.
 RELEASES = ("1.27", "1.37")
 IMAGE = "magpie-outer-pod"
+SECRET = "the same for all"
 # Installed by .ci/tools.
 KUBECTL = Path(sys.prefix) / "bin" / "kubectl"
 
@@ -38,6 +41,30 @@ def schemas(_magpie):
         for release in RELEASES:
             kubernetes_validate.validate(manifest, release, strict=True)
     return ", ".join(manifest["kind"] for manifest in plain)
+
+
+def rules(_magpie):
+    """What only Kubernetes itself could enforce is at least asked for."""
+    found = {(manifest["kind"], manifest["metadata"]["name"]): manifest["spec"] for manifest in manifests(ROOT / "deploy" / "kubernetes") if "spec" in manifest}
+    template = found["StatefulSet", "magpie"]["template"]
+    ours = {"matchLabels": template["metadata"]["labels"]}
+    apart = template["spec"]["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    check({"topologyKey": "kubernetes.io/hostname", "labelSelector": ours} in apart, "two nodes may share a host")
+    spread = [(rule["topologyKey"], rule["labelSelector"]) for rule in template["spec"]["topologySpreadConstraints"]]
+    check(("topology.kubernetes.io/zone", ours) in spread, "the nodes are not spread over zones")
+    check(found["PodDisruptionBudget", "magpie"] == {"maxUnavailable": 1, "selector": ours}, "the budget allows more than one eviction")
+    for service in ("magpie", "magpie-http", "magpie-ready"):
+        spec = found["Service", service]
+        check(spec["selector"] == ours["matchLabels"] and not spec.get("publishNotReadyAddresses"), f"{service} does not route to the ready nodes")
+    check(found["Service", "magpie-ready"]["clusterIP"] == "None", "magpie-ready has a DNS record without a ready pod")
+
+    def admitted(port):
+        ingress = [rule for rule in found["NetworkPolicy", "magpie"]["ingress"] if {"port": port} in rule.get("ports", [{"port": port}])]
+        return [peer for rule in ingress for peer in rule.get("from") or ["everybody"]]
+
+    labelled = {"matchLabels": {"magpiemq/api-client": "true"}}
+    for port, peers in ((1883, ["everybody"]), (7883, [{"podSelector": ours}]), (9883, [{"podSelector": labelled}, {"namespaceSelector": labelled}])):
+        check(admitted(port) == peers, f"port {port} admits {admitted(port)}")
 
 
 def pods(magpie):
@@ -64,7 +91,52 @@ def pods(magpie):
             check([m.payload for m in client.take(1)] == [b"hello"], "the message did not come")
             client.close()
         run_backup_job(found["CronJob", "magpie-backup"], running[0], network)
+        zones = [node["zone"] for node in json.loads(running[0].run("magpie ctl --json nodes"))["nodes"]]
+        check(sorted(zones, key=str) == [None, "zone-1", "zone-2"], f"the zones are {zones}")
+        roll_out(running, network, stack, lambda: Pod(stateful_set, found, 0, network))
     return f"ready after {ready:.1f} s"
+
+
+def roll_out(running, network, stack, new_first):
+    """A rollout deletes the last pod while the first is lost with its volume. Then the whole StatefulSet is deleted."""
+    first, second, last = running
+    # Stands in for the DNS record that Kubernetes keeps while a pod is ready.
+    record = output(["docker", "run", "--detach", "--network", network, "--network-alias", "magpie-ready", "--entrypoint", "sleep", IMAGE, "600"], 60).strip()
+    stack.callback(output, ["docker", "rm", "--force", "--volumes", record], 60)
+
+    def ends(hook, seconds):
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            check(hook.wait(seconds) == 0, "the preStop hook failed")
+        return hook.returncode is not None
+
+    def is_needed(pod):
+        return http(9883, "/stoppablez", host=pod.address)[0] == 503
+
+    wait_until("a healthy cluster can spare a pod", 30, lambda: not is_needed(last))
+    check(ends(last.pre_stop(), 30), "the hook delays a rollout of a healthy cluster")
+    first.remove()
+    wait_until("the loss is noticed", 30, lambda: is_needed(last))
+    hook = last.pre_stop()
+    # Longer than the hook waits when no pod is ready.
+    check(not ends(hook, 15), "the hook lets the majority go")
+    check(second.passes("readinessProbe"), "the Services have no pod, although the cluster serves")
+
+    first = stack.enter_context(new_first())
+    wait_until("the new pod is ready", 90, lambda: first.passes("readinessProbe"), every=0.01)
+    status = json.loads(http(9883, "/api/v1/status", host=first.address, token=SECRET)[1])
+    voting = [group["group"] for group in status["groups"] if status["node_id"] in group["voters"]]
+    check(len(voting) == 9, f"the new pod is ready, but votes only in {voting}")
+    check(ends(hook, 30), "the hook still waits")
+    output(["docker", "stop", last.id], 60)
+    wait_until("the remaining pods are ready", 30, lambda: first.passes("readinessProbe") and second.passes("readinessProbe"))
+    client = Paho(1883, 5, host=first.address, user=("anna", "secret of anna"))
+    for number in range(32):
+        check(client.publish(f"pods/{number}", b"", 1) < 0x80, "a message is refused")
+    client.close()
+
+    output(["docker", "kill", record], 60)
+    wait_until("the pod is needed", 30, lambda: is_needed(first))
+    check(ends(first.pre_stop(), 60), "the hook blocks the deletion of the StatefulSet")
 
 
 def run_backup_job(cron_job, pod, network):
@@ -88,7 +160,8 @@ def build_image(magpie):
         output(["strip", "--strip-debug", "-o", f"{context}/magpie", str(magpie)], 60)
         defaults = Path(context) / "deploy" / "docker"
         defaults.mkdir(parents=True)
-        shutil.copy(ROOT / "deploy" / "docker" / "defaults.toml", defaults)
+        for file in ("defaults.toml", "compose-entrypoint"):
+            shutil.copy(ROOT / "deploy" / "docker" / file, defaults)
         output(["docker", "build", "--tag", IMAGE, context], 120)
 
 
@@ -103,15 +176,18 @@ class Pod:
         self.files = tempfile.TemporaryDirectory(prefix="magpie-outer-")
         Path(self.files.name).chmod(0o755)
         security = {**spec["securityContext"], **self.container["securityContext"]}
-        command = ["docker", "run", "--detach", "--rm", "--network", network, "--hostname", name, "--network-alias", f"{name}.{service}",
+        command = ["docker", "run", "--detach", "--network", network, "--hostname", name, "--network-alias", f"{name}.{service}",
+                   "--dns", "127.0.0.1", "--dns-option", "timeout:1", "--dns-option", "attempts:1",  # Unknown names fail quickly, as in Kubernetes.
                    "--user", f"{security['runAsUser']}:{security['runAsGroup']}", "--security-opt", "no-new-privileges"]
         command += [f"--cap-drop={capability}" for capability in security["capabilities"]["drop"]]
         command += ["--read-only"] if security["readOnlyRootFilesystem"] else []
         for mount in self.container["volumeMounts"]:
             command += ["--volume", self.source(mount, spec, manifests_by_name) + mount["mountPath"]]
         variables = {}
+        # The first pod's host has no zone label.
+        fields = {"metadata.name": name, "metadata.labels['topology.kubernetes.io/zone']": f"zone-{number}" if number else ""}
         for variable in self.container["env"]:
-            value = variable.get("value") or (name if "fieldRef" in variable["valueFrom"] else "the same for all")
+            value = variable.get("value") or (fields[field["fieldPath"]] if (field := variable["valueFrom"].get("fieldRef")) else SECRET)
             variables[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], value)
         for variable in variables.items():
             command += ["--env", "=".join(variable)]
@@ -131,8 +207,17 @@ class Pod:
         return self
 
     def __exit__(self, *_):
-        output(["docker", "rm", "--force", "--volumes", self.id], 60)
+        self.remove()
         self.files.cleanup()
+
+    def remove(self):
+        if self.id:
+            output(["docker", "rm", "--force", "--volumes", self.id], 60)
+        self.id = None
+
+    def pre_stop(self):
+        """Starts the hook, which ends with the container at the latest."""
+        return subprocess.Popen(["docker", "exec", self.id, *self.container["lifecycle"]["preStop"]["exec"]["command"]], stdin=subprocess.DEVNULL)
 
     def run(self, command):
         return output(["docker", "exec", self.id, "sh", "-c", command], 60)
@@ -149,5 +234,6 @@ def manifests(directory):
 
 CASES = {
     "Kubernetes knows every field of the manifests": schemas,
-    "three pods form a cluster": pods,
+    "the manifests keep nodes apart and the API closed": rules,
+    "three pods form a cluster, and a rollout keeps its majority": pods,
 }
