@@ -7,7 +7,10 @@
 //! log/      the node-wide log
 //! db/       the key-value store; while it is rewritten, also db.new/ and db.old/
 //! ```
+//! While a restore fills the directory, it has `restoring/` and no `FORMAT`.
 //! Further small files belong to the caller and are written with [`DataDir::write_file`].
+
+mod offline;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -20,12 +23,15 @@ use rustix::io::Errno;
 use crate::ballast;
 use crate::disk::{Disk as _, RealDisk, descriptors};
 use crate::error::Error;
+pub use offline::{StoppedDataDir, UnfinishedDataDir};
 
 /// The format of a new directory, which everybody reads.
 const FORMAT_FIRST: u32 = 1;
 const LOCK_FILE: &str = "LOCK";
 const FORMAT_FILE: &str = "FORMAT";
 const RESERVE_FILE: &str = "reserve";
+const RESTORING_DIR: &str = "restoring";
+const LOST_AND_FOUND: &str = "lost+found";
 /// Enough for all small files together, and for what the key-value store writes when it is opened.
 const RESERVE_BYTES: u32 = 4 << 20;
 /// The reserve is taken when so much would be left.
@@ -42,7 +48,7 @@ impl DataDir {
     /// Opens a data directory, or creates one where there is none or an empty directory. `newest` is the newest data format that the caller reads.
     ///
     /// # Errors
-    /// [`Error::InUse`], [`Error::NewerFormat`], [`Error::NotADataDirectory`], [`Error::Io`].
+    /// [`Error::InUse`], [`Error::NewerFormat`], [`Error::NotADataDirectory`], [`Error::UnfinishedRestore`], [`Error::Io`].
     pub fn open(path: impl AsRef<Path>, newest: u32) -> Result<Self, Error> {
         let path = path.as_ref().to_owned();
         std::fs::create_dir_all(&path).map_err(Error::io("create", &path))?;
@@ -54,16 +60,7 @@ impl DataDir {
         }
         match dir.read_file(FORMAT_FILE)? {
             None => dir.set_format(FORMAT_FIRST)?,
-            Some(content) => {
-                let found = dir.parse_format(&content)?;
-                if found > newest {
-                    return Err(Error::NewerFormat {
-                        path: dir.path,
-                        found,
-                        known: newest,
-                    });
-                }
-            }
+            Some(content) => dir.refuse_newer(dir.parse_format(&content)?, newest)?,
         }
         for sub in [dir.log_dir(), dir.db_dir()] {
             std::fs::create_dir_all(&sub).map_err(Error::io("create", &sub))?;
@@ -181,6 +178,14 @@ impl DataDir {
             .map_err(Error::io("sync", &self.path))
     }
 
+    fn refuse_newer(&self, found: u32, known: u32) -> Result<(), Error> {
+        if found > known {
+            let path = self.path.clone();
+            return Err(Error::NewerFormat { path, found, known });
+        }
+        Ok(())
+    }
+
     fn parse_format(&self, content: &[u8]) -> Result<u32, Error> {
         std::str::from_utf8(content)
             .ok()
@@ -201,15 +206,17 @@ fn refuse_foreign(path: &Path) -> Result<(), Error> {
         match name.to_str() {
             Some(FORMAT_FILE) => return Ok(()),
             // What a first start may have left, and what a fresh volume has.
-            Some(LOCK_FILE | "FORMAT.new" | "lost+found") => {}
+            Some(LOCK_FILE | "FORMAT.new" | LOST_AND_FOUND) => {}
             _ => is_empty = false,
         }
     }
     if is_empty {
         return Ok(());
     }
-    Err(Error::NotADataDirectory {
-        path: path.to_owned(),
+    let path = path.to_owned();
+    Err(match path.join(RESTORING_DIR).exists() {
+        true => Error::UnfinishedRestore { path },
+        false => Error::NotADataDirectory { path },
     })
 }
 

@@ -90,6 +90,18 @@ pub enum Error {
         /// The directory that was to be opened.
         path: PathBuf,
     },
+    /// A restore into this directory is running, or has ended early.
+    #[error("{}: a restore into this directory did not finish: run magpie restore again, or remove the directory", path.display())]
+    UnfinishedRestore {
+        /// The directory that was to be opened.
+        path: PathBuf,
+    },
+    /// A restore was to fill a directory that has files in it.
+    #[error("{}: not empty: restore into a new directory, or move this one away first", path.display())]
+    NotEmpty {
+        /// The directory that was to be filled.
+        path: PathBuf,
+    },
     /// The key-value store is damaged, or has found a bug in itself.
     #[error("key-value store: {reason}")]
     KeyValue {

@@ -15,10 +15,11 @@ mod key_value;
 mod log;
 mod permission;
 
-pub use data_dir::{DataDir, holder};
+pub use data_dir::{DataDir, StoppedDataDir, UnfinishedDataDir, holder};
 pub use disk::{Disk, DiskFile, RealDisk, SimulatedDisk};
 pub use error::Error;
 pub use key_value::{Batch, KeyValue, MemoryStore, SledStore, StoreUsage, Tree};
 pub use log::{
-    Entry, FsyncHistogram, GroupId, Log, Metrics, Options, Purged, Recovered, Space, TornTail,
+    Entry, FsyncHistogram, GroupId, Log, Metrics, Options, Purged, ReadOnlyLog, Recovered, Space,
+    TornTail,
 };

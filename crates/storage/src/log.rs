@@ -22,6 +22,7 @@ mod keeper;
 mod metrics;
 mod queue;
 mod read;
+mod read_only;
 mod record;
 mod recovery;
 mod reserve;
@@ -44,6 +45,7 @@ use parking_lot::{Mutex, RwLock};
 
 pub use group::{Entry, GroupId, Purged};
 pub use metrics::{FsyncHistogram, Metrics};
+pub use read_only::ReadOnlyLog;
 pub use recovery::TornTail;
 pub use space::Space;
 
@@ -431,7 +433,7 @@ impl Log {
         bytes_max: usize,
     ) -> Result<Vec<Entry>, Error> {
         match self.shared.group(group) {
-            Some(cell) => read::read(&self.shared, &cell, range, bytes_max),
+            Some(cell) => read::read(&self.shared.segments, &cell, range, bytes_max),
             None => Ok(Vec::new()),
         }
     }

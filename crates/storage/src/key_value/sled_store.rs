@@ -9,7 +9,7 @@ mod rewrite;
 mod room;
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::SyncSender;
@@ -103,6 +103,11 @@ impl SledStore {
             handles: Mutex::default(),
             rewriter: Some(rewriter.map_err(Error::io("start a thread for", dir.as_ref()))?),
         })
+    }
+
+    /// The directory that has all data of the closed store in `dir`, whose rewrite may have been interrupted. Changes nothing.
+    pub(crate) fn complete_dir(dir: &Path) -> PathBuf {
+        Directories::complete(dir)
     }
 
     /// Rewrites the store now. When this returns, no file holds a value that was deleted or replaced before the call. Blocks; reads and

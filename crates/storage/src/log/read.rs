@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::OpenLog;
 use super::group::{Entry, GroupCell, GroupId};
 use super::record::{HEADER_BYTES, Kind, decode_header, record_bytes};
-use super::segment::Segment;
+use super::segment::{Segment, Segments};
 use super::slots::Slot;
 use crate::error::Error;
 
@@ -28,12 +27,12 @@ enum Piece {
 /// The entries `range` of a group as far as they exist, at least one if any does, as many as fit
 /// into `bytes_max` bytes of payload.
 pub(super) fn read(
-    shared: &OpenLog,
+    segments: &Segments,
     group: &GroupCell,
     range: std::ops::Range<u64>,
     bytes_max: usize,
 ) -> Result<Vec<Entry>, Error> {
-    let pieces = locate(shared, group, range, bytes_max);
+    let pieces = locate(segments, group, range, bytes_max);
     let mut entries = Vec::with_capacity(pieces.len());
     let mut pieces = pieces.into_iter().peekable();
     while let Some(piece) = pieces.next() {
@@ -68,7 +67,7 @@ pub(super) fn read(
 }
 
 fn locate(
-    shared: &OpenLog,
+    segments: &Segments,
     group: &GroupCell,
     range: std::ops::Range<u64>,
     bytes_max: usize,
@@ -97,7 +96,7 @@ fn locate(
         }
         let segment = match &last {
             Some(segment) if segment.number == slot.segment => segment.clone(),
-            _ => match shared.segments.get(slot.segment) {
+            _ => match segments.get(slot.segment) {
                 Some(segment) => segment,
                 None => break,
             },

@@ -56,25 +56,15 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path, options: &Options) -> Result<
         return fresh(disk, dir, options, free);
     }
 
-    let mut replay = Replay::default();
-    replay_all(&segments, &mut replay)?;
     let Replay {
         mut groups,
-        first_live,
+        first_live: _,
         cut,
         is_torn,
         records,
         watermark,
-    } = replay;
+    } = replay(dir, &segments)?;
 
-    let first = segments[0].number;
-    if first > first_live.max(1) {
-        return Err(Error::Damaged {
-            file: dir.join(segment::file_name(first_live.max(1))),
-            offset: 0,
-            reason: "the segment is missing",
-        });
-    }
     let mut segments = segments;
     let (active, end) = match cut {
         Some(cut) => cut,
@@ -143,13 +133,11 @@ fn fresh(
 
 /// All segments in order, and the files that wait for a new life.
 fn open_files(disk: &dyn Disk, dir: &Path) -> Result<(Vec<Arc<Segment>>, Vec<FreeFile>), Error> {
-    let mut numbers = Vec::new();
+    let names = disk.list(dir).map_err(Error::io("list", dir))?;
     let mut free = Vec::new();
-    for name in disk.list(dir).map_err(Error::io("list", dir))? {
-        let path = dir.join(&name);
-        if let Some(number) = segment::number_of(&name) {
-            numbers.push(number);
-        } else if name.ends_with(".free") {
+    for name in &names {
+        let path = dir.join(name);
+        if name.ends_with(".free") {
             let file = disk.open(&path).map_err(Error::io("open", &path))?;
             let bytes = file.bytes().map_err(Error::io("stat", &path))?;
             free.push(FreeFile {
@@ -161,6 +149,17 @@ fn open_files(disk: &dyn Disk, dir: &Path) -> Result<(Vec<Arc<Segment>>, Vec<Fre
             disk.remove(&path).map_err(Error::io("remove", &path))?;
         }
     }
+    let segments = segment_numbers(dir, &names)?
+        .into_iter()
+        .map(|number| Segment::open(disk, dir, number).map(Arc::new))
+        .collect::<Result<_, _>>()?;
+    Ok((segments, free))
+}
+
+/// The numbers of the segments among the files of `dir`, ascending and without a gap.
+pub(super) fn segment_numbers(dir: &Path, names: &[String]) -> Result<Vec<u32>, Error> {
+    let numbers = names.iter().filter_map(|name| segment::number_of(name));
+    let mut numbers: Vec<u32> = numbers.collect();
     numbers.sort_unstable();
     for pair in numbers.windows(2) {
         if pair[0] + 1 != pair[1] {
@@ -171,11 +170,22 @@ fn open_files(disk: &dyn Disk, dir: &Path) -> Result<(Vec<Arc<Segment>>, Vec<Fre
             });
         }
     }
-    let segments = numbers
-        .into_iter()
-        .map(|number| Segment::open(disk, dir, number).map(Arc::new))
-        .collect::<Result<_, _>>()?;
-    Ok((segments, free))
+    Ok(numbers)
+}
+
+/// Replays all records, and checks that no live segment precedes the first one. Writes nothing.
+pub(super) fn replay(dir: &Path, segments: &[Arc<Segment>]) -> Result<Replay, Error> {
+    let mut replay = Replay::default();
+    replay_all(segments, &mut replay)?;
+    let first_live = replay.first_live.max(1);
+    if segments.first().is_none_or(|it| it.number > first_live) {
+        return Err(Error::Damaged {
+            file: dir.join(segment::file_name(first_live)),
+            offset: 0,
+            reason: "the segment is missing",
+        });
+    }
+    Ok(replay)
 }
 
 /// Scans on two threads while this one replays, in order.
@@ -206,8 +216,8 @@ fn replay_all(segments: &[Arc<Segment>], replay: &mut Replay) -> Result<(), Erro
 }
 
 #[derive(Debug, Default)]
-struct Replay {
-    groups: HashMap<u32, Group, foldhash::fast::RandomState>,
+pub(super) struct Replay {
+    pub(super) groups: HashMap<u32, Group, foldhash::fast::RandomState>,
     /// Segments below were dropped on purpose.
     first_live: u32,
     /// Segment (as a place in the list) and offset of the first bad record.
@@ -392,7 +402,7 @@ fn zero(segment: &Segment, end: u32) -> Result<(), Error> {
 }
 
 /// Counts what each segment still holds, and makes sure that no group has a hole.
-fn count_live(
+pub(super) fn count_live(
     groups: &mut HashMap<u32, Group, foldhash::fast::RandomState>,
     segments: &Segments,
 ) -> Result<(), Error> {

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::RwLock;
 
 use super::record::{u32_at, u64_at};
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, RealDisk};
 use crate::error::Error;
 
 /// Records start on the second page, so that no write of records touches the header's.
@@ -53,6 +53,17 @@ impl Segment {
     pub(super) fn open(disk: &dyn Disk, dir: &Path, number: u32) -> Result<Self, Error> {
         let path = dir.join(file_name(number));
         let file = disk.open(&path).map_err(Error::io("open", &path))?;
+        Self::check(path, file, number)
+    }
+
+    /// As [`open`](Self::open), but needs no permission to write.
+    pub(super) fn open_read_only(dir: &Path, number: u32) -> Result<Self, Error> {
+        let path = dir.join(file_name(number));
+        let file = RealDisk::open_read_only(&path).map_err(Error::io("open", &path))?;
+        Self::check(path, file, number)
+    }
+
+    fn check(path: PathBuf, file: Arc<dyn DiskFile>, number: u32) -> Result<Self, Error> {
         let mut prefix = [0; PREFIX_BYTES];
         let read = file
             .read_at(&mut prefix, 0)

@@ -36,6 +36,17 @@ impl Directories {
         })
     }
 
+    /// The directory that [`recover`](Self::recover) would make the current one.
+    pub(super) fn complete(dir: &Path) -> PathBuf {
+        let current =
+            fs::read_link(dir).map_or_else(|_| dir.to_owned(), |to| dir.with_file_name(to));
+        let old = current.with_added_extension("old");
+        match old.exists() && current.with_added_extension("new").exists() {
+            true => old,
+            false => current,
+        }
+    }
+
     /// Undoes a swap that ended between its renames. Fails if a release that knows no rewrites has put a new store there since.
     pub(super) fn recover(&self) -> Result<(), Error> {
         if exists(&self.old)? && exists(&self.new)? {
