@@ -245,14 +245,10 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        let Some(mut bytes) = self.log.committed(self.group) else {
+        let Some(bytes) = self.log.committed(self.group) else {
             return Ok(None);
         };
-        if bytes.len() != 16 {
-            return Err(io::Error::other("the committed index cannot be read"));
-        }
-        let term = bytes.get_u64_le();
-        let committed = entry::log_id(term, bytes.get_u64_le());
+        let committed = decode_committed(bytes)?;
         // Other nodes can form the quorum, so the stored commit index may be ahead of this log. The entries that the log does have are
         // still the committed ones, because a truncation reaches the disk before anything that follows it.
         Ok(self.last().map(|last| match last.index < committed.index {
@@ -326,7 +322,15 @@ fn to_range(range: &impl RangeBounds<u64>) -> Range<u64> {
     start..end.max(start)
 }
 
-fn encode_vote(vote: &Vote) -> Bytes {
+pub(super) fn decode_committed(mut bytes: Bytes) -> io::Result<LogId> {
+    if bytes.len() != 16 {
+        return Err(io::Error::other("the committed index cannot be read"));
+    }
+    let term = bytes.get_u64_le();
+    Ok(entry::log_id(term, bytes.get_u64_le()))
+}
+
+pub(super) fn encode_vote(vote: &Vote) -> Bytes {
     let mut bytes = BytesMut::with_capacity(17);
     bytes.put_u64_le(vote.leader_id.term);
     bytes.put_u64_le(vote.leader_id.voted_for);

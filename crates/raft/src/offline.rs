@@ -1,0 +1,206 @@
+//! Replicas of groups that are not running: reads the one of a stopped node, and writes the first one of a restored cluster. Everything blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, mpsc};
+
+use bytes::Bytes;
+use magpie_state::NodeId;
+use magpie_storage::{GroupId, KeyValue, Log, Purged, ReadOnlyLog};
+
+use super::checkpoint::{Checkpoint, Staging};
+use super::entry::{self, Membership, Payload, SnapshotMeta, StoredMembership, Vote};
+use super::log_store::{decode_committed, encode_vote};
+use super::stored::StoredRow;
+
+/// Bytes of rows or entries that are read at a time.
+const READ_BYTES: usize = 1 << 20;
+
+/// A group's checkpoint and log in the data directory of a stopped node.
+pub struct StoppedReplica {
+    log: Arc<ReadOnlyLog>,
+    group: GroupId,
+    checkpoint: Checkpoint,
+    /// The entries that belong to the checkpoint's history or continue it, committed or not.
+    entries: Range<u64>,
+    last: (u64, u64),
+}
+
+impl StoppedReplica {
+    /// Opens a group's replica; `None` if the node has no data of it. An interrupted checkpoint is completed in `store`, so pass a copy.
+    ///
+    /// # Errors
+    /// The checkpoint cannot be read, or entries are missing between it and the log.
+    pub fn open(
+        log: Arc<ReadOnlyLog>,
+        store: Arc<dyn KeyValue>,
+        group: GroupId,
+    ) -> io::Result<Option<Self>> {
+        let checkpoint = Checkpoint::open(store, group)?;
+        let applied = checkpoint.meta().last_log_id;
+        let applied = applied.map(|id| (entry::term_of(&id), id.index));
+        let id_at = |index| Some((entry::term_of_tag(log.term(group, index)?), index));
+        let mut entries = log.range(group);
+        let next = applied.map_or(0, |(_, index)| index + 1);
+        if entries.start > next {
+            return Err(io::Error::other(
+                "entries are missing between the checkpoint and the log; was the directory copied while its node ran?",
+            ));
+        }
+        if entries.start < next && id_at(next - 1) != applied {
+            // The node stopped while a snapshot replaced this log, whose uncommitted end may be from another history.
+            let committed = log.committed(group).map(decode_committed).transpose()?;
+            let committed_end = committed.map_or(0, |id| id.index + 1);
+            entries.end = entries.end.min(next).min(committed_end);
+        }
+        let last = entries.clone().next_back().and_then(id_at).max(applied);
+        Ok(last.map(|last| Self {
+            log,
+            group,
+            checkpoint,
+            entries,
+            last,
+        }))
+    }
+
+    /// The term and index of the last entry. Of a group's replicas, the one with the highest pair has every committed entry that any has.
+    #[must_use]
+    pub const fn last(&self) -> (u64, u64) {
+        self.last
+    }
+
+    /// The index of the last entry that the checkpoint includes; 0 if there is no checkpoint.
+    #[must_use]
+    pub fn checkpointed(&self) -> u64 {
+        self.checkpoint.meta().last_log_id.map_or(0, |id| id.index)
+    }
+
+    /// The voters after the last entry: one set, or two while the membership changes. A commit needs a majority of each.
+    ///
+    /// # Errors
+    /// The log cannot read an entry.
+    pub fn voters(&self) -> io::Result<Vec<BTreeSet<NodeId>>> {
+        let mut membership = self.checkpoint.meta().last_membership.membership().clone();
+        let is_command = |index| (self.log.term(self.group, index)).is_some_and(entry::is_command);
+        let later = self.entries.start.max(self.checkpointed())..self.entries.end;
+        for index in later.filter(|index| !is_command(*index)) {
+            for entry in self.read(index..index + 1)? {
+                let entry = entry::decode(entry.index, entry.term, entry.payload);
+                if let Payload::Membership(newer) = entry.map_err(io::Error::other)?.payload {
+                    membership = newer;
+                }
+            }
+        }
+        let sets = membership.get_joint_config().iter();
+        Ok(sets
+            .map(|voters| voters.iter().copied().map(NodeId).collect())
+            .collect())
+    }
+
+    /// Passes each row of the checkpoint whose key begins with `prefix` to `each`.
+    ///
+    /// # Errors
+    /// The store cannot read a row, or `each` fails.
+    pub fn for_each_row(
+        &self,
+        prefix: &[u8],
+        each: &mut dyn FnMut(StoredRow) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut after: Option<Vec<u8>> = None;
+        loop {
+            let rows = (self.checkpoint.rows()).after(prefix, after.as_deref(), READ_BYTES)?;
+            let Some((last, _)) = rows.last() else {
+                return Ok(());
+            };
+            after = Some(last.clone());
+            rows.into_iter().try_for_each(&mut *each)?;
+        }
+    }
+
+    /// Passes each command in the log from the index `from` on to `each`, with its index. The last ones may not have been committed.
+    ///
+    /// # Errors
+    /// The log cannot read an entry, or `each` fails.
+    pub fn for_each_command(
+        &self,
+        mut from: u64,
+        each: &mut dyn FnMut(u64, Bytes) -> io::Result<()>,
+    ) -> io::Result<()> {
+        loop {
+            let entries = self.read(from..self.entries.end)?;
+            let Some(last) = entries.last() else {
+                return Ok(());
+            };
+            from = last.index + 1;
+            let mut commands = entries.into_iter().filter(|it| entry::is_command(it.term));
+            commands.try_for_each(|it| each(it.index, it.payload))?;
+        }
+    }
+
+    fn read(&self, range: Range<u64>) -> io::Result<Vec<magpie_storage::Entry>> {
+        let entries = self.log.read(self.group, range, READ_BYTES);
+        entries.map_err(io::Error::other)
+    }
+}
+
+/// The only replica of a new group that begins with a state. It is written as a snapshot that the node has just received.
+pub struct FirstReplica {
+    group: GroupId,
+    checkpoint: Checkpoint,
+    staging: Staging,
+}
+
+impl FirstReplica {
+    /// Begins a group of which `store` has no data.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn begin(store: Arc<dyn KeyValue>, group: GroupId) -> io::Result<Self> {
+        let checkpoint = Checkpoint::open(store, group)?;
+        Ok(Self {
+            group,
+            staging: checkpoint.stage()?,
+            checkpoint,
+        })
+    }
+
+    /// Adds rows to the state.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn put(&mut self, rows: Vec<StoredRow>) -> io::Result<()> {
+        self.staging.put(rows)
+    }
+
+    /// Durably makes the rows the state at `index`, with `node` as the only voter. The group's first entry will follow that index.
+    ///
+    /// # Errors
+    /// The store or the log fails.
+    pub fn finish(mut self, log: &Log, node: NodeId, index: u64) -> io::Result<()> {
+        const TERM: u64 = 1;
+        let (voters, nodes) = (BTreeSet::from([node.0]), BTreeMap::from([(node.0, ())]));
+        let membership = Membership::new(vec![voters], nodes).map_err(io::Error::other)?;
+        let last_log_id = Some(entry::log_id(TERM, index));
+        self.staging.finish(SnapshotMeta {
+            last_log_id,
+            last_membership: StoredMembership::new(last_log_id, membership),
+        })?;
+        self.checkpoint.install(self.staging)?;
+        self.checkpoint.drop_replaced()?;
+
+        let purged = Purged {
+            index,
+            term: TERM,
+            note: Bytes::new(),
+        };
+        let (done, is_done) = mpsc::sync_channel(1);
+        let vote = encode_vote(&Vote::new(TERM, node.0));
+        // The log keeps the order, so the purge is durable when the vote is.
+        log.purge(self.group, purged, |_| {})
+            .and_then(|()| log.save_vote(self.group, vote, move |it| drop(done.send(it))))
+            .map_err(io::Error::other)?;
+        let saved = is_done.recv().map_err(io::Error::other)?;
+        saved.map_err(io::Error::other)
+    }
+}
