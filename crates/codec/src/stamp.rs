@@ -85,6 +85,9 @@ impl Stamp {
 }
 
 impl ClusterMark {
+    /// The bits of a cluster's number that make its mark. A restored cluster inherits them, so that messages keep their ids.
+    pub const MASK: u128 = !(u128::MAX >> MARK_BITS);
+
     /// Of a cluster's random number.
     #[must_use]
     pub const fn new(cluster: u128) -> Self {

@@ -339,6 +339,7 @@ impl World {
     fn stored(&self, progress: SessionProgress) -> StoredSession {
         StoredSession {
             last_seen_ms: None,
+            is_restored: false,
             session: Epoch(1),
             attached: None,
             session_expiry_s: 60,

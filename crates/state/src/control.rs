@@ -5,6 +5,7 @@ mod last_backup;
 mod member;
 mod placement;
 mod raise;
+mod restore;
 mod rows;
 mod zones;
 
@@ -37,6 +38,7 @@ pub const ROUTE_LIMITS: Limits = Limits {
 #[derive(Debug)]
 pub struct ControlState {
     cluster: Option<ClusterId>,
+    replaced: Vec<ClusterId>,
     settings: Settings,
     version: Version,
     raise: Option<Raise>,
@@ -60,6 +62,7 @@ impl Default for ControlState {
     fn default() -> Self {
         Self {
             cluster: None,
+            replaced: Vec::new(),
             settings: Settings::default(),
             version: Version::FIRST,
             raise: None,

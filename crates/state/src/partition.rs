@@ -21,6 +21,7 @@ mod outbox;
 mod outbox_numbers;
 mod push;
 mod received;
+mod restore;
 mod retained;
 mod sessions;
 mod share_groups;
@@ -42,6 +43,7 @@ pub use limits::PartitionLimits;
 pub use outbox::OutboxBatch;
 pub use outbox_numbers::OutboxNumbers;
 pub use push::{OpenRound, PushCursor, PushStep};
+pub use restore::Restore;
 pub use retained::Retained;
 pub use sessions::{Awaited, Loss, NewestMessage, Recipient, TICK_MS_MAX};
 pub use share_groups::{Dealt, ShareGroup, ShareMember, ShareMemberId};
@@ -386,12 +388,8 @@ impl StateMachine for PartitionState {
     type Carry = Carried;
 
     fn apply(&mut self, index: u64, command: &Bytes) -> PartitionAnswer {
-        let outbox_free_bytes = self.limits.outbox_bytes_max;
-        let outbox_free_bytes = outbox_free_bytes.saturating_sub(self.outbox.bytes());
-        let partitions = self.configured.map_or(1, |(_, partitions)| partitions);
+        self.prepare_sessions();
         let makes_events = self.events.is_on();
-        self.sessions
-            .prepare(outbox_free_bytes, partitions, makes_events, self.version);
         let command = match PartitionCommand::decode(command) {
             Ok(command) => command,
             Err(error) => return PartitionAnswer::Unreadable(error),
@@ -563,6 +561,16 @@ impl StateMachine for PartitionState {
 }
 
 impl PartitionState {
+    /// Passes to the sessions what they must know of the other tables, before a command changes them.
+    fn prepare_sessions(&mut self) {
+        let outbox_free_bytes = self.limits.outbox_bytes_max;
+        let outbox_free_bytes = outbox_free_bytes.saturating_sub(self.outbox.bytes());
+        let partitions = self.configured.map_or(1, |(_, partitions)| partitions);
+        let makes_events = self.events.is_on();
+        self.sessions
+            .prepare(outbox_free_bytes, partitions, makes_events, self.version);
+    }
+
     fn row_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         self.replicated_keys().chain(self.kept.keys())
     }

@@ -88,7 +88,7 @@ pub enum Record {
         last: Option<Box<SessionProgress>>,
     },
     /// Lower the Session Expiry Interval to that of an accepted CONNECT. The attach itself only raises it, because its CONNECT may still be
-    /// refused. Since version 4.
+    /// refused. It also clears [`is_restored`](crate::partition::StoredSession::is_restored). Since version 4.
     SetExpiry {
         /// Client Identifier of the session.
         client: ClientId,

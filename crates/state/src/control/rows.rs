@@ -32,6 +32,9 @@ struct SettingsRow {
     version: Version,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     raise: Option<Raise>,
+    /// Since version 4.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    replaced: Vec<ClusterId>,
 }
 
 pub(super) fn settings_key() -> Vec<u8> {
@@ -148,6 +151,7 @@ impl ControlState {
                 settings: self.settings.clone(),
                 version: self.version,
                 raise: self.raise,
+                replaced: self.replaced.clone(),
             })),
             table::TOPIC_MEMBERSHIPS => self.uses_topic_memberships.then(Vec::new),
             table::MEMBER => self.members.get(&node()?).map(to_json),
@@ -186,6 +190,7 @@ impl ControlState {
                 self.settings = row.settings;
                 self.version = row.version;
                 self.raise = row.raise;
+                self.replaced = row.replaced;
             }
             table::TOPIC_MEMBERSHIPS => self.uses_topic_memberships = true,
             table::MEMBER => {

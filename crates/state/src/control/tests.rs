@@ -610,3 +610,31 @@ fn a_change_that_breaks_a_limit_is_refused_in_words() {
     };
     assert!(why.contains("256 bytes"), "{why}");
 }
+
+#[test]
+fn a_restored_cluster_has_one_member_a_new_id_and_the_old_mark() {
+    let mut old = formed(3);
+    settle(&mut old);
+    let old_id = old.cluster().unwrap();
+    old.restore(NodeId(9), 12345);
+    let mut new = ControlState::default();
+    old.rows()
+        .into_iter()
+        .for_each(|row| new.load(row).unwrap());
+
+    let mark = |id: ClusterId| magpie_codec::ClusterMark::new(id.0);
+    assert_ne!(new.cluster(), Some(old_id));
+    assert_eq!(new.cluster().map(mark), Some(mark(old_id)));
+    assert_eq!(new.replaced(), [old_id]);
+    assert_eq!(loads(&new), BTreeMap::from([(9, (8, 8))]));
+    assert!(new.founders().is_empty() && plan(&new).is_none());
+    let first_start = ControlCommand::Announce {
+        member: member(9, 1),
+        previous: Incarnation::default(),
+    };
+    assert_eq!(apply(&mut new, first_start), ControlAnswer::Done);
+    assert_eq!(
+        apply(&mut new, announce(member(1, 2))),
+        refused("not a member")
+    );
+}

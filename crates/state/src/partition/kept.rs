@@ -39,6 +39,11 @@ impl Kept {
         self.rows.range(..=Position::end_of(self.trimmed)).copied()
     }
 
+    /// Whether a message is a row here.
+    pub(super) fn contains(&self, position: Position) -> bool {
+        self.rows.contains(&position)
+    }
+
     /// All that are rows here.
     pub(super) fn held(&self) -> impl DoubleEndedIterator<Item = Position> + '_ {
         self.rows.iter().copied()

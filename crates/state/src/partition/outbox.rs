@@ -183,6 +183,18 @@ impl Outbox {
         }
     }
 
+    /// Drops the batches up to the one that each target has `taken`, and numbers the others from 1. The changed rows are not noted.
+    pub(super) fn renumber(&mut self, taken: impl Fn(PartitionId) -> u64) {
+        for (target, mut queue) in std::mem::take(self).by_target {
+            let pending = queue.batches.split_off(&(taken(target) + 1));
+            for (seq, batch) in (1..).zip(pending.into_values()) {
+                self.bytes += batch.records.len() as u64;
+                self.by_target.entry(target).or_default().last = seq;
+                self.insert(target, seq, batch);
+            }
+        }
+    }
+
     pub(super) const fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -22,6 +22,7 @@ mod owners;
 mod presence;
 mod progress;
 mod recipients;
+mod restore;
 mod row;
 mod session;
 mod subscriptions;
@@ -194,6 +195,7 @@ impl Sessions {
             cursors,
             inflight,
             lost: session.lost(),
+            is_restored: session.is_restored,
             owner: session.owner(),
             last_seen_ms: self.last_seen_ms(session),
         })

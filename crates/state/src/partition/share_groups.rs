@@ -18,6 +18,7 @@ mod derived;
 mod group;
 mod order;
 mod pause;
+mod restore;
 mod row;
 mod too_large;
 

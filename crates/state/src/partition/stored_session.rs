@@ -32,6 +32,9 @@ pub struct StoredSession {
     pub inflight: Vec<Inflight>,
     /// Messages that limits have taken from it since it began; where that is not known exactly, not less than there were.
     pub lost: u64,
+    /// The Session was [restored](super::Restore), and may lack its client's latest subscriptions. The next accepted CONNECT resumes it, but
+    /// is answered with Session Present 0. Since version 4.
+    pub is_restored: bool,
     /// User name that it belongs to; `None`: anybody may take it.
     pub owner: Option<Text>,
     /// When the client was last known to be connected, in Unix milliseconds. Since version 4.
@@ -73,7 +76,7 @@ impl StoredSession {
         let mut out = BytesMut::new();
         out.put_u64_le(self.session.0);
         out.put_u32_le(self.session_expiry_s);
-        out.put_u8(u8::from(self.attached.is_some()));
+        out.put_u8(u8::from(self.attached.is_some()) | u8::from(self.is_restored) << 1);
         if let Some((epoch, holder)) = self.attached {
             out.put_u64_le(epoch.0);
             put_life(&mut out, holder);
@@ -102,10 +105,13 @@ impl StoredSession {
     /// Bytes that no version up to this one writes.
     pub fn decode(mut buf: Bytes) -> Result<Self, DecodeError> {
         let buf = &mut buf;
+        let (session, session_expiry_s) = (read_epoch(buf)?, read_u32(buf, "session expiry")?);
+        let flags = read_u8(buf, "session flags")?;
         Ok(Self {
-            session: read_epoch(buf)?,
-            session_expiry_s: read_u32(buf, "session expiry")?,
-            attached: match read_u8(buf, "attached")? {
+            session,
+            session_expiry_s,
+            is_restored: flags & 2 != 0,
+            attached: match flags & 1 {
                 0 => None,
                 _ => Some((read_epoch(buf)?, read_life(buf, "holder")?)),
             },

@@ -75,6 +75,11 @@ impl Streams {
         }
     }
 
+    /// The sequence number of the last batch taken from an outbox; 0 before the first.
+    pub(super) fn last(&self, outbox: NodeLife) -> u64 {
+        self.by_node.get(&outbox.node).map_or(0, |it| it.last)
+    }
+
     /// The known life of the stream's node, if it is an older one that was not declared ended.
     pub(super) fn older_life(&self, stream: NodeLife) -> Option<NodeLife> {
         let known = self.by_node.get(&stream.node)?;

@@ -14,6 +14,7 @@ mod model;
 mod push;
 mod received;
 mod refused;
+mod restore;
 mod retained;
 mod shares;
 mod streams;

@@ -196,6 +196,10 @@ impl PartitionState {
 }
 
 impl TopicMemberships {
+    pub(super) fn all(&self) -> impl Iterator<Item = TopicMembership> + '_ {
+        self.by_user.iter().map(membership)
+    }
+
     fn set(
         &mut self,
         user: &str,

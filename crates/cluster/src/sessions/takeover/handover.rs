@@ -100,6 +100,7 @@ mod tests {
     #[test]
     fn what_was_bound_in_the_last_moment_keeps_its_identifier() {
         let mut session = StoredSession {
+            is_restored: false,
             inflight: vec![
                 inflight(1, 10, Stage::Released),
                 inflight(2, 11, Stage::Published),
@@ -143,6 +144,7 @@ mod tests {
             ..inflight(number, 10, Stage::Published)
         };
         let mut session = StoredSession {
+            is_restored: false,
             inflight: vec![copy(1, 9), copy(2, 18)],
             session: Epoch(1),
             attached: None,
@@ -170,6 +172,7 @@ mod tests {
             inflight(2, 11, Stage::Released),
         );
         let mut session = StoredSession {
+            is_restored: false,
             inflight: vec![first, second],
             session: Epoch(1),
             attached: None,

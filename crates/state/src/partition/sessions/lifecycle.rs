@@ -147,7 +147,7 @@ impl Sessions {
         })
     }
 
-    /// An accepted connection sets the Session Expiry Interval of its CONNECT.
+    /// An accepted connection sets the Session Expiry Interval of its CONNECT. Its CONNACK has also reported a restore.
     pub(in super::super) fn set_expiry(
         &mut self,
         client: &ClientId,
@@ -158,6 +158,7 @@ impl Sessions {
         if let Ok(number) = self.acting(client, epoch) {
             let session = self.table.at_mut(number);
             session.expiry_s = session.expiry_s.min(expiry_s);
+            session.is_restored = false;
             changed.insert(key(&client.0));
         }
     }
@@ -220,6 +221,8 @@ impl Sessions {
         };
         changed.insert(key(&client.0));
         let session = self.table.at_mut(number);
+        // The detach may overtake the record that reports the accepted CONNECT.
+        session.is_restored &= ending.departure == Departure::Unused;
         if let Some(expiry_s) = ending.session_expiry_s
             && session.expiry_s > 0
         {

@@ -29,6 +29,8 @@ const EARLIER_OPTIONS: u8 = 4;
 const MEMBERSHIP_REVISION: u8 = 32;
 /// Since version 4. The time is the first field after the flags.
 const LAST_SEEN: u8 = 64;
+/// Since version 4.
+const RESTORED: u8 = 128;
 
 pub(super) fn encode(session: &Session) -> Vec<u8> {
     let mut out = Vec::with_capacity(128);
@@ -78,6 +80,7 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     let earlier = session.earlier_subscriptions();
     let revision = attachment.map_or(Position::START, |it| it.membership_revision);
     let more = flag(session.is_announced, ANNOUNCED)
+        | flag(session.is_restored, RESTORED)
         | flag(session.last_seen_ms > 0, LAST_SEEN)
         | flag(previous.is_some(), PREVIOUS_EXPIRY)
         | flag(revision > Position::START, MEMBERSHIP_REVISION)
@@ -156,9 +159,11 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
 
 /// Reads the fields that versions after the first have added.
 fn decode_more(session: &mut Session, buf: &mut Bytes) -> Result<(), DecodeError> {
-    let known = ANNOUNCED | LAST_SEEN | MEMBERSHIP_REVISION | PREVIOUS_EXPIRY | EARLIER_OPTIONS;
+    let known =
+        ANNOUNCED | RESTORED | LAST_SEEN | MEMBERSHIP_REVISION | PREVIOUS_EXPIRY | EARLIER_OPTIONS;
     let flags = read_flags(buf, "more session flags", known)?;
     session.is_announced = flags & ANNOUNCED != 0;
+    session.is_restored = flags & RESTORED != 0;
     if flags & LAST_SEEN != 0 {
         session.last_seen_ms = read_u64(buf, "last seen")?;
     }

@@ -22,6 +22,8 @@ pub(super) struct Session {
     pub(super) is_durable: bool,
     /// A `waiting` event has named it, and it has neither caught up nor disconnected since. Since version 2.
     pub(super) is_announced: bool,
+    /// No CONNECT was accepted since it was [restored](crate::partition::Restore). Since version 4.
+    pub(super) is_restored: bool,
     pub(super) attachment: Option<Box<Attachment>>,
     /// When it ends, in milliseconds of the partition's clock, while nothing is attached.
     pub(super) ends_at: u64,
@@ -105,6 +107,7 @@ impl Session {
             expiry_s,
             is_durable: expiry_s > 0,
             is_announced: false,
+            is_restored: false,
             attachment: None,
             ends_at: NEVER,
             last_seen_ms: 0,

@@ -69,6 +69,10 @@ impl Table {
             .expect("a number is dropped with its row")
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Session> {
+        self.slots.iter_mut().filter_map(Option::as_deref_mut)
+    }
+
     /// As [`iter`](Self::iter), from a number on.
     pub(super) fn iter_from(&self, from: u32) -> impl Iterator<Item = (u32, &Session)> {
         let slots = self.slots.get(from as usize..).unwrap_or_default();

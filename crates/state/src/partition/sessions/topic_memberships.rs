@@ -10,7 +10,7 @@ use super::session::{Session, Subscription};
 use super::{Sessions, Superseded, key};
 use crate::{
     Basis, ClientId, Epoch, MembershipChange, PartitionId, Position, StoredSubscription,
-    any_covering, partitions_of,
+    TopicMembership, any_covering, partitions_of,
 };
 
 impl Sessions {
@@ -42,6 +42,22 @@ impl Sessions {
                     self.remove_uncovered(number, changed);
                 }
                 None => {}
+            }
+        }
+    }
+
+    /// Adds a membership to those persistent sessions of its user that lack it after a restore.
+    pub(in super::super) fn restore_membership(
+        &mut self,
+        membership: &TopicMembership,
+        changed: &mut Changed,
+    ) {
+        let (filter, qos) = (&membership.filter, membership.options.qos);
+        for number in self.owners.persistent_sessions(&membership.user) {
+            let known = self.table.at(number).subscription(filter.as_str());
+            if known.is_none_or(|it| !it.basis.is_membership()) {
+                let new = member_subscription(known, filter, qos, membership.start.since.to_vec());
+                self.put_subscriptions(number, &[new], changed);
             }
         }
     }

@@ -1,0 +1,67 @@
+//! Turns the control state of a lost cluster into that of a new one, which has a single member.
+
+use magpie_codec::ClusterMark;
+use magpie_router::RouteTable;
+
+use super::{ControlState, Member, MemberState, ROUTE_LIMITS};
+use crate::{ClusterId, Incarnation, NodeId, PartitionId, Version};
+
+/// The most predecessors that a cluster remembers.
+const REPLACED_MAX: usize = 16;
+
+impl ControlState {
+    /// The clusters from which this one was restored, the latest first. Their nodes are ignored as seeds.
+    #[must_use]
+    pub fn replaced(&self) -> &[ClusterId] {
+        &self.replaced
+    }
+
+    /// Makes this the state of a new cluster, in which `node` has all partitions. Store the result by its
+    /// [rows](crate::StateMachine::rows).
+    ///
+    /// The new cluster id is `random`, apart from the bits that every message id contains.
+    pub fn restore(&mut self, node: NodeId, random: u128) {
+        // Every field is named, so that a new one needs a decision.
+        let Self {
+            cluster,
+            replaced,
+            version,
+            raise,
+            members,
+            zones,
+            former,
+            placement,
+            founders,
+            routes,
+            // These are kept.
+            settings,
+            access: _,
+            uses_topic_memberships: _,
+            last_backup_ms: _,
+            changed: _,
+        } = self;
+        if let Some(old) = cluster {
+            replaced.insert(0, *old);
+            replaced.truncate(REPLACED_MAX);
+            *old = ClusterId(old.0 & ClusterMark::MASK | random & !ClusterMark::MASK);
+        }
+        (*version, *raise) = (Version::NEWEST, None);
+        // The node announces its name and addresses when it starts.
+        let member = Member {
+            id: node,
+            incarnation: Incarnation::default(),
+            name: node.to_string(),
+            cluster_addr: String::new(),
+            http_addr: String::new(),
+            mqtt_addr: String::new(),
+            state: MemberState::Up,
+        };
+        *members = [(node, member)].into();
+        zones.0.clear();
+        former.clear();
+        let partitions = (0..settings.partitions).map(PartitionId);
+        *placement = partitions.map(|id| (id, vec![node])).collect();
+        founders.clear();
+        *routes = RouteTable::with_limits(ROUTE_LIMITS);
+    }
+}

@@ -1,0 +1,129 @@
+//! Turns the partitions of a lost cluster into those of a new one. ADR 21 has the reasons.
+//!
+//! The states may be of different ages, and some may be empty. Everything that refers to the old nodes or to a client's connection ends;
+//! everything else is kept, with its positions.
+
+use std::collections::HashSet;
+
+use super::{PartitionState, fences, received, streams};
+use crate::{NodeLife, PartitionId, Position, Version, partitions_of};
+
+/// The parameters of a restore.
+#[derive(Debug, Clone, Copy)]
+pub struct Restore {
+    /// The index after which the new logs begin. It must be above every index that the old cluster has reached: a new message below a
+    /// restored cursor would count as delivered.
+    pub index: u64,
+    /// Whether sessions answer Session Present 1 from their first CONNECT on.
+    pub resume_sessions: bool,
+}
+
+impl Restore {
+    /// Transforms the states of all partitions, in the order of their ids. Store the result by its [rows](crate::StateMachine::rows).
+    ///
+    /// # Panics
+    /// If there are more states than a cluster can have partitions.
+    pub fn apply(self, states: &mut [PartitionState]) {
+        let partitions = u16::try_from(states.len()).expect("at most 1024 partitions");
+        let ids = || (0..partitions).map(PartitionId);
+        let taken_by: Vec<_> = states
+            .iter_mut()
+            .map(|state| std::mem::take(&mut state.streams))
+            .collect();
+        for (id, state) in ids().zip(&mut *states) {
+            state.outbox.renumber(|target| {
+                let streams = taken_by.get(usize::from(target.0));
+                streams.map_or(0, |streams| streams.last(NodeLife::outbox(id)))
+            });
+            state.restore(id, partitions, self.resume_sessions);
+        }
+        self.match_share_groups(states, partitions);
+        match_topic_memberships(states);
+        for state in states {
+            state.changed = HashSet::default();
+        }
+    }
+
+    /// Makes each stored shared subscription a member of its group in every partition, although those may be older or newer than the session.
+    fn match_share_groups(self, states: &mut [PartitionState], partitions: u16) {
+        let subscriptions: Vec<_> = states.iter().flat_map(|it| it.sessions.shared()).collect();
+        // A membership is named by a position. These lie between the old log and the new one.
+        let mut place = Position::end_of(self.index);
+        for (session, subscription) in subscriptions {
+            for partition in partitions_of(&subscription.filter, partitions) {
+                let state = &mut states[usize::from(partition.0)];
+                (state.share_groups).restore_member(
+                    place,
+                    &session,
+                    &subscription,
+                    &mut state.changed,
+                );
+            }
+            place.0 -= 1;
+        }
+    }
+}
+
+/// Subscribes each session to its user's topic memberships, which may be newer than the session.
+fn match_topic_memberships(states: &mut [PartitionState]) {
+    for of_users in 0..states.len() {
+        let memberships = std::mem::take(&mut states[of_users].topic_memberships);
+        for membership in memberships.all() {
+            for state in &mut *states {
+                (state.sessions).restore_membership(&membership, &mut state.changed);
+            }
+        }
+        states[of_users].topic_memberships = memberships;
+    }
+}
+
+impl PartitionState {
+    /// Whether the state may still need the message at `position`: it is not trimmed yet, or it is [kept](Self::kept).
+    #[must_use]
+    pub fn may_need(&self, position: Position) -> bool {
+        position.index() > self.trimmed() || self.kept.contains(position)
+    }
+
+    fn restore(&mut self, id: PartitionId, partitions: u16, resume_sessions: bool) {
+        self.raise(Version::NEWEST);
+        self.configure(id, partitions);
+        self.send_effects();
+        self.prepare_sessions();
+        self.share_groups.restore(&mut self.changed);
+        // The connections end as if their nodes had failed, so their wills become due.
+        while let Some(life) = self.holders().into_iter().min() {
+            self.end_life(life);
+            self.send_effects();
+            self.prepare_sessions();
+        }
+        // Every field is named, so that a new one needs a decision.
+        let Self {
+            streams,
+            sessions,
+            received,
+            fences,
+            digest,
+            // These were transformed above.
+            share_groups: _,
+            outbox: _,
+            configured: _,
+            version: _,
+            changed: _,
+            // These are kept. Messages that were not trimmed yet are rows now, as after a snapshot, and the next trim settles them.
+            kept: _,
+            keys: _,
+            topic_memberships: _,
+            push_cursor: _,
+            events: _,
+            skipped: _,
+            retained: _,
+            limits: _,
+        } = self;
+        *streams = streams::Streams::default();
+        sessions.restore(resume_sessions);
+        // A stale Packet Identifier would make a client's new message pass for a duplicate.
+        *received = received::Received::default();
+        *fences = fences::Fences::default();
+        *digest = None;
+    }
+}

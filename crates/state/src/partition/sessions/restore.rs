@@ -1,0 +1,61 @@
+//! The Sessions' part of a [restore](crate::partition::Restore).
+
+use super::Sessions;
+use super::session::{Rare, Session};
+use crate::{ShareSession, StoredSubscription};
+
+impl Sessions {
+    /// Forgets the Packet Identifiers of deliveries, which the clients may have completed and reused since. Their messages are sent again.
+    /// All connections must have ended.
+    pub(in super::super) fn restore(&mut self, resume_sessions: bool) {
+        self.inflight.clear();
+        for session in self.table.iter_mut() {
+            // Every field is named, so that a new one needs a decision.
+            let Session {
+                is_restored,
+                rare,
+                attachment: _,
+                client: _,
+                incarnation: _,
+                expiry_s: _,
+                is_durable: _,
+                is_announced: _,
+                ends_at: _,
+                last_seen_ms: _,
+                subscriptions: _,
+                cursors: _,
+                owner: _,
+            } = session;
+            // A client that has not connected since an earlier restore must still learn of that one.
+            *is_restored |= !resume_sessions;
+            if let Some(Rare {
+                inflight: _,
+                will: _,
+                lost: _,
+            }) = rare.as_deref()
+            {
+                session.set_inflight(Vec::new());
+            }
+        }
+    }
+
+    /// All shared subscriptions, each with its Session as of its first connection.
+    pub(in super::super) fn shared(
+        &self,
+    ) -> impl Iterator<Item = (ShareSession, StoredSubscription)> + '_ {
+        self.table.iter().flat_map(|(_, session)| {
+            let shared = session
+                .subscriptions
+                .iter()
+                .filter(|it| it.filter.starts_with("$share/"));
+            shared.map(|subscription| {
+                let member = ShareSession {
+                    client: session.client_id(),
+                    session: session.incarnation,
+                    epoch: session.incarnation,
+                };
+                (member, subscription.stored())
+            })
+        })
+    }
+}

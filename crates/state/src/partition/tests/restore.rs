@@ -1,0 +1,295 @@
+//! Restores from partitions of different ages.
+
+use super::*;
+use crate::{
+    Binding, Departure, MembershipChange, MembershipId, MembershipLimits, MembershipOptions,
+    MembershipStart, ShareSession, TopicMembershipRecord, VisibleHistory, partition_of,
+};
+
+const INDEX: u64 = 1 << 44;
+const SHARED: &str = "$share/g/chat/+";
+
+fn replicas() -> [Replica; 2] {
+    [HERE, THERE].map(|partition| {
+        let mut replica = Replica::default();
+        replica.apply(&PartitionCommand::Configure {
+            partition,
+            partitions: PARTITIONS,
+        });
+        replica
+    })
+}
+
+/// The replicas of the new cluster, loaded from the rows that a restore writes.
+fn restored(old: [Replica; 2], resume_sessions: bool) -> [Replica; 2] {
+    let mut states = old.map(|it| it.state);
+    let restore = Restore {
+        index: INDEX,
+        resume_sessions,
+    };
+    restore.apply(&mut states);
+    states.map(|state| {
+        let mut replica = Replica {
+            state,
+            index: INDEX,
+            ..Replica::default()
+        };
+        replica.state = replica.reloaded();
+        replica.checkpoint = sorted(replica.state.rows());
+        replica
+    })
+}
+
+fn accept(replica: &mut Replica, epoch: Epoch) {
+    let record = Record::SetExpiry {
+        client: client("phone"),
+        epoch,
+        session_expiry_s: 60,
+    };
+    replica.send(A1, &[record]);
+}
+
+#[test]
+fn a_session_is_marked_as_restored_until_a_connect_is_accepted() {
+    for resume_sessions in [false, true] {
+        let mut old = replicas();
+        old[0].connect(A1, "phone", true, 60, None);
+        let [mut new, _] = restored(old, resume_sessions);
+        let is_restored = |it: &Replica| {
+            let session = it.session("phone").unwrap();
+            assert_eq!(StoredSession::decode(session.encode()).unwrap(), session);
+            session.is_restored
+        };
+        let refused = new.connect(A1, "phone", false, 60, None);
+        assert!(refused.session_present && refused.superseded.is_none());
+        let accepted = new.connect(A1, "phone", false, 60, None);
+        accept(&mut new, refused.epoch);
+        assert_eq!(is_restored(&new), !resume_sessions);
+        accept(&mut new, accepted.epoch);
+        assert!(!is_restored(&new));
+    }
+}
+
+#[test]
+fn only_the_detach_of_an_accepted_connection_ends_the_mark() {
+    let mut old = replicas();
+    old[0].connect(A1, "phone", true, 60, None);
+    let [mut new, _] = restored(old, false);
+    for (departure, is_restored) in [(Departure::Unused, true), (Departure::Clean, false)] {
+        let record = Record::Detach {
+            client: client("phone"),
+            epoch: new.connect(A1, "phone", false, 60, None).epoch,
+            departure,
+            session_expiry_s: None,
+            last: None,
+        };
+        new.send(A1, &[record]);
+        assert_eq!(new.session("phone").unwrap().is_restored, is_restored);
+    }
+}
+
+#[test]
+fn progress_is_kept_and_packet_identifiers_are_forgotten() {
+    let mut old = replicas();
+    let epoch = old[0].connect(A1, "phone", true, 60, None).epoch;
+    let (floor, sent) = (Position::end_of(5), Position::at(7, 0));
+    let inbound = || {
+        Record::Publish(Publish {
+            qos: QoS::ExactlyOnce,
+            dedup: Some(Dedup {
+                session: epoch,
+                packet_id: packet_id(1),
+            }),
+            ..message("chat/42", "phone", epoch)
+        })
+    };
+    let records = [
+        subscribe("phone", epoch, subscription("#", QoS::ExactlyOnce, &[])),
+        Record::Progress {
+            floors: vec![(THERE, floor)],
+            laggards: Vec::new(),
+            joined: vec![(client("phone"), epoch)],
+        },
+        Record::Bind {
+            client: client("phone"),
+            epoch,
+            bindings: vec![Binding {
+                packet_id: packet_id(1),
+                partition: THERE,
+                position: sent,
+                share: None,
+                copy: 0,
+            }],
+        },
+        inbound(),
+        Record::Fence {
+            client: client("phone"),
+            epoch: Epoch(u64::MAX),
+            against: B1,
+        },
+    ];
+    old[0].send(A1, &records);
+    assert_eq!(old[0].session("phone").unwrap().inflight.len(), 1);
+
+    let [mut new, _] = restored(old, false);
+    assert!(new.state.holders().is_empty());
+    assert_eq!(new.session("phone").unwrap().inflight, []);
+    assert_eq!(new.state.needed_above(THERE, &topic("a")), Some(floor));
+    assert!(
+        new.send(A1, &[inbound()]).is_plain(),
+        "no duplicate, and not fenced"
+    );
+}
+
+#[test]
+fn an_outbox_keeps_what_its_target_lacks_and_starts_at_one() {
+    let target = usize::from(partition_of("gone", PARTITIONS).0);
+    let source = 1 - target;
+    let outbox = NodeLife::outbox(PartitionId(source as u16));
+    // The source has lost batch 1 to `OutboxDone`, and has 2 and 3. A fourth will belongs to a client that is still connected.
+    let expected: [&[&str]; 5] = [
+        &["2", "3", "4"],
+        &["2", "3", "4"],
+        &["3", "4"],
+        &["4"],
+        &["4"],
+    ];
+    for (taken, expected) in expected.into_iter().enumerate() {
+        let mut old = replicas();
+        for payload in [b"1", b"2", b"3"] {
+            let epoch = old[source]
+                .connect(A1, "a", true, 0, Some(will(payload, 0)))
+                .epoch;
+            old[source].send(A1, &[detach("a", epoch, false)]);
+        }
+        old[source].connect(A1, "a", true, 0, Some(will(b"4", 0)));
+        old[source].apply(&PartitionCommand::OutboxDone {
+            target: PartitionId(target as u16),
+            upto: 1,
+        });
+        for _ in 0..taken {
+            old[target].send(outbox, &[publish("a", Epoch(1))]);
+        }
+
+        let mut new = restored(old, false);
+        assert_eq!(new[source].wills(), expected, "after {taken}");
+        let batches: Vec<_> = new[source].state.outbox().collect();
+        for batch in batches {
+            let answer = new[target].append(outbox, batch.seq, &[publish("a", Epoch(1))]);
+            assert!(matches!(answer, AppendAnswer::Taken(_)), "{answer:?}");
+        }
+    }
+}
+
+fn join(session: Epoch, epoch: Epoch) -> Record {
+    Record::JoinShare {
+        filter: filter(SHARED),
+        member: 1,
+        qos: QoS::ExactlyOnce,
+        session: Some(ShareSession {
+            client: client("worker"),
+            session,
+            epoch,
+        }),
+        in_order: false,
+    }
+}
+
+fn members(replica: &Replica) -> Vec<(MembershipId, Option<NodeLife>)> {
+    let members = replica.state.share_groups().flat_map(ShareGroup::members);
+    members
+        .map(|it| (it.id(), it.at().map(|at| at.life)))
+        .collect()
+}
+
+#[test]
+fn share_groups_follow_the_restored_sessions_and_get_their_messages_back() {
+    let mut old = replicas();
+    let session = old[0].connect(A1, "worker", true, 60, None).epoch;
+    let shared = subscription(SHARED, QoS::ExactlyOnce, &[]);
+    old[0].send(A1, &[subscribe("worker", session, shared)]);
+    // One partition has not seen the join yet. The other is newer, and knows a later session of the client.
+    let later = Epoch::at(99, 0);
+    old[1].send(A1, &[join(later, later)]);
+    let (member, position) = (members(&old[1])[0].0, Position::at(50, 0));
+    let deals = vec![GroupDeals {
+        group: ShareGroupId(member.0),
+        upto: position,
+        deals: vec![Deal {
+            position,
+            member,
+            qos: QoS::ExactlyOnce,
+        }],
+    }];
+    old[1].apply(&PartitionCommand::Deal { deals });
+
+    let mut new = restored(old, false);
+    let needed = new[0].state.share_groups_need_above(&topic("chat/42"));
+    assert_eq!(needed, Some(Position::end_of(INDEX)));
+    for replica in &mut new {
+        let [(member, None)] = members(replica)[..] else {
+            panic!("one offline member");
+        };
+        replica.send(B1, &[join(session, Epoch::at(INDEX + 1, 0))]);
+        assert_eq!(members(replica), [(member, Some(B1))]);
+    }
+    let returned = new[1].state.share_groups().flat_map(ShareGroup::returned);
+    assert_eq!(returned.collect::<Vec<_>>(), [(position, QoS::ExactlyOnce)]);
+}
+
+#[test]
+fn a_member_from_a_later_session_does_not_block_a_new_subscription() {
+    let mut old = replicas();
+    let session = old[0].connect(A1, "worker", true, 60, None).epoch;
+    let later = Epoch::at(99, 0);
+    old[1].send(A1, &[join(later, later)]);
+    let [_, mut new] = restored(old, false);
+    new.send(B1, &[join(session, Epoch::at(INDEX + 1, 0))]);
+    assert!(matches!(members(&new)[..], [(_, Some(B1))]));
+}
+
+#[test]
+fn a_session_gets_the_memberships_that_are_newer_than_it() {
+    let mut old = replicas();
+    old[0].try_connect_as(A1, "phone", true, 60, None, Some("ann"));
+    let since = Position::end_of(3);
+    let join = TopicMembershipRecord::Change {
+        change: MembershipChange {
+            user: Text::from_static("ann"),
+            filter: filter("chat/#"),
+            options: Some(MembershipOptions {
+                qos: QoS::AtLeastOnce,
+                may_publish: false,
+                history: VisibleHistory::Joined,
+            }),
+        },
+        start: MembershipStart {
+            at_ms: 5,
+            since: [(HERE, since), (THERE, since)].into(),
+        },
+        based_on: old[1].index,
+        limits: MembershipLimits {
+            user_max: 100,
+            partition_max: 100,
+        },
+    };
+    old[1].send(A1, &[Record::TopicMembership(Box::new(join))]);
+    old[1].apply(&PartitionCommand::OutboxDone {
+        target: HERE,
+        upto: 1,
+    });
+
+    let [sessions, users] = restored(old, false);
+    assert_eq!(users.state.topic_membership_count(), 1);
+    assert_eq!(
+        sessions.state.needed_above(THERE, &topic("chat/42")),
+        Some(since)
+    );
+}
+
+#[test]
+fn a_partition_without_a_source_starts_configured() {
+    let [_, new] = restored([Replica::default(), Replica::default()], false);
+    assert_eq!(new.state.configured(), Some((THERE, PARTITIONS)));
+    assert_eq!(new.state.version(), Version::NEWEST);
+}
