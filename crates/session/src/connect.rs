@@ -56,6 +56,8 @@ pub(crate) struct Connecting {
     exchange: Option<Box<Exchange>>,
     /// What the method says to the client at its end, for CONNACK.
     last_data: Option<Bytes>,
+    /// The session was restored from a backup, so CONNACK does not report it.
+    pub(crate) is_restored: bool,
     /// Subscriptions that the client is to have before CONNACK.
     first: Vec<SubscriptionChange>,
 }
@@ -119,6 +121,7 @@ impl Connecting {
             answer_deadline: now.checked_add(limits.answer_timeout),
             exchange,
             last_data: None,
+            is_restored: false,
             first: Vec::new(),
         };
         if !connecting.can_be_answered(limits) {
@@ -312,9 +315,9 @@ impl Connecting {
         outputs: &mut VecDeque<Output>,
     ) -> Box<Established> {
         // [MQTT-3.2.2-2], [MQTT-3.2.2-3], [MQTT-3.2.2-1 v3.1.1], [MQTT-3.2.2-2 v3.1.1], [MQTT-3.2.2-3 v3.1.1]: set exactly if
-        // there is a session.
+        // there is a session. The one deviation is the first CONNACK after a restore, which makes the client subscribe again.
         let is_resumed = session.is_some();
-        let connack = self.connack(is_resumed, limits);
+        let connack = self.connack(is_resumed && !self.is_restored, limits);
         // [MQTT-3.1.2-5], [MQTT-3.1.2-6], [MQTT-3.1.2-4 v3.1.1]
         let session = session.map_or_else(Session::default, |session| *session);
         let mut established = Box::new(Established::new(

@@ -176,6 +176,14 @@ impl Connection {
         }
     }
 
+    /// Makes CONNACK report Session Present 0 although the session is resumed, because it was restored from a backup. Call it before answering
+    /// `Attach`.
+    pub fn report_restore(&mut self) {
+        if let State::Connecting(connecting) = &mut self.state {
+            connecting.is_restored = true;
+        }
+    }
+
     /// Sets the largest packet that this client may send, which CONNACK announces. Call it before answering `Authenticate`.
     pub fn limit_packet_bytes(&mut self, max: u32) {
         if self.limits.packet_bytes_max != max {

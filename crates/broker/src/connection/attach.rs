@@ -191,7 +191,11 @@ impl Driver {
         // Only a partition of version 4 stores another expiry than the attach had, so the cluster allows the record that lowers it.
         let stored_s = attached.session.as_ref().map(|it| it.session_expiry_s);
         let asked_s = self.handle.session_expiry_s();
-        persistent.lower_expiry_s = (stored_s > Some(asked_s)).then_some(asked_s);
+        let is_restored = attached.session.as_ref().is_some_and(|it| it.is_restored);
+        persistent.lower_expiry_s = (is_restored || stored_s > Some(asked_s)).then_some(asked_s);
+        if is_restored {
+            self.session.report_restore();
+        }
         self.persistent = Some(Box::new(persistent));
         let (node, mailbox, inbox) = (&self.node, &*self.handle.mailbox, &mut self.inbox);
         let partitions = node.cluster.partitions();

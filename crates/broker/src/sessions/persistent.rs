@@ -27,7 +27,7 @@ pub(crate) struct PersistentSession {
     /// The epoch of the attach that created the session.
     pub(crate) incarnation: Epoch,
     pub(crate) qos2: PendingQos2,
-    /// The Session Expiry Interval of the CONNECT, while the stored one is longer.
+    /// The Session Expiry Interval of the CONNECT, while the stored one is longer or the session is marked as restored.
     pub(crate) lower_expiry_s: Option<u32>,
 }
 
