@@ -31,6 +31,10 @@ const EXIT_FENCED: u8 = 71;
 /// The data is intact, but needs a newer release.
 const EXIT_NEWER_FORMAT: u8 = 72;
 
+/// An empty directory is right only for a minority of the nodes. For a majority, these directories may be all that is left.
+const FENCED_ADVICE: &str = "Do not delete the directory. If the other nodes are ready, move it away and start with an empty one, which replaces this \
+                             node. Otherwise a restore may need it: follow docs/guides/recovery.md";
+
 /// The flags of `magpie start`.
 #[derive(Args, Debug)]
 pub(crate) struct StartArgs {
@@ -85,7 +89,7 @@ fn exit_code(result: Result<(), Error>) -> ExitCode {
         Err(Error::Start(why)) => (why, 1),
         Err(Error::DeclaredDown(_) | Error::DiskFull(_)) => (restart::exec(), EXIT_BROKEN),
         Err(Error::Disk(why)) => (why, EXIT_BROKEN),
-        Err(Error::Fenced(why)) => (why, EXIT_FENCED),
+        Err(Error::Fenced(why)) => (format!("{why}. {FENCED_ADVICE}"), EXIT_FENCED),
         Err(Error::NewerFormat(why)) => (why, EXIT_NEWER_FORMAT),
     };
     // If this cannot be written, the exit code still reports the failure.

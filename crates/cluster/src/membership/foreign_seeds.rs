@@ -3,6 +3,7 @@
 //! A node keeps the cluster that its data directory names, whatever its seeds are. Nodes that once ran alone and then get a common list of seeds
 //! therefore stay separate clusters, and a message that one of them acknowledges never reaches the clients of the others. A cluster of one
 //! stops serving when it detects this. A larger cluster only reports it, so that one stray node cannot take it down.
+//! Nodes of a cluster from which this one was restored do not count.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,13 +41,16 @@ impl Membership {
         let check = &self.inner.seed_check;
         let rounds = async {
             loop {
-                let Some(cluster) = self.inner.identity.cluster() else {
+                // A node that has joined learns from the control state which clusters were replaced.
+                let is_informed = self.inner.file.founding().is_some()
+                    || self.state(|state| state.cluster().is_some());
+                if !is_informed || self.inner.identity.cluster().is_none() {
                     tokio::time::sleep(PAUSE_MIN).await;
                     continue;
-                };
+                }
                 let mut seeds = self.seeds();
                 seeds.retain(|seed| *seed != self.inner.config.cluster_advertise);
-                let requests = seeds.iter().map(|seed| self.check_seed(seed, cluster));
+                let requests = seeds.iter().map(|seed| self.check_seed(seed));
                 futures::future::join_all(requests).await;
                 check.is_done.store(true, Ordering::Release);
                 if let Some(problem) = self.split_problem() {
@@ -59,7 +63,7 @@ impl Membership {
         self.inner.stop.run_until_cancelled(rounds).await;
     }
 
-    async fn check_seed(&self, seed: &str, own: ClusterId) {
+    async fn check_seed(&self, seed: &str) {
         // A new channel dials at once; an old one pauses after a failed dial, and would miss a seed that has just started.
         let answer = hello(seed, &self.inner.channels.stranger(seed), None).await;
         let mut foreign = self.inner.seed_check.foreign.lock();
@@ -70,7 +74,7 @@ impl Membership {
             return;
         };
         foreign.remove(seed);
-        if let Some(cluster) = said.cluster.filter(|cluster| *cluster != own) {
+        if let Some(cluster) = said.cluster.filter(|cluster| self.is_foreign(*cluster)) {
             let found = ForeignSeed {
                 seed: seed.to_owned(),
                 node_name: said.member.name,
@@ -85,9 +89,14 @@ impl Membership {
     pub(super) fn handle_caller_of(&self, cluster: ClusterId) {
         let id = cluster.to_string();
         let is_known = self.foreign_seeds().iter().any(|it| it.cluster_id == id);
-        if !is_known && self.inner.identity.cluster() != Some(cluster) {
+        if !is_known && self.is_foreign(cluster) {
             self.inner.seed_check.wake.notify_one();
         }
+    }
+
+    fn is_foreign(&self, cluster: ClusterId) -> bool {
+        self.inner.identity.cluster() != Some(cluster)
+            && !self.state(|state| state.replaced().contains(&cluster))
     }
 
     pub(super) fn foreign_seeds(&self) -> Vec<ForeignSeed> {

@@ -51,6 +51,8 @@ pub(super) struct NodeInfo {
     pub(super) member: Member,
     seeds: Vec<String>,
     pub(super) cluster: Option<ClusterId>,
+    /// The clusters from which its cluster was restored.
+    replaced: Vec<ClusterId>,
     founding: Option<Founding>,
     newest: Version,
     pub(super) places: Vec<proto::Place>,
@@ -122,8 +124,11 @@ impl Membership {
     }
 
     /// Decides from the seeds' replies whether to wait, join or found a cluster.
-    fn judge(&self, seeds: &[String], said: Vec<NodeInfo>, silent: &[String]) -> Next {
+    fn judge(&self, seeds: &[String], mut said: Vec<NodeInfo>, silent: &[String]) -> Next {
         let this = self.node();
+        // A survivor of the cluster that a restore has replaced may still run at a seed's address.
+        let replaced: Vec<_> = said.iter().flat_map(|it| it.replaced.clone()).collect();
+        said.retain(|said| said.cluster.is_none_or(|it| !replaced.contains(&it)));
         for said in &said {
             if let Some(founding) = &said.founding
                 && founding.members.iter().any(|member| member.id == this)
@@ -375,6 +380,9 @@ pub(super) async fn hello(
         member: from_json(&reply.member).map_err(|_| "its answer cannot be read")?,
         seeds: reply.seeds,
         cluster: cluster_of(&reply.cluster),
+        replaced: (reply.replaced.iter())
+            .filter_map(|it| cluster_of(it))
+            .collect(),
         founding: Founding::from_bytes(&reply.founding).ok(),
         newest: Version(reply.newest).max(Version::FIRST),
         places: reply.places,

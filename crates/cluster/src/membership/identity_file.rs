@@ -3,12 +3,13 @@
 //! The file is read before any Raft group starts. It also holds the fence mark, which prevents a stale or diverged data directory from
 //! being used again.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use magpie_state::control::{Member, Settings};
 use magpie_state::{ClusterId, Incarnation, NodeId, Version};
-use magpie_storage::DataDir;
+use magpie_storage::{DataDir, StoppedDataDir};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -94,18 +95,11 @@ impl IdentityFile {
         let mut content = match stored {
             Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
                 StartError::DataDir(format!(
-                    "{}: not readable as a node's identity ({error}); restore the file, or empty the directory so that the node joins as a new member",
+                    "{}: not readable as a node's identity ({error})",
                     path.display()
                 ))
             })?,
-            None => Content {
-                node: NodeId(draw()?),
-                incarnation: Incarnation::default(),
-                cluster: None,
-                founding: None,
-                addresses: Vec::new(),
-                fenced: None,
-            },
+            None => Content::new(NodeId(draw()?), None),
         };
         if let Some(why) = &content.fenced {
             return Err(StartError::DataDir(fenced(&dir, why)));
@@ -211,8 +205,67 @@ impl IdentityFile {
     }
 
     fn write(&self, content: &Content) -> Result<(), magpie_storage::Error> {
-        let bytes = serde_json::to_vec_pretty(content).expect("plain data always has a JSON form");
-        self.inner.dir.write_file(FILE, &bytes)
+        content.write(&self.inner.dir)
+    }
+}
+
+impl Content {
+    /// The identity of a node that has never started.
+    fn new(node: NodeId, cluster: Option<ClusterId>) -> Self {
+        Self {
+            node,
+            incarnation: Incarnation::default(),
+            cluster,
+            founding: None,
+            addresses: Vec::new(),
+            fenced: None,
+        }
+    }
+
+    fn write(&self, dir: &DataDir) -> Result<(), magpie_storage::Error> {
+        let bytes = serde_json::to_vec_pretty(self).expect("plain data always has a JSON form");
+        dir.write_file(FILE, &bytes)
+    }
+}
+
+/// The identity in the data directory of a node that is not running.
+#[derive(Debug, Clone)]
+pub struct StoredIdentity {
+    /// The node's id.
+    pub node: NodeId,
+    /// Its cluster, if it has formed or joined one.
+    pub cluster: Option<ClusterId>,
+    /// Why no node may start on the directory again.
+    pub fenced: Option<String>,
+}
+
+impl StoredIdentity {
+    /// Reads the identity of a stopped node.
+    ///
+    /// # Errors
+    /// The file is missing or cannot be read.
+    pub fn read(dir: &StoppedDataDir) -> io::Result<Self> {
+        let bytes = dir.read_file(FILE).map_err(io::Error::other)?;
+        let bytes = bytes.ok_or_else(|| io::Error::other(format!("{FILE} is missing")))?;
+        let content: Content = serde_json::from_slice(&bytes)
+            .map_err(|error| io::Error::other(format!("{FILE} is damaged: {error}")))?;
+        Ok(Self {
+            node: content.node,
+            cluster: content.cluster,
+            fenced: content.fenced,
+        })
+    }
+
+    /// Gives a restored directory the identity of a member that has never started.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn create(
+        dir: &DataDir,
+        node: NodeId,
+        cluster: ClusterId,
+    ) -> Result<(), magpie_storage::Error> {
+        Content::new(node, Some(cluster)).write(dir)
     }
 }
 
@@ -231,8 +284,7 @@ fn cannot(error: magpie_storage::Error) -> StartError {
 
 fn fenced(dir: &DataDir, why: &str) -> String {
     format!(
-        "{}: this data directory must not be started again: {why}. Move it away and start with an empty one: the node then joins the cluster \
-         as a new member and replaces the old one",
+        "{}: this data directory must not be started again: {why}",
         dir.path().display()
     )
 }

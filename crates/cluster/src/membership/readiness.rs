@@ -7,11 +7,19 @@ use magpie_state::PartitionId;
 use tokio::time::Instant;
 
 use super::Membership;
+use super::throttled_log::ThrottledLog;
 use crate::partitions::groups::{CONTROL, group_of};
 use crate::{Event, Readiness};
 
 /// A node that resumes after a stall briefly looks isolated, so isolation must last this long to count.
 const ALONE_FOR: Duration = Duration::from_millis(300);
+
+/// The beginning of every reason that a lost majority can cause.
+const NO_QUORUM: &str = "no quorum";
+/// After so many times `down_after` without a quorum, the reason names the runbook.
+const ADVISE_AFTER: u32 = 3;
+const ADVICE: &str =
+    "Start the missing nodes; if their data is lost, follow docs/guides/recovery.md";
 
 /// The inputs of the readiness decision.
 pub(crate) struct Facts<'a> {
@@ -53,9 +61,9 @@ pub(crate) fn readiness(facts: &Facts<'_>) -> Readiness {
         ));
     }
     if !(facts.is_confirmed)(CONTROL) {
-        let why = "no quorum: no leader of the control group answered lately";
+        let why = format!("{NO_QUORUM}: no leader of the control group answered lately");
         return not(match (facts.missing)() {
-            missing if missing.is_empty() => String::from(why),
+            missing if missing.is_empty() => why,
             missing => format!("{why}, nor did {missing}"),
         });
     }
@@ -70,7 +78,7 @@ pub(crate) fn readiness(facts: &Facts<'_>) -> Readiness {
     let mut partitions = (0..partitions).map(PartitionId);
     if let Some(partition) = partitions.find(|number| !(facts.is_confirmed)(group_of(*number))) {
         return not(format!(
-            "no quorum: no leader of partition {partition} answered lately"
+            "{NO_QUORUM}: no leader of partition {partition} answered lately"
         ));
     }
     if facts.clock_off > facts.clock_off_max {
@@ -88,9 +96,21 @@ impl Membership {
     pub(crate) async fn watch_readiness(self) {
         let mut is_closed = false;
         let mut alone_since = None;
+        let mut quorum_lost_at = None;
+        let advised = ThrottledLog::default();
         loop {
-            let now =
+            let mut now =
                 readiness(&self.facts(&|| self.missing_names(), &|group| self.is_confirmed(group)));
+            match &mut now {
+                Readiness::NotReady(why) if why.starts_with(NO_QUORUM) => {
+                    let since = quorum_lost_at.get_or_insert_with(Instant::now);
+                    if since.elapsed() > self.down_after() * ADVISE_AFTER {
+                        *why = format!("{why}. {ADVICE}");
+                        advised.warn(why);
+                    }
+                }
+                _ => quorum_lost_at = None,
+            }
             self.set_readiness(now);
             let cut_off = self.cut_off_for();
             let limit = self.down_after() / 2;

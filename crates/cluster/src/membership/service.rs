@@ -149,6 +149,7 @@ impl Formation for Membership {
                 .unwrap_or_default()
                 .into(),
             newest: self.newest().0,
+            replaced: self.state(|it| it.replaced().iter().map(ToString::to_string).collect()),
             places: match is_member {
                 true => self.places(),
                 false => Vec::new(),

@@ -20,7 +20,7 @@ use crate::partitions::leaders::Leaders;
 use crate::partitions::replica_task::{self, Partition};
 
 /// The control group of every cluster.
-pub(crate) const CONTROL: GroupId = GroupId(0);
+pub const CONTROL: GroupId = GroupId(0);
 
 /// The longest interval between checks for replicas without a task. The task of a replica's predecessor may take a while to end.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -29,7 +29,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub(crate) const LED_WITHIN: Duration = Duration::from_secs(3);
 
 /// The Raft group of a partition.
-pub(crate) const fn group_of(partition: PartitionId) -> GroupId {
+#[must_use]
+pub const fn group_of(partition: PartitionId) -> GroupId {
     GroupId(1 + partition.0 as u32)
 }
 
