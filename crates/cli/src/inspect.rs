@@ -1,4 +1,6 @@
-//! `magpie inspect`: verifies a backup, and summarizes it.
+//! `magpie inspect`: verifies a backup or a stopped node's data directory, and summarizes it.
+
+mod directory;
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -12,11 +14,13 @@ use jiff::Timestamp;
 use magpie_backup::{Contents, Error, Group, Reader};
 use serde::Serialize;
 
+use directory::DirectorySummary;
+
 /// The input, and the form of the summary.
 #[derive(Args, Debug)]
 pub(crate) struct InspectArgs {
-    /// A backup that `magpie ctl backup` wrote; - is standard input
-    #[arg(value_name = "FILE")]
+    /// A backup that `magpie ctl backup` wrote (- is standard input), or the data directory of a stopped node
+    #[arg(value_name = "FILE|DIR")]
     path: PathBuf,
     /// Print JSON
     #[arg(long)]
@@ -51,6 +55,10 @@ struct GroupSummary {
 
 impl InspectArgs {
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
+        if self.path.is_dir() {
+            let summary = DirectorySummary::read(&self.path)?;
+            return self.show(&summary, DirectorySummary::print);
+        }
         let name = self.path.display();
         let summary = if self.path == Path::new("-") {
             summarize(io::stdin().lock()).context("standard input is refused")?
@@ -58,9 +66,13 @@ impl InspectArgs {
             let file = File::open(&self.path).with_context(|| format!("{name} cannot be read"))?;
             summarize(BufReader::new(file)).with_context(|| format!("{name} is refused"))?
         };
+        self.show(&summary, BackupSummary::print)
+    }
+
+    fn show<S: Serialize>(&self, summary: &S, print: fn(&S)) -> anyhow::Result<ExitCode> {
         match self.json {
-            true => println!("{}", serde_json::to_string_pretty(&summary)?),
-            false => summary.print(),
+            true => println!("{}", serde_json::to_string_pretty(summary)?),
+            false => print(summary),
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -79,10 +91,7 @@ fn summarize(input: impl Read) -> Result<BackupSummary, Error> {
     let (header, bytes) = (reader.header().clone(), reader.offset());
     let sections = reader.finish()?.sections;
     let groups = sections.iter().map(|size| GroupSummary {
-        group: match size.section.group {
-            Group::Control => "control".to_owned(),
-            Group::Partition(partition) => partition.to_string(),
-        },
+        group: group_name(size.section.group),
         index: size.section.index,
         term: size.section.term,
         rows: size.rows,
@@ -118,6 +127,13 @@ impl BackupSummary {
         println!("size               {size}, uncompressed {uncompressed}");
         println!("partitions         {}", self.partitions);
         print_contents(&self.contents);
+    }
+}
+
+fn group_name(group: Group) -> String {
+    match group {
+        Group::Control => "control".to_owned(),
+        Group::Partition(partition) => partition.to_string(),
     }
 }
 

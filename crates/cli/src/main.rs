@@ -15,6 +15,7 @@ mod inspect;
 mod interrupt;
 mod node_http;
 mod reference;
+mod restore;
 mod start;
 
 use std::process::ExitCode;
@@ -60,9 +61,11 @@ enum Command {
     Bench(Box<bench::BenchArgs>),
     /// Operate a node and its cluster.
     Ctl(ctl::CtlArgs),
+    /// Make the first node of a new cluster from a backup, or from the data directories of stopped nodes.
+    Restore(restore::RestoreArgs),
     /// Check whether a node is ready; exit code 0 if it is.
     Health(health::HealthArgs),
-    /// Verify a backup, and summarize it.
+    /// Verify a backup or the data directory of a stopped node, and summarize it.
     Inspect(inspect::InspectArgs),
     /// Validate a configuration and report all its problems.
     CheckConfig(check_config::CheckConfigArgs),
@@ -89,6 +92,7 @@ fn main() -> ExitCode {
         Command::Start(args) => args.run(),
         Command::Dev(args) => args.run(),
         Command::Ctl(args) => args.run(),
+        Command::Restore(args) => args.run(),
         Command::Health(args) => args.run(),
         Command::Inspect(args) => args.run(),
         Command::CheckConfig(args) => args.run(),

@@ -46,6 +46,10 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "restore",
+        &["backup", "cluster", "failpoint", "raft", "state", "storage"],
+    ),
+    (
         "broker",
         &[
             "access",
@@ -102,6 +106,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "failpoint",
             "node",
             "tls",
+            "restore",
         ],
     ),
     ("tests", &["client", "codec"]),

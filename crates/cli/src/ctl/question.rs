@@ -13,7 +13,7 @@ pub(super) fn can_be_asked() -> bool {
 ///
 /// # Errors
 /// If the answer is not yes, or the terminal is gone.
-pub(super) fn confirm(question: &str) -> anyhow::Result<()> {
+pub(crate) fn confirm(question: &str) -> anyhow::Result<()> {
     let mut terminal = io::stderr();
     write!(terminal, "{question} [y/N] ")?;
     terminal.flush()?;

@@ -9,13 +9,13 @@ use magpie_audit::escape;
 const COLUMN_WIDTH_MAX: usize = 64;
 
 /// Rows under a header, with control characters escaped. Numeric columns are right-aligned.
-pub(super) struct Table {
+pub(crate) struct Table {
     header: Vec<&'static str>,
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    pub(super) fn new(header: &[&'static str]) -> Self {
+    pub(crate) fn new(header: &[&'static str]) -> Self {
         Self {
             header: header.to_vec(),
             rows: Vec::new(),
@@ -23,7 +23,7 @@ impl Table {
     }
 
     /// Adds a row with one cell for each column.
-    pub(super) fn row<const N: usize>(&mut self, cells: [&dyn fmt::Display; N]) {
+    pub(crate) fn row<const N: usize>(&mut self, cells: [&dyn fmt::Display; N]) {
         let cells = cells
             .iter()
             .map(|cell| escape(&cell.to_string()).into_owned());

@@ -1,0 +1,159 @@
+//! `magpie restore`: makes the data directory of a new cluster's first node. `magpie_restore` does the work; this module shows its plan.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::bail;
+use clap::Args;
+use magpie_backup::Group;
+use magpie_restore::{Choice, Coverage, Plan, Restore, Restored, Sources};
+
+use crate::ctl::question::confirm;
+use crate::ctl::table::Table;
+
+/// The sources and the new directory.
+#[derive(Args, Debug)]
+#[command(after_help = "docs/guides/recovery.md describes the whole procedure.")]
+pub(crate) struct RestoreArgs {
+    /// A backup that `magpie ctl backup` wrote; - is standard input
+    #[arg(required_unless_present = "from_data_dir")]
+    file: Option<PathBuf>,
+    /// Data directories of stopped nodes, or copies of them. Each partition is taken from its newest source, which may be FILE
+    #[arg(long, value_name = "OLD", num_args = 1..)]
+    from_data_dir: Vec<PathBuf>,
+    /// The new data directory, which must be missing or empty
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Do not ask before restoring from data directories
+    #[arg(long)]
+    yes: bool,
+    /// Answer the first CONNECT of each session with Session Present 1. Use it only if no client was served after the sources were made
+    #[arg(long)]
+    resume_sessions: bool,
+}
+
+impl RestoreArgs {
+    pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
+        let sources = self.sources()?;
+        let restore = Restore::prepare(&sources, &self.data_dir)?;
+        print_plan(restore.plan(), !sources.directories.is_empty());
+        if !self.yes && !sources.directories.is_empty() && confirm("Restore?").is_err() {
+            restore.cancel()?;
+            bail!("nothing was restored; to accept this plan, answer y or pass --yes");
+        }
+        let restored = restore.run(self.resume_sessions)?;
+        self.print_result(&restored);
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// `--from-data-dir` takes all words that follow it, so the backup may be among them.
+    fn sources(&self) -> anyhow::Result<Sources> {
+        let paths = self.from_data_dir.iter().cloned();
+        let (directories, mut files): (Vec<_>, Vec<_>) = paths.partition(|path| path.is_dir());
+        if let Some(dir) = self.file.as_ref().filter(|path| path.is_dir()) {
+            let dir = dir.display();
+            bail!("{dir} is a directory: to restore from it, use --from-data-dir {dir}");
+        }
+        files.extend(self.file.clone());
+        if let [first, second, ..] = &files[..] {
+            let (first, second) = (first.display(), second.display());
+            bail!(
+                "neither {first} nor {second} is a directory, and only one source can be a backup"
+            );
+        }
+        Ok(Sources {
+            directories,
+            backup: files.pop(),
+        })
+    }
+
+    fn print_result(&self, restored: &Restored) {
+        let Restored {
+            cluster,
+            contents,
+            is_clock_wrong,
+        } = restored;
+        println!(
+            "Restored {} sessions, {} stored and {} retained messages, {} users, {} ACL rules and {} bans as cluster {cluster}.",
+            contents.sessions,
+            contents.messages,
+            contents.retained_messages,
+            contents.users,
+            contents.acl_rules,
+            contents.bans
+        );
+        if *is_clock_wrong {
+            eprintln!(
+                "magpie: warning: this machine's clock is behind the sources, or implausible. New message ids may repeat those of another \
+                 restore. Correct the clock, remove the new directory, and restore again"
+            );
+        }
+        println!(
+            "Start one node with --data-dir {}, and then the others with empty directories.",
+            self.data_dir.display()
+        );
+    }
+}
+
+fn print_plan(plan: &Plan, has_directories: bool) {
+    println!("Plan to restore cluster {}:\n", plan.cluster);
+    let mut table = Table::new(&["GROUP", "SOURCE", "INDEX", "LAST MESSAGE", "MAY BE MISSING"]);
+    for (group, choice) in &plan.groups {
+        let group = match group {
+            Group::Control => String::from("control"),
+            Group::Partition(_) => group.to_string(),
+        };
+        let Some(choice) = choice else {
+            table.row([&group, &"none", &"-", &"-", &"EVERYTHING"]);
+            continue;
+        };
+        let last_message = choice
+            .last_message_ms
+            .map_or_else(|| String::from("-"), time);
+        let source = choice.source.display();
+        table.row([
+            &group,
+            &source,
+            &choice.index,
+            &last_message,
+            &missing(choice),
+        ]);
+    }
+    println!("{table}");
+    let lost = plan.groups.iter().filter(|it| it.1.is_none()).count();
+    if lost > 0 {
+        println!(
+            "Partitions without a source: {lost}. Their sessions, queued messages and retained messages are lost, unless you add a backup or \
+             another node's directory."
+        );
+    }
+    for (path, why) in &plan.fenced {
+        println!(
+            "{} is fenced, and may be outdated or wrong: {why}.",
+            path.display()
+        );
+    }
+    if has_directories {
+        println!("A copy or volume snapshot counts as a node that stopped when it was made.");
+    }
+    println!(
+        "Bans, erasures, and revocations of permissions, memberships and API keys that are newer than the sources are undone: repeat them."
+    );
+}
+
+fn missing(choice: &Choice) -> String {
+    match choice.coverage {
+        Coverage::Complete => String::from("only writes after a node stopped"),
+        Coverage::Minority { found, voters } => {
+            format!("the last writes ({found} of {voters} replicas found)")
+        }
+        Coverage::Backup { started_ms } => format!("writes after {}", time(started_ms)),
+    }
+}
+
+fn time(ms: u64) -> String {
+    // The formatter fails after the year 9999.
+    let time = UNIX_EPOCH + Duration::from_millis(ms.min(253_402_300_799_000));
+    humantime::format_rfc3339_seconds(time).to_string()
+}

@@ -1,0 +1,164 @@
+//! The data directory of a stopped node as a source: its replicas, and the states that their checkpoints and logs add up to.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use magpie_backup::Group;
+use magpie_cluster::StoredIdentity;
+use magpie_raft::{StoppedReplica, StoredRow};
+use magpie_state::partition::{PartitionCommand, PartitionState, Skip, waiting};
+use magpie_state::{NodeId, Position, Row, RowValue, StateMachine, Version, published_ms};
+use magpie_storage::{KeyValue, ReadOnlyLog, StoppedDataDir};
+
+use crate::target::{check_space, group_id};
+use crate::{Error, STORE_CACHE_BYTES};
+
+/// The entries at the end of a log that are searched for its newest message.
+const RECENT_ENTRIES: u64 = 10_000;
+
+/// An open source directory. No node can start on it until this is dropped.
+pub(crate) struct Directory {
+    pub(crate) path: PathBuf,
+    pub(crate) identity: StoredIdentity,
+    pub(crate) format: u32,
+    log: Arc<ReadOnlyLog>,
+    store: Arc<dyn KeyValue>,
+    _locked: StoppedDataDir,
+}
+
+impl Directory {
+    /// Verifies the log, and copies the store into the new directory `copy`.
+    pub(crate) fn open(path: &Path, copy: &Path) -> Result<Self, Error> {
+        let dir = StoppedDataDir::open(path, Version::NEWEST.0).map_err(|error| match error {
+            magpie_storage::Error::InUse { .. } => Error::Running(error),
+            error => Error::Storage(error),
+        })?;
+        let identity = StoredIdentity::read(&dir).map_err(Error::io(path))?;
+        let log = Arc::new(dir.log()?);
+        let store = dir.copy_of_store(copy, STORE_CACHE_BYTES);
+        // The store's own errors name the copy.
+        let store = store.map_err(io::Error::other).map_err(Error::io(path))?;
+        check_space(copy)?;
+        Ok(Self {
+            path: path.to_owned(),
+            identity,
+            format: dir.format()?,
+            log,
+            store: Arc::new(store),
+            _locked: dir,
+        })
+    }
+
+    /// The node's replica of a group, if it has one.
+    pub(crate) fn replica(&self, group: Group) -> Result<Option<Replica<'_>>, Error> {
+        let (log, store) = (Arc::clone(&self.log), Arc::clone(&self.store));
+        let stopped = StoppedReplica::open(log, store, group_id(group));
+        let stopped = stopped.map_err(|error| self.unreadable(group, error))?;
+        Ok(stopped.map(|stopped| Replica {
+            directory: self,
+            group,
+            stopped,
+        }))
+    }
+
+    fn unreadable(&self, group: Group, error: io::Error) -> Error {
+        // An error of the caller's own, which has passed through the replica.
+        error.downcast().unwrap_or_else(|error| Error::Replica {
+            path: self.path.clone(),
+            group,
+            error,
+        })
+    }
+}
+
+/// One group's data in a source directory.
+pub(crate) struct Replica<'a> {
+    pub(crate) directory: &'a Directory,
+    group: Group,
+    stopped: StoppedReplica,
+}
+
+impl Replica<'_> {
+    /// The term and index of the last entry.
+    pub(crate) const fn last(&self) -> (u64, u64) {
+        self.stopped.last()
+    }
+
+    pub(crate) fn voters(&self) -> Result<Vec<BTreeSet<NodeId>>, Error> {
+        self.checked(self.stopped.voters())
+    }
+
+    /// The state after the last entry. The end of the log counts even if this replica does not know it to be committed, because the leader
+    /// may have acknowledged it.
+    pub(crate) fn state<M: StateMachine>(&self) -> Result<M, Error> {
+        let mut state = M::default();
+        self.checked(self.stopped.for_each_row(&[], &mut |(key, value)| {
+            let value = Some(value.to_vec().into());
+            state.load(Row { key, value }).map_err(io::Error::other)
+        }))?;
+        let from = self.stopped.checkpointed() + 1;
+        self.checked(self.stopped.for_each_command(from, &mut |index, command| {
+            M::unreadable(&state.apply(index, &command)).map_or(Ok(()), |error| {
+                Err(io::Error::other(format!("entry {index}: {error}")))
+            })
+        }))?;
+        Ok(state)
+    }
+
+    /// As [`state`](Self::state), with all messages that the partition may still need as rows, as a snapshot would have them. Each such row
+    /// is passed to `message`, some of them twice.
+    pub(crate) fn partition(
+        &self,
+        message: &mut dyn FnMut(StoredRow) -> Result<(), Error>,
+    ) -> Result<PartitionState, Error> {
+        let mut state: PartitionState = self.state()?;
+        let rows = [PartitionState::MESSAGE_ROWS];
+        self.checked(self.stopped.for_each_row(&rows, &mut |row| {
+            match PartitionState::message_of_row(&row.0).is_some_and(|it| state.may_need(it)) {
+                true => message(row).map_err(io::Error::other),
+                false => Ok(()),
+            }
+        }))?;
+        self.checked(self.stopped.for_each_command(0, &mut |index, command| {
+            let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(&command) else {
+                return Ok(());
+            };
+            for found in waiting(&command, &append, state.skip(index)) {
+                let position = Position::at(index, found.ordinal);
+                if state.may_need(position) {
+                    let key = PartitionState::message_row(position);
+                    let start = found.offset as usize;
+                    let record = command.slice(start..start + found.bytes as usize);
+                    message((key.clone(), record)).map_err(io::Error::other)?;
+                    let value = Some(RowValue::Logged { position });
+                    state.load(Row { key, value }).map_err(io::Error::other)?;
+                }
+            }
+            Ok(())
+        }))?;
+        Ok(state)
+    }
+
+    /// When the newest message near the end of a partition's log was published, in milliseconds since 1970.
+    pub(crate) fn last_message_ms(&self) -> Result<Option<u64>, Error> {
+        let (from, mut newest) = (self.last().1.saturating_sub(RECENT_ENTRIES), None);
+        if self.group == Group::Control {
+            return Ok(None);
+        }
+        self.checked(self.stopped.for_each_command(from, &mut |_, command| {
+            if let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(&command)
+                && let Some(last) = waiting(&command, &append, Skip::Nothing).last()
+            {
+                newest = newest.max(published_ms(&command[last.offset as usize..]));
+            }
+            Ok(())
+        }))?;
+        Ok(newest)
+    }
+
+    fn checked<T>(&self, result: io::Result<T>) -> Result<T, Error> {
+        result.map_err(|error| self.directory.unreadable(self.group, error))
+    }
+}

@@ -1,0 +1,24 @@
+//! Builds the data directory of a new cluster's first node from a backup, from the directories of stopped nodes, or from both. ADR 21
+//! has the reasons. Everything here blocks, and no source is ever written.
+//!
+//! 1. [`Restore::prepare`] verifies the sources (`backup_file`, `directory`), and `plan` chooses one of them for each Raft group.
+//! 2. [`Restore::run`] loads each group's state, and streams its queued messages into the `target`.
+//! 3. [`magpie_state::partition::Restore`] transforms the states, which are then written too. Only then can a node start on the directory.
+//!
+//! All states are in memory at once, as they are on the node that starts from them. Queued messages are not.
+
+mod backup_file;
+mod directory;
+mod error;
+mod inspect;
+mod plan;
+mod restore;
+mod target;
+
+pub use error::Error;
+pub use inspect::{Inspected, inspect};
+pub use plan::{Choice, Coverage, Plan};
+pub use restore::{Restore, Restored, Sources};
+
+/// The page cache of each key-value store that is opened.
+const STORE_CACHE_BYTES: u64 = 8 << 20;

@@ -1,0 +1,259 @@
+//! The steps of a restore, and what each leaves behind when it fails.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use magpie_backup::{Contents, Group};
+use magpie_cluster::StoredIdentity;
+use magpie_failpoint::{fail_point, wall_ms};
+use magpie_raft::StoredRow;
+use magpie_state::control::{ControlCommand, ControlState};
+use magpie_state::partition::{self, PartitionState};
+use magpie_state::{ClusterId, NodeId, StateMachine as _, Version};
+use magpie_storage::{DataDir, UnfinishedDataDir};
+
+use crate::backup_file::BackupFile;
+use crate::directory::{Directory, Replica};
+use crate::plan::{choose, common_cluster};
+use crate::target::Target;
+use crate::{Choice, Error, Plan};
+
+/// The start of 2020, in milliseconds since 1970.
+const EPOCH_MS: u64 = 1_577_836_800_000;
+/// More entries than any partition commits in a second. At this rate, the 48 bits of an index last until 2156.
+const INDEXES_PER_S: u64 = 1 << 16;
+/// A later index comes from a wrong clock, and would leave the log too little of its 48 bits.
+const INDEX_MAX: u64 = 7 << 45;
+/// The distance above the sources' indexes if the clock is of no use.
+const INDEX_JUMP: u64 = 1 << 36;
+
+/// The sources of a restore.
+#[derive(Debug)]
+pub struct Sources {
+    /// Data directories of stopped nodes, or copies of them.
+    pub directories: Vec<PathBuf>,
+    /// A backup file; `-` is standard input.
+    pub backup: Option<PathBuf>,
+}
+
+/// A restore that has verified its sources and made its plan. Either [run](Self::run) or [cancel](Self::cancel) it.
+pub struct Restore {
+    loader: Loader,
+    dir: UnfinishedDataDir,
+}
+
+/// The result of a restore.
+#[derive(Debug)]
+pub struct Restored {
+    /// The id of the new cluster.
+    pub cluster: ClusterId,
+    /// The totals of the new directory.
+    pub contents: Contents,
+    /// Whether this machine's clock is behind the sources or implausible. Two such restores of one source give the same ids to new messages.
+    pub is_clock_wrong: bool,
+}
+
+/// The open sources, and the choice among them.
+struct Loader {
+    plan: Plan,
+    control: ControlState,
+    directories: Vec<Directory>,
+    backup: Option<BackupFile>,
+}
+
+impl Restore {
+    /// Takes `data_dir`, which must be missing or empty, and opens the sources.
+    ///
+    /// # Errors
+    /// Any [`Error`]. `data_dir` is then as empty as it was.
+    pub fn prepare(sources: &Sources, data_dir: &Path) -> Result<Self, Error> {
+        refuse_inside(data_dir, &sources.directories)?;
+        let dir = UnfinishedDataDir::create(data_dir)?;
+        match Loader::open(sources, &dir.scratch()) {
+            Ok(loader) => Ok(Self { loader, dir }),
+            Err(error) => {
+                // The first error is the one to report.
+                let _ = dir.abandon();
+                Err(error)
+            }
+        }
+    }
+
+    /// The plan that [`run`](Self::run) follows.
+    #[must_use]
+    pub const fn plan(&self) -> &Plan {
+        &self.loader.plan
+    }
+
+    /// Leaves the new directory as it was found.
+    ///
+    /// # Errors
+    /// A temporary file cannot be removed.
+    pub fn cancel(self) -> Result<(), Error> {
+        drop(self.loader);
+        Ok(self.dir.abandon()?)
+    }
+
+    /// Writes the new directory. With `resume_sessions`, its sessions answer Session Present 1 from their first CONNECT on.
+    ///
+    /// # Errors
+    /// Any [`Error`]. No node starts on the directory then, and another restore accepts it.
+    pub fn run(self, resume_sessions: bool) -> Result<Restored, Error> {
+        match self.loader.write(self.dir.dir(), resume_sessions) {
+            Ok(restored) => {
+                fail_point!("restore.written", [b""]);
+                self.dir.finish(Version::NEWEST.0)?;
+                Ok(restored)
+            }
+            Err(error) => {
+                // The first error is the one to report.
+                let _ = self.dir.clear();
+                Err(error)
+            }
+        }
+    }
+}
+
+impl Loader {
+    fn open(sources: &Sources, scratch: &Path) -> Result<Self, Error> {
+        let directories = (sources.directories.iter().enumerate())
+            .map(|(number, path)| Directory::open(path, &scratch.join(number.to_string())))
+            .collect::<Result<Vec<_>, _>>()?;
+        let backup = sources.backup.as_deref();
+        let mut backup = backup.map(|it| BackupFile::open(it, scratch)).transpose()?;
+        let cluster = common_cluster(&directories, backup.as_ref())?;
+
+        let of_control = choose(Group::Control, &directories, backup.as_ref())?;
+        let of_control = of_control.ok_or(Error::NoControlGroup)?;
+        let control: ControlState = match (
+            chosen(&directories, Group::Control, &of_control)?,
+            &mut backup,
+        ) {
+            (Some(replica), _) => replica.state()?,
+            (None, Some(backup)) => backup.control()?,
+            (None, None) => ControlState::default(),
+        };
+        if control.cluster().is_none() {
+            return Err(Error::NoControlGroup);
+        }
+        let mut groups = vec![(Group::Control, Some(of_control))];
+        for group in Group::all(control.settings().partitions).skip(1) {
+            groups.push((group, choose(group, &directories, backup.as_ref())?));
+        }
+        let fenced = directories.iter();
+        let fenced = fenced.filter_map(|it| Some((it.path.clone(), it.identity.fenced.clone()?)));
+        Ok(Self {
+            plan: Plan {
+                cluster,
+                groups,
+                fenced: fenced.collect(),
+            },
+            control,
+            directories,
+            backup,
+        })
+    }
+
+    /// Writes everything but the directory's format, and closes all files.
+    fn write(mut self, dir: &DataDir, resume_sessions: bool) -> Result<Restored, Error> {
+        let target = Target::open(dir)?;
+        let (mut new_groups, mut states) = (Vec::new(), Vec::new());
+        for (group, choice) in &self.plan.groups[1..] {
+            let mut new = target.begin(*group)?;
+            let message = &mut |row: StoredRow| new.put(row);
+            let replica = choice
+                .as_ref()
+                .map(|it| chosen(&self.directories, *group, it));
+            states.push(match (replica.transpose()?, &mut self.backup) {
+                (Some(Some(replica)), _) => replica.partition(message)?,
+                (Some(None), Some(backup)) => backup.partition(*group, message)?,
+                _ => PartitionState::default(),
+            });
+            new.write_batch()?;
+            new_groups.push(new);
+        }
+
+        let choices = self.plan.groups.iter().flat_map(|(_, choice)| choice);
+        let highest = choices.map(|it| it.index).max().unwrap_or(0);
+        let by_clock = index_by_clock(wall_ms(), highest);
+        let index = by_clock.unwrap_or(highest + INDEX_JUMP);
+        let restore = partition::Restore {
+            index,
+            resume_sessions,
+        };
+        restore.apply(&mut states);
+        if states.iter().any(|it| it.topic_membership_count() > 0) {
+            // The control group's source may be older than the first membership.
+            (self.control).apply(index, &ControlCommand::UseTopicMemberships.encode());
+        }
+        let draw = || {
+            getrandom::u64()
+                .map_err(io::Error::from)
+                .map_err(Error::io(dir.path()))
+        };
+        let node = NodeId(draw()?);
+        (self.control).restore(node, u128::from(draw()?) << 64 | u128::from(draw()?));
+
+        let mut contents = Contents::default();
+        for (new, state) in new_groups.into_iter().zip(states) {
+            contents.add_partition(&state);
+            new.finish(&state, node, index)?;
+        }
+        contents.add_control(&self.control);
+        (target.begin(Group::Control)?).finish(&self.control, node, index)?;
+        let cluster = self.control.cluster().ok_or(Error::NoControlGroup)?;
+        StoredIdentity::create(dir, node, cluster)?;
+        Ok(Restored {
+            cluster,
+            contents,
+            is_clock_wrong: by_clock.is_none(),
+        })
+    }
+}
+
+/// The replica that a choice names; `None` if it names the backup.
+fn chosen<'a>(
+    directories: &'a [Directory],
+    group: Group,
+    choice: &Choice,
+) -> Result<Option<Replica<'a>>, Error> {
+    let directory = directories.iter().find(|it| it.path == choice.source);
+    directory.map_or(Ok(None), |it| it.replica(group))
+}
+
+/// The index after which the new logs begin, unless the clock is evidently wrong.
+///
+/// It grows faster than any log. So it is also above what the old cluster wrote after the sources were made, and above everything in an
+/// earlier restore of the same sources.
+fn index_by_clock(now_ms: u64, highest: u64) -> Option<u64> {
+    let index = now_ms.checked_sub(EPOCH_MS)?.checked_mul(INDEXES_PER_S)? / 1000;
+    (highest < index && index < INDEX_MAX).then_some(index)
+}
+
+/// Refuses a new directory within a source, before anything is created there.
+fn refuse_inside(data_dir: &Path, sources: &[PathBuf]) -> Result<(), Error> {
+    let absolute = std::path::absolute(data_dir).map_err(Error::io(data_dir))?;
+    let existing = absolute.ancestors().find_map(|it| it.canonicalize().ok());
+    let contains = |source: &&PathBuf| {
+        let pair = source.canonicalize().ok().zip(existing.as_ref());
+        pair.is_some_and(|(source, existing)| existing.starts_with(source))
+    };
+    let outer = sources.iter().find(contains);
+    outer.map_or(Ok(()), |source| Err(Error::InsideSource(source.clone())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clock_gives_the_first_index_only_if_that_is_plausible() {
+        const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
+        let now_ms = EPOCH_MS + 7 * YEAR_MS;
+        let first = index_by_clock(now_ms, 1 << 30).expect("a good clock");
+        assert_eq!(index_by_clock(now_ms + 1000, first), Some(first + 65_536));
+        assert_eq!(index_by_clock(now_ms - 1000, first), None);
+        assert_eq!(index_by_clock(0, 0), None);
+        assert_eq!(index_by_clock(EPOCH_MS + 130 * YEAR_MS, 0), None);
+    }
+}
