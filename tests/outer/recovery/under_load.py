@@ -1,0 +1,198 @@
+"""A cluster is lost under the durability suite's load, with a share group added. Its oracle then judges the restored cluster."""
+
+import functools
+import signal
+import subprocess
+import time
+from collections import namedtuple
+
+import packets
+from durable_clients import Client, Publisher, Subscriber
+from durable_rig import Rig, told
+from nodes import Cluster
+from operating import PATIENCE_S, ctl_of, groups_of, restored, run, sources_in, wait_caught_up, wait_replicated
+from report import Failure, check, wait_until
+from wire_client import SUBACK, Wire
+
+SHARED = "$share/workers/t/#"
+# In the long run, logs are trimmed during the load, so that queued messages are rows of the store too.
+TRIMMING = {"MAGPIE_CLUSTER__LOG_RETAIN": "5s"}
+
+# The arguments of `magpie restore`, and since when writes may be missing from a backup and from a directory among them.
+Loss = namedtuple("Loss", "arguments backup_at directories_at", defaults=(None, None))
+
+
+class Worker(Client):
+    """A member of the share group, with a persistent session."""
+
+    def __init__(self, rig, name, done, subscribes):
+        super().__init__(rig, name, 5)
+        self.done, self.subscribes, self.suback = done, subscribes, None
+
+    def on_connected(self):
+        if self.subscribes and self.suback is None:
+            self.paho.subscribe(SHARED, 2)
+
+    def received(self, message):
+        publisher, number = message.payload.split(b" ", 2)[:2]
+        self.done.add((publisher.decode(), int(number)))
+
+
+class Load(Rig):
+    """Adds two workers, a member that never acknowledges, and clients whose wills become due only with the cluster's loss."""
+
+    def __init__(self, cluster, random):
+        super().__init__(cluster, None, random, random.random())
+        self.done = set()
+        self.workers = [Worker(self, f"worker{number}", self.done, True) for number in range(2)]
+        self.sockets = []
+
+    def everyone(self):
+        return [*super().everyone(), *self.workers]
+
+    def start(self):
+        for worker in self.workers:
+            worker.start()
+        wait_until("the workers subscribe", PATIENCE_S, lambda: all(worker.suback == [2] for worker in self.workers))
+        stuck = Wire(self.cluster.nodes[0], "stuck")
+        stuck.subscribe(SHARED)
+        stuck.expect(SUBACK)
+        super().start()
+        self.parked = [f"parked{number}" for number in range(len(self.cluster.nodes))]
+        pairs = zip(self.cluster.nodes, self.parked)
+        self.sockets = [stuck, *(packets.connected(node.mqtt, name, keep_alive_s=0, will=("will/parked", name, 1, False)) for node, name in pairs)]
+
+    def stop(self):
+        super().stop()
+        for connection in self.sockets:
+            connection.close()
+
+    def note_promises(self):
+        """Notes the retained messages and wills that every later source must reflect. From here on, the group's messages are queued."""
+        cancelled = {will for will, due in list(self.wills.due.items()) if due == 0}
+        for worker in self.workers:
+            worker.wanted = False
+        # A DISCONNECT has no acknowledgement, so this allows for its commit.
+        time.sleep(2)
+        self.cancelled_wills, self.last_retained = cancelled, dict(self.retained.last)
+        self.due_wills = {will for will, due in list(self.wills.due.items()) if due == 1} | set(self.parked)
+
+    def move_to(self, cluster, is_promised):
+        """Replaces the clients by ones without state that never subscribe, and checks that every promised message reaches them."""
+        self.cluster, oracle = cluster, self.oracle
+        self.retained.last = self.last_retained
+        wrong = self.retained.judge("restored", self._fresh_look(cluster.nodes[0]))
+        old = set(oracle.sent)
+        for owed in oracle.owed.values():
+            owed -= {key for key in owed if not is_promised(oracle.sent[key])}
+        queued = oracle.waiting()
+        check(queued > 0, "no message was queued")
+
+        self.mortals, self.sleepers = [], []
+        self.subscribers = [Subscriber(self, one.name, one.version, one.filters) for one in self.subscribers]
+        self.workers = [Worker(self, one.name, self.done, False) for one in self.workers]
+        self.publishers = [Publisher(self, f"pub{number}", 5, True, 0.01) for number in (100, 101)]
+        for one in self.publishers:
+            one.start()
+        wait_until("new messages", PATIENCE_S, lambda: all(len(one.acknowledged_at) > 100 for one in self.publishers))
+        for one in self.subscribers:
+            one.subscribed = True
+        for one in (*self.subscribers, *self.workers):
+            one.start()
+        for one in self.publishers:
+            one.publishing = False
+
+        def missing():
+            self._check_clients()
+            acknowledged = [(key, sent) for key, sent in list(oracle.sent.items()) if sent.acknowledged and sent.topic.startswith("t/")]
+            shared = [key for key, sent in acknowledged if key not in self.done and (key not in old or is_promised(sent))]
+            wills = [will for will in self.due_wills if not self.wills.came[will]]
+            return {"unacknowledged": sum(len(one.under_way) for one in self.publishers), "queued": oracle.waiting(), "shared": shared, "wills": wills}
+
+        try:
+            wait_until("all arrives", PATIENCE_S, lambda: not any(missing().values()), 0.2)
+        except Failure:
+            wrong.append(("missing", str(missing())[:500]))
+        # Only messages from before the restore may be repeated at QoS 2.
+        wrong += [(kind, words) for kind, words in oracle.judge()[1] if kind != "doubles" or " of pub10" in words]
+        wrong += [("wills", f"the cancelled will {will} was published") for will in self.cancelled_wills if self.wills.came[will]]
+        told(wrong)
+        check(not wrong, f"{len(wrong)} promises are broken")
+        return f"{queued} queued deliveries and {len(self.due_wills)} wills arrived"
+
+
+def partition_of(topic):
+    """As `partition_of` in crates/state, for 8 partitions."""
+    value = 0xCBF29CE484222325
+    for byte in topic.encode():
+        value = (value ^ byte) * 0x100000001B3 % 2**64
+    return ((value ^ value >> 32) * 0x9E3779B97F4A7C15 % 2**64 >> 32) % 8
+
+
+def backup_while_a_node_dies(options, cluster):
+    first, victim = cluster.nodes[0], options.random.choice(cluster.nodes[1:])
+    backup = cluster.home / "backup"
+    # The backup cannot finish before the kill: it waits for the frozen node, or for the elections that replace it.
+    victim.signal(signal.SIGSTOP)
+    began = time.monotonic()
+    with subprocess.Popen([options.magpie, *map(str, ctl_of(first)), "backup", backup], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
+        time.sleep(0.5)
+        was_running = process.poll() is None
+        victim.kill()
+        errors = process.communicate(timeout=2 * PATIENCE_S)[1]
+    check(was_running and process.returncode == 0, f"the backup exited with {process.returncode}, running at the kill: {was_running}: {errors}")
+    return Loss([backup], backup_at=began)
+
+
+def one_of_three(options, cluster):
+    survivor, now = options.random.choice(cluster.nodes), time.monotonic()
+    wait_caught_up([survivor], cluster.nodes)
+    return Loss(["--from-data-dir", survivor.directory, "--yes"], directories_at=now)
+
+
+def two_of_five(options, cluster):
+    """The survivors are the two nodes without a replica of one partition, so that one comes from the backup."""
+    backup, began = cluster.home / "backup", time.monotonic()
+    run(options.magpie, *ctl_of(cluster.nodes[0]), "backup", backup)
+    time.sleep(1)
+    lost = str(options.random.randrange(8))
+    survivors, now = [node for node in cluster.nodes if lost not in groups_of(node)], time.monotonic()
+    check(len(survivors) == 2, f"{5 - len(survivors)} nodes have partition {lost}")
+    wait_caught_up(survivors, cluster.nodes)
+    return Loss(["--from-data-dir", *(node.directory for node in survivors), backup, "--yes"], began, now)
+
+
+def lose_and_restore(count, before_the_loss, options):
+    old = Cluster(options.magpie, count)
+    for node in old.nodes:
+        node.environment = TRIMMING if options.long else {}
+    load = Load(old, options.random)
+    with old.keeping_home():
+        try:
+            with old:
+                load.start()
+                time.sleep(40 if options.long else 2)
+                load.note_promises()
+                loss = before_the_loss(options, old)
+                time.sleep(0.5)
+                for node in old.nodes:
+                    node.process.kill()
+            load.stop()
+            with restored(options.magpie, *loss.arguments, environment=old.nodes[0].environment) as new:
+                is_backup = {number: source.endswith("backup") for number, source in sources_in(new.plan).items()}
+                expected = {kind for kind, at in ((True, loss.backup_at), (False, loss.directories_at)) if at}
+                check(set(is_backup.values()) == expected, f"unexpected sources: {new.plan}")
+                # The nodes that joined must have everything without the restored one.
+                wait_replicated(new.nodes)
+                new.nodes.pop(0).kill()
+                new.wait_ready()
+                return load.move_to(new, lambda sent: sent.acknowledged < (loss.backup_at if is_backup[partition_of(sent.topic)] else loss.directories_at))
+        finally:
+            load.stop()
+
+
+CASES = {
+    "under load: from a backup during which a node is killed": functools.partial(lose_and_restore, 3, backup_while_a_node_dies),
+    "under load: from one survivor of three": functools.partial(lose_and_restore, 3, one_of_three),
+    "under load: from two survivors of five, and a backup": functools.partial(lose_and_restore, 5, two_of_five),
+}
