@@ -5,6 +5,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
+from backend import Client
 from nodes import http
 from report import check, wait_until
 from site_under_test import WITHIN_S
@@ -54,6 +55,23 @@ def content(site):
     unresponsive.disconnect()
     reading.leave()
     woken.leave()
+
+
+def memberships(site):
+    """No ACL rule allows the group, so only the membership lets a user read it."""
+    for name in ("member", "former", "silenced"):
+        site.call("POST", f"users/{name}", {"password": f"{name}-secret"})
+        Client(name, site.node, lasting=True, user=(name, f"{name}-secret")).leave()
+        site.call("PUT", f"users/{name}/memberships/team%2F1", {})
+    everything = next(rule for rule in site.call("GET", "acl")["rules"] if rule["pattern"] == "#")
+    site.call("DELETE", f"acl/{everything['id']}")
+    try:
+        site.call("DELETE", "users/former/memberships/team%2F1")
+        site.call("POST", "acl", {"effect": "deny", "action": "subscribe", "who": "user:silenced", "pattern": "team/#"})
+        wait_for_id(site, "team/1", site.publish("team/1", "hello"))
+        check([event["clients"] for event in of_topic(site, "team/1")] == [{"member": "member"}], of_topic(site, "team/1"))
+    finally:
+        site.call("POST", "acl", {"effect": "allow", "action": "all", "who": "everybody", "pattern": "#"})
 
 
 def killed_leaders(site):
@@ -117,6 +135,7 @@ def large_group(site):
 
 CASES = {
     "a push event describes the newest message and names the clients that lack it": content,
+    "a push event names the members of a group": memberships,
     "each message is in exactly one push event while leaders are killed": killed_leaders,
     "a large group is named once, in bounded push events": large_group,
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use magpie_access::{Policy, Subject};
+use magpie_access::{Action, Modes, Policy, Subject};
 use magpie_codec::{Text, TopicName};
 use magpie_state::partition::{NewestMessage, PartitionState};
-use magpie_state::{ClientId, PartitionId, Position};
+use magpie_state::{Basis, ClientId, PartitionId, Position};
 use tonic::Status;
 
 use super::round::Summary;
@@ -91,9 +91,12 @@ fn may_read(policy: &Policy, recipient: &proto::Recipient, now_ms: u64) -> bool 
         is_superuser: account.is_some_and(|it| it.is_superuser),
         ..Subject::anonymous(client_id)
     };
-    let mut filters = recipient.filters.iter();
+    let by_acl = |filter: &String| !policy.never_lets_subscribe(&subject, filter);
+    let by_membership =
+        |filter: &String| policy.undenied(&subject, Action::Subscribe, filter) != Modes::NONE;
     policy.name_ban(client, user, now_ms).is_none()
-        && filters.any(|filter| !policy.never_lets_subscribe(&subject, filter))
+        && (recipient.filters.iter().any(by_acl)
+            || recipient.membership_filters.iter().any(by_membership))
 }
 
 /// Reads the next page for `summaries`, from the client after `after`. Returns `None` if the query must be repeated: a partition did not
@@ -170,12 +173,17 @@ pub(crate) async fn serve(
             });
         };
         for recipient in found {
-            let filters = recipient.filters.iter();
+            let filters = |is_own: bool| -> Vec<String> {
+                let all = recipient.filters.iter();
+                let some = all.filter(|(_, basis)| (*basis == Basis::Own) == is_own);
+                some.map(|(filter, _)| filter.as_str().to_owned()).collect()
+            };
             let recipient = proto::Recipient {
                 message,
                 client: recipient.client.to_string(),
                 user: recipient.user.as_deref().map(str::to_owned),
-                filters: filters.map(|it| it.as_str().to_owned()).collect(),
+                filters: filters(true),
+                membership_filters: filters(false),
             };
             let bytes = RECIPIENT_BYTES + prost::Message::encoded_len(&recipient);
             bytes_left = bytes_left.saturating_sub(bytes);

@@ -7,7 +7,7 @@ use magpie_codec::{QoS, Text, TopicFilter, TopicName};
 use super::super::PartitionState;
 use super::session::{Session, Subscription};
 use super::{Sessions, cursors};
-use crate::{ClientId, PartitionId, Position, Stage};
+use crate::{Basis, ClientId, PartitionId, Position, Stage};
 
 /// The newest message of a topic, within a range of its partition's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct Recipient {
     /// The user who owns the session.
     pub user: Option<Text>,
     /// The subscriptions for which the message is queued.
-    pub filters: Vec<TopicFilter>,
+    pub filters: Vec<(TopicFilter, Basis)>,
 }
 
 impl PartitionState {
@@ -73,7 +73,10 @@ impl PartitionState {
             .map(|(session, subscriptions)| Recipient {
                 client: session.client_id(),
                 user: session.owner(),
-                filters: subscriptions.iter().map(|it| it.topic_filter()).collect(),
+                filters: subscriptions
+                    .iter()
+                    .map(|it| (it.topic_filter(), it.basis))
+                    .collect(),
             })
             .collect()
     }
