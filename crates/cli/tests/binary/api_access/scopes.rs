@@ -50,6 +50,8 @@ const EXPECTED: [(&str, &[&str]); 6] = [
             "GET /sessions/{id}",
             "GET /users/{name}/devices",
             "POST /online",
+            "GET /users/{name}/memberships",
+            "GET /memberships",
         ],
     ),
     (
@@ -59,6 +61,9 @@ const EXPECTED: [(&str, &[&str]); 6] = [
             "DELETE /sessions/{id}",
             "PUT /users/{name}/subscriptions/{filter}",
             "DELETE /users/{name}/subscriptions/{filter}",
+            "PUT /users/{name}/memberships/{filter}",
+            "DELETE /users/{name}/memberships/{filter}",
+            "POST /memberships",
             "DELETE /users/{name}/data",
         ],
     ),
@@ -181,6 +186,7 @@ fn a_read_key_sees_no_payloads_and_no_secrets() {
 
     let queries = BTreeMap::from([
         ("GET /receivers", "?topic=x"),
+        ("GET /memberships", "?filter=x"),
         ("GET /explain", "?action=publish&topic=x&user=x"),
         ("GET /trace", "?topic=x&seconds=1"),
     ]);
