@@ -30,7 +30,7 @@ pub struct ApiKey {
     pub name: String,
     /// The [hash](Self::hash_of) of the secret.
     pub hash: String,
-    /// What the key may do.
+    /// The permissions of the key.
     pub scope: Scope,
     /// The topic filters that a key of the scope `publish` is limited to; empty means no limit.
     pub topics: Vec<String>,
@@ -40,7 +40,7 @@ pub struct ApiKey {
     pub expires_ms: Option<u64>,
 }
 
-/// What an API key may do. The routes of the API declare which scopes they accept.
+/// The permissions of an API key. The routes of the API declare which scopes they accept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scope {

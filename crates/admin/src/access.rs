@@ -29,7 +29,7 @@ pub(crate) use identity::{Identity, authorize};
 /// In each request of the dashboard.
 const FROM_DASHBOARD: &str = "magpie-dashboard";
 
-/// What one listener needs to authenticate requests.
+/// The authentication context of one listener.
 #[derive(Clone)]
 pub(crate) struct Access {
     pub(crate) state: SharedState,

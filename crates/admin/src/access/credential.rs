@@ -38,7 +38,7 @@ const DIAGNOSTIC: [&str; 7] = [
     "/api/v1/whoami",
 ];
 
-/// What a request presented. A request extension.
+/// A request extension with the token or key that the request presented.
 #[derive(Clone)]
 pub(crate) struct Credential {
     access: Access,

@@ -26,7 +26,7 @@ enum Command {
     Add {
         /// The name of the key in lists and in the audit log
         name: String,
-        /// What the key may do
+        /// The permissions of the key
         #[arg(long, value_parser = scopes())]
         scope: String,
         /// Limit a key of the scope publish to this topic filter; may be repeated
