@@ -65,6 +65,9 @@ const EXPECTED: [(&str, &[&str]); 6] = [
             "DELETE /users/{name}/memberships/{filter}",
             "POST /memberships",
             "DELETE /users/{name}/data",
+            "PUT /users/{name}/memberships/{filter}",
+            "DELETE /users/{name}/memberships/{filter}",
+            "POST /memberships",
         ],
     ),
     (

@@ -356,8 +356,8 @@ proptest! {
                 Op::Change(of, qos) => {
                     world.change("ann", of, qos);
                     match qos {
-                        Some(qos) => drop(members.insert(of, qos)),
-                        None if members.remove(of).is_some() => drop(left_at.insert(of, world.users.index)),
+                        Some(qos) => _ = members.insert(of, qos),
+                        None if members.remove(of).is_some() => _ = left_at.insert(of, world.users.index),
                         None => {}
                     }
                 }

@@ -73,7 +73,7 @@ async fn roam(places: Vec<Options>, stay: Duration, received: watch::Sender<Rece
             .await;
         while let Ok(Ok(message)) = timeout(stay * (1 + visit % 5), client.next()).await {
             let text = String::from_utf8(message.payload.to_vec()).unwrap();
-            received.send_modify(|all| drop(all.insert(text)));
+            received.send_modify(|all| _ = all.insert(text));
             let _ = client.acknowledge(&message).await;
         }
     }
