@@ -8,7 +8,7 @@ use magpie_state::{Basis, Position, any_covering};
 /// The topic memberships of one user at one moment. The user's connections on a node share it after a change.
 #[derive(Debug)]
 pub(crate) struct UserMemberships {
-    /// Of two values, the one with the higher revision is the newer.
+    /// A newer value has a higher revision.
     pub(crate) revision: Position,
     /// Ordered by filter.
     all: Box<[Grant]>,

@@ -13,7 +13,7 @@ use crate::handle::Handle;
 pub(super) struct ByUser {
     /// The key is the user name and the connection number.
     handles: Mutex<BTreeMap<(Text, u64), Arc<Handle>>>,
-    /// Adds the connections from before the first membership.
+    /// Adds the connections that began before the cluster used memberships.
     backfill: Once,
 }
 
@@ -27,7 +27,7 @@ impl ByUser {
 }
 
 impl Registry {
-    /// Makes a registered connection known to [`of_user`](Self::of_user). Call it before reading the user's memberships.
+    /// Makes a registered connection known to [`of_user`](Self::of_user). Call it before the attach.
     pub(crate) fn index_by_user(&self, handle: &Arc<Handle>) {
         let (Some(key), Some(client)) = (key_of(handle), handle.client()) else {
             return;

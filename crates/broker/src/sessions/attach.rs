@@ -100,6 +100,11 @@ async fn begin(
         // The watches start in parallel with the attach, so that CONNACK waits for the slower of the two and not for their sum.
         watches.add(cluster.filters_known(&client));
     }
+    if cluster.uses_topic_memberships() {
+        // From here on, a change waits for this connection. Otherwise a leave and a new join could both fall between loading the session and
+        // reading the memberships, and the loaded subscription would deliver the messages in between.
+        node.registry.index_by_user(handle);
+    }
     let mut attached = cluster.attach(attach).await?;
     let epoch = attached.epoch;
     if let Err(error) = memberships::on_attach(node, handle, &mut attached, &mut watches).await {

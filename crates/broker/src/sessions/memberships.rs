@@ -74,7 +74,6 @@ pub(super) async fn on_attach(
     let (Some(subject), Some(user), Some(client)) = (subject, user, handle.client()) else {
         return Ok(());
     };
-    node.registry.index_by_user(handle);
     let is_persistent = attached.session.is_some() || handle.is_persistent();
     for _ in 0..ATTEMPTS_MAX {
         let (memberships, policy) = (

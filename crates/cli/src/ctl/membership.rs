@@ -10,7 +10,7 @@ use super::paged::Paged;
 use super::table::Table;
 use crate::node_http::{Method, NodeHttp, segment};
 
-/// What to do with memberships.
+/// The membership command to run.
 #[derive(Args, Debug)]
 pub(super) struct MembershipArgs {
     #[command(subcommand)]

@@ -20,7 +20,7 @@ pub struct TopicMembership {
     pub user: Text,
     /// Never shared, and never beginning with `$`.
     pub filter: TopicFilter,
-    /// What the user may do.
+    /// The user's permissions, and the QoS.
     pub options: MembershipOptions,
     /// When and where it began. A change of the options keeps this.
     pub start: MembershipStart,
