@@ -98,11 +98,7 @@ pub struct Membership {
 
 /// How much of a group's history a member may read: the messages since it `joined`, `all`, or `none`. This release only stores it.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-#[cfg_attr(
-    test,
-    derive(schemars::JsonSchema),
-    schemars(rename = "MembershipHistory")
-)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 #[serde(rename_all = "lowercase")]
 #[expect(
     missing_docs,
