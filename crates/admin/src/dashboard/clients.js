@@ -57,5 +57,5 @@ function network(typed) {
 
 /** To the page of a client. */
 export function linkTo(id) {
-  return make('a', { href: `#/client/${encodeURIComponent(id)}` }, id === '' ? '(no id)' : id);
+  return id === '' ? '(no id)' : make('a', { href: `#/client/${encodeURIComponent(id)}` }, id);
 }

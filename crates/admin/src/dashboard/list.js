@@ -17,7 +17,8 @@ const SEARCH_MS = 5000;
  */
 export function list({ name, columns, find = [], query, load, empty, hint = '', signal, actions = [] }) {
   const search = Object.fromEntries(find.map((one) => [one.name, query.get(one.name) ?? one.choices?.[0][0] ?? '']));
-  const place = make('div', { class: 'card' });
+  const pending = make('p', { class: 'empty soft' }, 'Loading …');
+  const place = make('div', { class: 'card' }, pending);
   const told = make('div', { 'aria-live': 'polite' });
   const about = make('span', { class: 'soft', role: 'status' });
   // After which rows the pages before this one begin, this one, and the next.
@@ -56,6 +57,7 @@ export function list({ name, columns, find = [], query, load, empty, hint = '', 
     } catch (error) {
       if (error.name === 'AbortError' || mine !== loading) return;
       told.replaceChildren(wrong(error));
+      pending.remove();
       if (error.status !== 400) return;
       // The search is invalid, and the rows of the previous one would pass for its result.
       for (const part of [place, about]) part.replaceChildren();

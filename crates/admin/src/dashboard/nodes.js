@@ -16,7 +16,7 @@ import { byName, count, perSecond, some, span } from './words.js';
  * @param {() => Promise<void>} refresh
  */
 export function showNodes(place, nodes, status, refresh) {
-  const leads = (id) => status.groups.filter((group) => group.leader === id && group.group !== 'control').length;
+  const leads = (id) => status.groups.filter((group) => group.leader === id && group.has_quorum && group.group !== 'control').length;
   const clients = (node) => (node.load ? make('a', { href: path('#/clients', { node: node.name }), 'aria-label': `Clients of ${node.name}` }, count(node.load.clients)) : '–');
   const columns = [
     { title: 'Name', cell: name },
@@ -70,12 +70,14 @@ function action(node, refresh) {
 /** @param {Node} node */
 async function drain(node) {
   const { clients, leading, other_nodes_ready: others, refusal } = await ask(path('drain', { node: node.id }));
+  // The remedy in the node's text names commands and flags.
+  const cause = refusal?.replace(/^the drain is refused, because (.*): bring every .*$/s, '$1.');
   return dialog({
     title: `Drain ${node.name}?`,
     text: [
       `It disconnects ${some(clients, 'client')} gradually, hands over ${some(leading, 'leadership')}, and accepts no clients until it is undrained or restarted.`,
       others ? `${some(others, 'other node is', 'other nodes are')} ready.` : make('p', { class: 'note bad' }, 'No other node is ready: no client can connect afterwards.'),
-      refusal && make('p', { class: 'note bad' }, `This is unsafe: ${refusal}`),
+      refusal && make('p', { class: 'note bad' }, `This is unsafe: ${cause}`),
     ],
     fields: [refusal && tick('Drain it anyway', { name: 'force', required: true })],
     yes: 'Drain',
