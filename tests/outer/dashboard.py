@@ -89,6 +89,8 @@ def no_majority(page, nodes):
     wait_until("the resources are shown", 20, lambda: len(page.lines(dashboard_nodes.RESOURCES)) == 2)
     usage = page.lines(dashboard_nodes.RESOURCES)
     check("MiB" in usage[0] and "does not answer" in usage[1] and page.count("[role=alert]") == 0, f"the page shows {page.text()!r}")
+    page.open("clients")
+    page.see("or use the API token")
 
 
 def lists(page, _):
@@ -300,6 +302,9 @@ def narrow(page, _):
         page.open(view)
         page.see("")
         check(page.width() <= 390, f"{view} is {page.width()} pixels wide")
+    page.click("#menu")
+    check(page.count("#forget:visible") == 1, "the menu does not offer to sign out")
+    page.resize(1280)
     check(page.errors() == [], f"the page says {page.errors()}")
 
 

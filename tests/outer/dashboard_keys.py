@@ -71,7 +71,7 @@ def add_and_revoke(page, nodes):
 def read_only(page, nodes):
     """Each list has a row, since rows carry the buttons."""
     ctl(nodes[0], "user", "add", "anna", given="secret\n")
-    ctl(nodes[0], "acl", "add", "allow", "all", "everybody", "#", "--yes")
+    ctl(nodes[0], "acl", "add", "allow", "all", "#", "--yes")
     ctl(nodes[0], "ban", "add", "client:noisy", "--yes")
     key, _ = add_key(page, nodes[0], "viewer", "read: monitoring and this dashboard")
     switch_to(page, key)

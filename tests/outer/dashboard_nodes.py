@@ -58,14 +58,17 @@ def drain(page, nodes):
     wait_until("node3 is shown as draining", 20, lambda: page.lines(STATES) == ["up", "up", "draining"])
     check([node.status()["draining"] for node in nodes] == [False, False, True], "another node is draining")
     page.press("Drain node2")
-    page.see("This is unsafe")
+    page.see("This is unsafe: node3 is draining.")
     page.press("Drain")
-    page.see("Drain it anyway")
-    page.press("Cancel")
     check(not nodes[1].status()["draining"], "a second node is draining without force")
-    page.press("Undrain node3")
-    page.press("Undrain")
-    wait_until("node3 is back", 30, lambda: page.lines(STATES) == ["up"] * 3 and nodes[2].is_ready())
+    page.tick("Drain it anyway")
+    page.press("Drain")
+    wait_until("the drain is forced", 20, lambda: page.lines(STATES) == ["up", "draining", "draining"])
+    for name in ("node2", "node3"):
+        page.press(f"Undrain {name}")
+        page.press("Undrain")
+        wait_until("the dialog is closed", 20, lambda: page.count("dialog") == 0)
+    wait_until("all nodes are back", 30, lambda: page.lines(STATES) == ["up"] * 3 and all(node.is_ready() for node in nodes))
 
 
 def restored(page, nodes):
