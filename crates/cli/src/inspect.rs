@@ -137,7 +137,7 @@ fn group_name(group: Group) -> String {
     }
 }
 
-fn print_contents(contents: &Contents) {
+pub(crate) fn print_contents(contents: &Contents) {
     for (name, count) in [
         ("users", contents.users),
         ("ACL rules", contents.acl_rules),

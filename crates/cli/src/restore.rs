@@ -11,6 +11,7 @@ use magpie_restore::{Choice, Coverage, Plan, Restore, Restored, Sources};
 
 use crate::ctl::question::confirm;
 use crate::ctl::table::Table;
+use crate::inspect::print_contents;
 
 /// The sources and the new directory.
 #[derive(Args, Debug)]
@@ -74,15 +75,8 @@ impl RestoreArgs {
             contents,
             is_clock_wrong,
         } = restored;
-        println!(
-            "Restored {} sessions, {} stored and {} retained messages, {} users, {} ACL rules and {} bans as cluster {cluster}.",
-            contents.sessions,
-            contents.messages,
-            contents.retained_messages,
-            contents.users,
-            contents.acl_rules,
-            contents.bans
-        );
+        println!("\nRestored as cluster {cluster}.\n");
+        print_contents(contents);
         if *is_clock_wrong {
             eprintln!(
                 "magpie: warning: this machine's clock is behind the sources, or implausible. New message ids may repeat those of another \
@@ -90,7 +84,7 @@ impl RestoreArgs {
             );
         }
         println!(
-            "Start one node with --data-dir {}, and then the others with empty directories.",
+            "\nStart one node with --data-dir {}, and then the others with empty directories.",
             self.data_dir.display()
         );
     }
