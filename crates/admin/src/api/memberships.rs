@@ -1,5 +1,7 @@
 //! `/memberships` and `/users/{name}/memberships`: the groups of users. A group is a topic filter.
 
+mod lists;
+
 use std::collections::HashSet;
 use std::time::Duration;
 
@@ -13,10 +15,9 @@ use magpie_state::{MembershipChange, MembershipOptions, TopicMembership, Visible
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::page::{self, Page};
 use crate::audit::Details;
 use crate::error::ApiError;
-use crate::extract::{Body, LIST_BYTES_MAX, OptionalBody, Path, Query};
+use crate::extract::{Body, LIST_BYTES_MAX, OptionalBody, Path};
 use crate::route::Route;
 use crate::state::{self, SharedState};
 
@@ -62,13 +63,13 @@ pub(super) fn routes() -> Vec<Route> {
             .response(200, "The changes are in effect, except for the refused ones.")
             .response(409, OLD_FORMAT)
             .response(503, UNCONFIRMED),
-        Route::get("/users/{name}/memberships", of_user)
+        Route::get("/users/{name}/memberships", lists::of_user)
             .scopes(&[Read, Backend])
             .with_query()
             .doc("listUserMemberships", "List the groups of a user")
             .parameter("name", NAME)
             .response(200, "One page, ordered by filter."),
-        Route::get("/memberships", of_filter)
+        Route::get("/memberships", lists::of_filter)
             .scopes(&[Read, Backend])
             .with_query()
             .doc("listMemberships", "List the members of a group")
@@ -195,27 +196,6 @@ pub struct RefusedMembership {
     pub filter: String,
     /// The reason.
     pub error: String,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-struct MembershipList {
-    /// The memberships of this page.
-    memberships: Vec<Membership>,
-    /// The `after` for the next page; null on the last page.
-    next: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
-struct MembersParams {
-    /// The group's topic filter, exactly as in its memberships.
-    filter: String,
-    /// The most entries to return: 1 to 1000, by default 100.
-    limit: Option<usize>,
-    /// The `next` of the previous page.
-    after: Option<String>,
 }
 
 type Reported = Result<(Extension<Details>, Json<MembershipReport>), ApiError>;
@@ -374,42 +354,6 @@ pub(super) async fn remove_all(cluster: &Cluster, user: &str) -> Result<usize, A
     Ok(all.len())
 }
 
-async fn of_user(
-    State(state): State<SharedState>,
-    Path(name): Path<String>,
-    Query(page): Query<Page<MEMBERSHIPS_MAX>>,
-) -> Result<Json<MembershipList>, ApiError> {
-    let (cluster, user, limit) = (
-        state.formed_cluster()?,
-        user_name("name", &name)?,
-        page.limit(),
-    );
-    let after = page.after.unwrap_or_default();
-    let (_, found) = cluster
-        .memberships_of_user(&user, &after, limit as u32 + 1)
-        .await?;
-    Ok(Json(MembershipList::new(cluster, &found, limit, |it| {
-        &it.filter
-    })))
-}
-
-async fn of_filter(
-    State(state): State<SharedState>,
-    Query(params): Query<MembersParams>,
-) -> Result<Json<MembershipList>, ApiError> {
-    let (cluster, filter) = (state.formed_cluster()?, group_filter(&params.filter)?);
-    let (limit, after) = (
-        page::limit(params.limit, MEMBERSHIPS_MAX),
-        params.after.unwrap_or_default(),
-    );
-    let found = cluster
-        .memberships_of_filter(&filter, &after, limit as u32 + 1)
-        .await?;
-    Ok(Json(MembershipList::new(cluster, &found, limit, |it| {
-        &it.user
-    })))
-}
-
 /// `user` is the name of the field, and its value.
 fn parse_change(
     state: &state::State,
@@ -487,24 +431,6 @@ impl Membership {
             },
             joined_at_ms: start.at_ms,
             since: since.map(|id| id.text().as_str().to_owned()).collect(),
-        }
-    }
-}
-
-impl MembershipList {
-    /// `found` has one more than `limit` if another page follows.
-    fn new(
-        cluster: &Cluster,
-        found: &[TopicMembership],
-        limit: usize,
-        key: fn(&Membership) -> &String,
-    ) -> Self {
-        let page = found.iter().take(limit);
-        let memberships: Vec<_> = page.map(|it| Membership::new(cluster, it)).collect();
-        let last = memberships.last().filter(|_| found.len() > limit);
-        Self {
-            next: last.map(key).cloned(),
-            memberships,
         }
     }
 }
