@@ -37,6 +37,11 @@ impl DrainArgs {
         let effect = node.get::<DrainPreview>("/drain");
         let refusal = effect.as_ref().ok().and_then(|it| it.refusal.clone());
         let refusal = refusal.filter(|_| !self.force);
+        // A node of an older release has no preview, refuses no drain, and rejects the parameter.
+        let path = match self.force && effect.is_ok() {
+            true => "/drain?force=true",
+            false => "/drain",
+        };
         // The operator is not asked about a drain that is refused. A dry run shows the effect, and then fails as the real run would.
         let is_confirmed = (refusal.is_none() || self.care.dry_run)
             && self.care.confirms(effect.map(|it| preview(&it)), json)?;
@@ -46,11 +51,7 @@ impl DrainArgs {
         if !is_confirmed {
             return Ok(());
         }
-        node.post(if self.force {
-            "/drain?force=true"
-        } else {
-            "/drain"
-        })?;
+        node.post(path)?;
         let leads = |status: &Status| status.groups.iter().filter(|group| group.leading).count();
         let is_drained = |status: &Status| status.clients == 0 && leads(status) == 0;
         let status = wait(node, self.timeout, |it| !it.draining || is_drained(it))?;
@@ -77,9 +78,11 @@ impl DrainArgs {
 
 impl UndrainArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        if !node.delete("/drain")? {
-            bail!("the node is of an older version, which cannot end a drain; restart it");
+        let version = node.get::<Status>("/status")?.version;
+        if matches!(version.as_str(), "0.1.0" | "0.2.0") {
+            bail!("the node runs release {version}, which cannot end a drain; restart it");
         }
+        node.delete("/drain")?;
         let status = wait(node, self.timeout, |status| status.ready)?;
         let name = &status.node_name;
         if !status.ready {
