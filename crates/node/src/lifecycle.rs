@@ -123,9 +123,8 @@ impl Node {
         self.server.attach_cluster(cluster.clone());
         let reloaded = cluster.clone();
         self.on_reload(move || reload::cluster_tls(&reloaded));
-        let (reloaded, files) = (cluster.clone(), self.config.cluster_secret_files.clone());
-        let secret = self.config.cluster.cluster_secret.clone();
-        self.on_reload(move || reload::cluster_secrets(&reloaded, &files, secret.as_deref()));
+        let (reloaded, sources) = (cluster.clone(), self.config.cluster_secret.clone());
+        self.on_reload(move || reload::cluster_secrets(&sources, &reloaded));
         let status = self.channels.status.clone();
         self.tasks
             .spawn(report_readiness(cluster.readiness(), status));

@@ -7,8 +7,7 @@ use magpie_transport::Https;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-use crate::config::cluster_secret::{self, SecretFiles};
-use crate::config::rotation::Sources;
+use crate::config::rotation::{Sources, Values};
 
 /// Calls `reload`, which may block, after each request; at once if a request is pending.
 pub(crate) async fn on_request(
@@ -22,25 +21,6 @@ pub(crate) async fn on_request(
     }
 }
 
-/// Reloads both cluster secrets, or neither if a file is unusable. `at_start` is the first secret, which stays if it came from the environment.
-pub(crate) fn cluster_secrets(cluster: &Cluster, files: &SecretFiles, at_start: Option<&str>) {
-    if !files.any() {
-        return;
-    }
-    let read = files.read_first();
-    match read.and_then(|first| Ok((first, files.read_second(at_start.is_some())?))) {
-        Ok((first, second)) => {
-            let (first, second) = (first.as_deref().or(at_start), second.as_deref());
-            cluster.set_secrets(first.unwrap_or_default(), second);
-            info!(has_second = second.is_some(), "reloaded the cluster secret");
-            for (key, what) in cluster_secret::warnings(first, second) {
-                warn!("{key}: {what}");
-            }
-        }
-        Err((key, what)) => error!("{key}: {what}; the previous cluster secrets stay in use"),
-    }
-}
-
 /// Reloads the certificate for TLS between nodes. This must work before the broker starts: a node may need the new certificate to join its cluster.
 pub(crate) fn cluster_tls(cluster: &Cluster) {
     if let Err(problem) = cluster.reload_tls() {
@@ -48,27 +28,35 @@ pub(crate) fn cluster_tls(cluster: &Cluster) {
     }
 }
 
-/// Reloads both API tokens, or neither if a file is unusable.
+pub(crate) fn cluster_secrets(sources: &Sources, cluster: &Cluster) {
+    secrets("cluster secret", sources, |values| {
+        let first = values.first.as_deref().unwrap_or_default();
+        cluster.set_secrets(first, values.second.as_deref());
+    });
+}
+
 pub(crate) fn api_tokens(sources: &Sources, tokens: &Tokens) {
+    secrets("API token", sources, |values| tokens.replace(values.iter()));
+}
+
+/// Reloads both values of a secret, or neither if a file is unusable.
+fn secrets(name: &str, sources: &Sources, replace: impl FnOnce(&Values)) {
     if !sources.has_files() {
         return;
     }
     match sources.read() {
-        // A blank token matches nothing, and would lock the operator out.
+        // A blank value is a mistake that would lock out the operator or the other nodes.
         Ok(values) if values.first.iter().any(|it| it.trim_ascii().is_empty()) => {
-            error!("api_token_file: the token is blank; the previous API tokens stay in use");
+            error!("the {name} is blank; the previous {name}s stay in use");
         }
         Ok(values) => {
-            tokens.replace(values.iter());
-            info!(
-                has_second = values.second.is_some(),
-                "reloaded the API token"
-            );
+            replace(&values);
+            info!(has_second = values.second.is_some(), "reloaded the {name}");
             for (key, what) in values.warnings {
                 warn!("{key}: {what}");
             }
         }
-        Err((key, what)) => error!("{key}: {what}; the previous API tokens stay in use"),
+        Err((key, what)) => error!("{key}: {what}; the previous {name}s stay in use"),
     }
 }
 

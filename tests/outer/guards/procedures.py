@@ -99,7 +99,8 @@ def bad_files(cluster):
     first, second = etc(node) / "cluster-secret", etc(node) / "cluster-secret.old"
     good = first.read_bytes()
     with Load(cluster.nodes) as load:
-        for content, second_content, reason in ((b"\n", b"other", "is empty"), (None, b"other", "cannot be read"), (b"other", b"\xe9", "not UTF-8")):
+        cases = ((b"\n", b"other", "is empty"), (b" \n", b"other", "is blank"), (None, b"other", "cannot be read"), (b"other", b"\xe9", "not UTF-8"))
+        for content, second_content, reason in cases:
             first.unlink(missing_ok=True)
             if content:
                 first.write_bytes(content)

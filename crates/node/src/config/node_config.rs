@@ -6,13 +6,11 @@ use std::path::PathBuf;
 
 use magpie_cluster::ConfigError;
 
-use super::cluster_secret::{self, SecretFiles};
 use super::cluster_settings::ClusterSettings;
 use super::layers::{self, Layers, Merged};
 use super::log_level;
 use super::problem::{Problem, Problems};
 use super::rotation::{Finding, Sources, Values};
-use super::secrets::{self, Secret};
 use super::settings::TlsMode;
 use super::{LogFormat, Settings};
 
@@ -20,7 +18,7 @@ use super::{LogFormat, Settings};
 pub struct NodeConfig {
     /// Membership, replication and the data directory.
     pub cluster: magpie_cluster::Config,
-    pub(crate) cluster_secret_files: SecretFiles,
+    pub(crate) cluster_secret: Sources,
     /// Listeners, sessions and authentication.
     pub broker: magpie_broker::Config,
     /// The HTTP server.
@@ -53,25 +51,7 @@ impl NodeConfig {
             // Without the file's values, further problems would be misleading.
             return Err(Problems(problems));
         }
-        let variable = |name: &str| {
-            layers
-                .variables
-                .iter()
-                .find(|(set, _)| set == name)
-                .map(|(_, text)| text.as_str())
-        };
         let settings = &merged.settings;
-        let mut secret = |key: &str, file: &Option<_>, name: &str| {
-            secrets::find(Option::as_deref(file), name, variable(name)).unwrap_or_else(|what| {
-                problems.push(merged.locate(key, what));
-                None
-            })
-        };
-        let cluster_secret = secret(
-            "cluster_secret_file",
-            &settings.cluster_secret_file,
-            "MAGPIE_CLUSTER_SECRET",
-        );
         let mut read = |sources: Sources| {
             let values = sources.read().unwrap_or_else(|(key, what)| {
                 problems.push(merged.locate(key, what));
@@ -79,24 +59,18 @@ impl NodeConfig {
             });
             (sources, values)
         };
+        let cluster_secret = read(Sources::cluster_secret(settings, &layers.variables));
         let api_token = read(Sources::api_token(settings, &layers.variables));
         let secret_failed = problems
             .iter()
-            .any(|problem| problem.key == "cluster_secret_file");
+            .any(|problem| problem.key.ends_with("cluster_secret_file"));
 
-        let (mut config, adjusted) = Self::new(settings, cluster_secret.as_ref(), api_token);
+        let (mut config, adjusted) = Self::new(settings, cluster_secret, api_token);
         if merged.is_default("session.publish_deadline") {
             let deadline = settings.session.publish_deadline;
             let deadline = deadline.max(config.cluster.leaderless_max());
             config.cluster.publish_deadline = deadline;
             config.broker.session.publish_deadline = deadline;
-        }
-        match config
-            .cluster_secret_files
-            .read_second(cluster_secret.is_some())
-        {
-            Ok(second) => config.cluster.second_cluster_secret = second,
-            Err((key, what)) => problems.push(merged.locate(key, what)),
         }
         let mut found = config.problems(settings, &merged);
         // An unreadable secret has been reported above, with its cause.
@@ -107,9 +81,6 @@ impl NodeConfig {
             let broker = broker.map(|it| merged.locate(&it.key, it.what));
             let cluster = config.cluster.warnings().into_iter();
             let cluster = cluster.map(|it| merged.locate(it.key, it.problem));
-            config
-                .short_secrets
-                .extend(cluster_secret::warnings_of(&config.cluster));
             let short = config.short_secrets.iter();
             let short = short.map(|(key, what)| merged.locate(key, what));
             config.warnings = broker.chain(cluster).chain(short).collect();
@@ -126,7 +97,7 @@ impl NodeConfig {
 
     fn new(
         settings: &Settings,
-        cluster_secret: Option<&Secret>,
+        (cluster_secret, secrets): (Sources, Values),
         (api_token, tokens): (Sources, Values),
     ) -> (Self, Vec<ConfigError>) {
         let advertise = settings
@@ -158,7 +129,8 @@ impl NodeConfig {
             cluster_advertise: advertise.clone(),
             seeds: seeds.collect(),
             tls: cluster_tls(settings),
-            cluster_secret: cluster_secret.map(|secret| secret.reveal().to_owned()),
+            cluster_secret: secrets.first,
+            second_cluster_secret: secrets.second,
             partitions: settings.partitions,
             replication_factor: settings.replication_factor,
             direct_filters: settings.direct_filters.clone(),
@@ -169,7 +141,7 @@ impl NodeConfig {
         cluster.newest.0 += formats_ahead();
         let config = Self {
             cluster,
-            cluster_secret_files: SecretFiles::of(settings),
+            cluster_secret,
             broker: magpie_broker::Config {
                 listener: settings.listener.clone(),
                 connection: magpie_broker::ConnectionConfig::default(),
@@ -185,7 +157,7 @@ impl NodeConfig {
                 limits: settings.http.clone(),
             },
             api_token,
-            short_secrets: tokens.warnings,
+            short_secrets: [secrets.warnings, tokens.warnings].concat(),
             audit_log: settings.audit_log.clone(),
             log_format: settings.log_format,
             log_level: log_level::filter(&settings.log_level).unwrap_or_default(),

@@ -30,6 +30,15 @@ pub(crate) struct Values {
 }
 
 impl Sources {
+    pub(super) fn cluster_secret(settings: &Settings, variables: &[(String, String)]) -> Self {
+        let keys = ["cluster_secret_file", "second_cluster_secret_file"];
+        let files = [
+            &settings.cluster_secret_file,
+            &settings.second_cluster_secret_file,
+        ];
+        Self::new(keys, files, "MAGPIE_CLUSTER_SECRET", variables)
+    }
+
     pub(super) fn api_token(settings: &Settings, variables: &[(String, String)]) -> Self {
         let keys = ["api_token_file", "second_api_token_file"];
         let files = [&settings.api_token_file, &settings.second_api_token_file];
@@ -65,7 +74,6 @@ impl Sources {
             self.variable_text.as_deref(),
         );
         let first = first.map_err(|what| (key, what))?;
-        let first = first.map(|secret| secret.reveal().to_owned());
         let second = match second_file {
             None => None,
             Some(_) if first.is_none() => {
@@ -74,7 +82,8 @@ impl Sources {
             }
             Some(path) => read_second_secret(path).map_err(|what| (second_key, what))?,
         };
-        let values = [(key, &first), (second_key, &second)].into_iter();
+        let place = if file.is_some() { key } else { self.variable };
+        let values = [(place, &first), (second_key, &second)].into_iter();
         let warnings = values.filter_map(|(key, it)| Some((key, short_secret(it.as_ref()?)?)));
         Ok(Values {
             warnings: warnings.collect(),

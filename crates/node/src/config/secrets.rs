@@ -2,17 +2,6 @@
 
 use std::path::Path;
 
-/// A secret. It has no `Debug`, so that no log can show it.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Secret(String);
-
-impl Secret {
-    /// The secret itself.
-    pub(crate) fn reveal(&self) -> &str {
-        &self.0
-    }
-}
-
 /// The secret from `file`, or from `text`, the value of the environment variable; `None` if neither is set.
 ///
 /// # Errors
@@ -21,26 +10,16 @@ pub(crate) fn find(
     file: Option<&Path>,
     variable: &str,
     text: Option<&str>,
-) -> Result<Option<Secret>, String> {
-    let (place, text) = match (file, text) {
-        (None, None) => return Ok(None),
-        (Some(_), Some(_)) => {
-            return Err(format!(
-                "{variable} is set as well; set only one of the two"
-            ));
-        }
-        (None, Some(text)) => (variable.to_owned(), text.to_owned()),
-        (Some(path), None) => {
-            let text = magpie_config::read_text(path)
-                .map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
-            (path.display().to_string(), text)
-        }
-    };
-    let secret = magpie_config::trim_secret(&text);
-    if secret.is_empty() {
-        return Err(format!("{place} is empty"));
+) -> Result<Option<String>, String> {
+    match (file, text.map(magpie_config::trim_secret)) {
+        (None, None) => Ok(None),
+        (Some(_), Some(_)) => Err(format!(
+            "{variable} is set as well; set only one of the two"
+        )),
+        (None, Some("")) => Err(format!("{variable} is empty")),
+        (None, Some(secret)) => Ok(Some(secret.to_owned())),
+        (Some(path), None) => magpie_config::read_secret(path).map(Some),
     }
-    Ok(Some(Secret(secret.to_owned())))
 }
 
 #[cfg(test)]
@@ -54,10 +33,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("secret");
         std::fs::write(&file, "magpies remember\n").unwrap();
-        let check = |file: Option<&Path>, text: Option<&str>| {
-            find(file, "MAGPIE_X", text)
-                .map(|secret| secret.map(|secret| secret.reveal().to_owned()))
-        };
+        let check = |file: Option<&Path>, text: Option<&str>| find(file, "MAGPIE_X", text);
         assert_eq!(check(None, None), Ok(None));
         assert_eq!(check(None, Some("a")), Ok(Some("a".to_owned())));
         assert_eq!(check(None, Some("\u{feff}a\r")), Ok(Some("a".to_owned())));

@@ -26,6 +26,34 @@ fn the_defaults_can_be_started() {
 }
 
 #[test]
+fn a_short_cluster_secret_is_a_warning() {
+    let warnings = |secret| {
+        load(&[("MAGPIE_CLUSTER_SECRET", secret)])
+            .ok()
+            .unwrap()
+            .warnings
+    };
+    let short = warnings("x")[0].to_string();
+    assert!(
+        short.starts_with("MAGPIE_CLUSTER_SECRET: the secret is too short"),
+        "{short}"
+    );
+    assert_eq!(warnings("0123456789abcdef"), []);
+}
+
+#[test]
+fn a_second_cluster_secret_needs_a_first_but_no_file() {
+    let second = ("MAGPIE_SECOND_CLUSTER_SECRET_FILE", "absent");
+    check(&[second, ("MAGPIE_CLUSTER_SECRET", "x")], &[]);
+    check(
+        &[second],
+        &[
+            "MAGPIE_SECOND_CLUSTER_SECRET_FILE: needs a first secret: set cluster_secret_file, or MAGPIE_CLUSTER_SECRET",
+        ],
+    );
+}
+
+#[test]
 fn a_cluster_needs_a_secret_and_a_reachable_address() {
     let seeds = ("MAGPIE_SEEDS", "a:7883,b,:1,c:0");
     let problems = load(&[seeds, ("MAGPIE_CLUSTER_LISTEN", "0.0.0.0:7883")])
