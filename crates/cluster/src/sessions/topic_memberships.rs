@@ -40,7 +40,9 @@ use crate::{Error, Event, Exception, proto};
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// How long the local replica gets to catch up before the leader is asked.
 const LOCAL_WITHIN: Duration = Duration::from_millis(200);
-/// The timeout of one call to another node.
+/// The first timeout for a node to apply a change.
+const UPDATE_WITHIN: Duration = Duration::from_secs(6);
+/// The timeout of one read from another node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// The result of one change of a topic membership.
@@ -137,8 +139,15 @@ impl TopicMemberships {
             .state(|state| state.members().keys().copied().collect());
         let (call, is_up) = (&call, &is_up);
         let calls = nodes.into_iter().map(|node| async move {
-            while is_up(node) && tokio::time::timeout(ANSWER_WITHIN, call(node)).await != Ok(true) {
-                tokio::time::sleep(RETRY_AFTER).await;
+            let down = async {
+                while is_up(node) {
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = down => {}
+                () = until_done(|| call(node)) => {}
             }
         });
         join_all(calls).await;
@@ -321,6 +330,18 @@ impl TopicMemberships {
         index.ok_or(Error::NotProposed(
             "a partition has no leader with a quorum",
         ))
+    }
+}
+
+/// Repeats `call` until it succeeds. Each timeout doubles the next one, because a busy node would never finish if it always had to start over.
+async fn until_done<F: Future<Output = bool>>(call: impl Fn() -> F) {
+    let mut within = UPDATE_WITHIN;
+    loop {
+        match tokio::time::timeout(within, call()).await {
+            Ok(true) => return,
+            Ok(false) => tokio::time::sleep(RETRY_AFTER).await,
+            Err(_) => within = within.saturating_mul(2),
+        }
     }
 }
 
