@@ -48,15 +48,12 @@ pub enum BackupError {
     /// The coordinator cannot write its spool file.
     #[error("{0}")]
     Disk(String),
-    /// A group has no quorum, or the node is stopping.
+    /// The last attempt found a group without a quorum or replica, or missed an outbox batch. Or the node is stopping.
     #[error("{0}; `magpie ctl status` shows the state of the cluster")]
     Unavailable(String),
     /// A node failed during the last attempt.
     #[error("{1}; try again when `magpie ctl nodes` shows a stable cluster")]
     Source(NodeId, String),
-    /// The last attempt found no replica of a partition, or missed an outbox batch.
-    #[error("{0}; try again when all nodes are up and run this release")]
-    Incomplete(String),
     /// The client has disconnected or stalled.
     #[error("the client stopped reading the backup")]
     Abandoned,
@@ -215,7 +212,7 @@ impl Backup {
             };
             match error {
                 BackupError::Source(node, _) => failed_nodes.push(node),
-                BackupError::Incomplete(_) => {}
+                BackupError::Unavailable(_) => {}
                 _ => return Err(error),
             }
             tracing::info!(%error, "backup starts again");

@@ -66,10 +66,7 @@ impl Attempt<'_> {
         let chosen: Chosen = chosen.chain([(CONTROL.0, here)]).collect();
         let mut groups = Group::all(self.cluster.partitions());
         match groups.find(|group| !chosen.contains_key(&raft_group(*group))) {
-            Some(group) => {
-                let problem = format!("{group} has no available replica");
-                Err(BackupError::Incomplete(self.sources.explain(problem)))
-            }
+            Some(group) => Err(self.unavailable(format!("{group} has no available replica"))),
             None => Ok(chosen),
         }
     }
@@ -122,7 +119,7 @@ impl Attempt<'_> {
         if let Some((source, target)) = numbers.lost() {
             let problem =
                 format!("records from partition {source} to partition {target} were missed");
-            return Err(BackupError::Incomplete(self.sources.explain(problem)));
+            return Err(self.unavailable(problem));
         }
         let spool = spool::blocking(move || writer.finish()).await?;
         progress.send_modify(|progress| progress.bytes = spool.bytes());

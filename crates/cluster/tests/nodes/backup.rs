@@ -184,7 +184,7 @@ async fn an_interrupted_backup_releases_its_pause_and_pins() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_pause_ends_although_the_coordinator_stalls() {
-    let mut nodes = separate_nodes(Duration::from_secs(3)).await;
+    let mut nodes = separate_nodes(Duration::from_secs(5)).await;
     let mut running = Running::start(&nodes[0]).await;
     running.until_pinned(&nodes[1]).await;
     send_will(&mut nodes, "will").await;
