@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::node::{Node, TOKEN, rest_of, until};
-use crate::common::{free_ports, room_for_a_cluster};
+use crate::common::{Process, free_ports, room_for_a_cluster};
 
 /// The promised delay. A slow machine only makes the wait longer, which cannot fail a test.
 const REVOKED_AFTER: Duration = Duration::from_secs(1);
@@ -40,9 +40,14 @@ fn keys_hold_on_all_nodes_and_fail_closed_without_a_quorum() {
     let monitor = nodes[0].add_key("monitor --scope read");
 
     // The node that receives a request records it, wherever it takes effect.
-    let _client = crate::common::Process::start(nodes[2].client("sub -i phone -t a"));
-    until(|| nodes[2].call(&ops, "GET /clients/phone", "").0 == 200);
-    nodes[1].expect(&ops, "DELETE /clients/phone?nodes=all", "", 200);
+    // A busy node may be unready for a moment, and `sub` does not retry its first connection.
+    until(|| {
+        let _client = Process::start(nodes[2].client("sub -i phone -t a"));
+        (0..50).any(|_| {
+            sleep(Duration::from_millis(100));
+            nodes[1].call(&ops, "DELETE /clients/phone?nodes=all", "").0 == 200
+        })
+    });
     nodes[1].audited(&["client.kick", r#""key":"ops""#, "phone", "done"]);
     nodes[1].expect(&monitor, "DELETE /users/ann", "", 403);
     nodes[1].audited(&[
