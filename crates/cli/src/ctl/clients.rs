@@ -1,6 +1,6 @@
 //! `ctl clients`.
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use clap::{Args, Subcommand};
 use magpie_admin::api::MissingNode;
 use magpie_admin::api::clients::{Client, ClientList};
@@ -193,7 +193,7 @@ impl ClientsArgs {
         loop {
             let wanted = (limit - clients.len()).min(page_max);
             let path = format!("/clients?{scope}limit={wanted}{}{after}", self.filters());
-            let mut page: ClientList = node.get(&path)?;
+            let mut page: ClientList = node.get(&path).map_err(explain_older)?;
             clients.append(&mut page.clients);
             match &page.next {
                 Some(next) if clients.len() < limit => {
@@ -236,6 +236,16 @@ impl Found {
             None => client,
         });
         self.clients.extend(named);
+    }
+}
+
+/// A node of 0.2.0 rejects the newer filters as unknown query parameters.
+fn explain_older(error: anyhow::Error) -> anyhow::Error {
+    match format!("{error:#}").contains("unknown field") {
+        true => anyhow!(
+            "the node {OLDER}, which does not know --search, --address and --node; upgrade it"
+        ),
+        false => error,
     }
 }
 
