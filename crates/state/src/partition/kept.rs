@@ -70,9 +70,10 @@ impl Kept {
             self.rows.remove(&position);
             changed.insert(key(position));
         }
+        // The leader waits for a checkpoint after every trim that keeps something, also if those are rows already, as after a restore.
+        self.wants_copies |= !keep.is_empty();
         for position in keep {
             if self.rows.insert(position) {
-                self.wants_copies = true;
                 changed.insert(key(position));
             }
         }

@@ -288,6 +288,22 @@ fn a_session_gets_the_memberships_that_are_newer_than_it() {
 }
 
 #[test]
+fn a_trim_of_restored_messages_asks_for_the_checkpoint_that_its_leader_awaits() {
+    let (mut state, position) = (PartitionState::default(), Position::at(5, 0));
+    let row = Row {
+        key: PartitionState::message_row(position),
+        value: Some(RowValue::Logged { position }),
+    };
+    state.load(row).unwrap();
+    let trim = PartitionCommand::Trim {
+        upto: INDEX,
+        keep: vec![position],
+    };
+    state.apply(INDEX + 1, &trim.encode());
+    assert!(state.wants_checkpoint());
+}
+
+#[test]
 fn a_partition_without_a_source_starts_configured() {
     let [_, new] = restored([Replica::default(), Replica::default()], false);
     assert_eq!(new.state.configured(), Some((THERE, PARTITIONS)));
