@@ -204,3 +204,69 @@ impl FirstReplica {
         saved.map_err(io::Error::other)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use magpie_storage::{Entry, MemoryStore, Options, RealDisk};
+
+    use super::*;
+
+    const GROUP: GroupId = GroupId(3);
+
+    /// A replica whose checkpoint is at index 10 of term 1, and whose log has commands with these terms from `first` on. None of them is
+    /// known to be committed.
+    fn stopped(first: u64, terms: &[u64]) -> io::Result<StoppedReplica> {
+        let store: Arc<dyn KeyValue> = Arc::new(MemoryStore::default());
+        let dir = tempfile::tempdir().unwrap();
+        let options = Options {
+            segment_bytes: 64 << 10,
+            ..Options::default()
+        };
+        let (log, _) = Log::open(dir.path(), options, RealDisk).unwrap();
+        let replica = FirstReplica::begin(Arc::clone(&store), GROUP).unwrap();
+        replica.finish(&log, NodeId(7), 10).unwrap();
+        log.remove_group(GROUP, |_| {}).unwrap();
+        let entries = (first..).zip(terms).map(|(index, term)| Entry {
+            index,
+            term: *term,
+            payload: Bytes::from_static(b"command"),
+        });
+        log.append(GROUP, entries.collect(), |_| {}).unwrap();
+        log.close();
+        let log = Arc::new(ReadOnlyLog::open(dir.path()).unwrap());
+        StoppedReplica::open(log, store, GROUP).map(Option::unwrap)
+    }
+
+    fn indexes(replica: &StoppedReplica) -> Vec<u64> {
+        let mut indexes = Vec::new();
+        let mut collect = |index: u64, _: Bytes| -> io::Result<()> {
+            indexes.push(index);
+            Ok(())
+        };
+        replica.for_each_command(0, &mut collect).unwrap();
+        indexes
+    }
+
+    #[test]
+    fn the_uncommitted_end_of_the_log_counts() {
+        let replica = stopped(10, &[1, 1, 2]).unwrap();
+        assert_eq!(replica.last(), (2, 12));
+        assert_eq!(indexes(&replica), [10, 11, 12]);
+        assert_eq!(replica.voters().unwrap(), [BTreeSet::from([NodeId(7)])]);
+    }
+
+    #[test]
+    fn a_log_that_a_snapshot_has_overruled_does_not_count() {
+        let replica = stopped(9, &[0, 0, 0]).unwrap();
+        assert_eq!(replica.last(), (1, 10));
+        assert!(indexes(&replica).is_empty());
+    }
+
+    #[test]
+    fn a_gap_after_the_checkpoint_is_refused() {
+        assert!(stopped(11, &[1]).is_ok());
+        assert!(stopped(12, &[1]).is_err());
+    }
+}
