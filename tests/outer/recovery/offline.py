@@ -6,8 +6,9 @@ import shutil
 import subprocess
 import time
 
-from nodes import Cluster
-from operating import PATIENCE_S, ctl_of, fetch, publish, restored, run, sources_in, stored_messages, subscribe_offline, wait_caught_up, wait_replicated
+from clients import Paho
+from nodes import Cluster, http
+from operating import PATIENCE_S, ctl_of, fetch, phone, publish, restored, run, sources_in, stored_messages, subscribe_offline, wait_caught_up, wait_replicated
 from report import check, wait_until
 from wire_client import Lost, Wire
 
@@ -31,7 +32,6 @@ def ids_and_sessions(options):
             subscribe_offline(node)
             queued = chat(node, "queued")
             keyed = publish(node, "orders", "once", key="17")
-            run(magpie, *ctl_of(node), "user", "add", "ann", answer="correct horse\n")
             run(magpie, *ctl_of(node), "backup", backup)
             used = [*queued.values(), *chat(node, "lost").values()]
         for flags, present in (((), False), (("--resume-sessions",), True)):
@@ -49,7 +49,6 @@ def ids_and_sessions(options):
                 fetch(node, 0, True)
                 wait_for_messages(node, "the delivered messages are deleted", 0)
                 check(publish(node, "orders", "once", key="17") == keyed, "the idempotency key is forgotten")
-                check("ann" in run(magpie, *ctl_of(node), "user", "list"), "the user is missing")
                 large_numbers_are_exact(magpie, node)
 
 
@@ -69,11 +68,40 @@ def large_numbers_are_exact(magpie, node):
         large = sorted(number for number in integers(json.loads(node.session("online"))) if number > 2**53)
         shown = integers(json.loads(run(magpie, *ctl_of(node), "--json", "sessions", "show", "online")))
         check(large and sorted(number for number in shown if number > 2**53) == large, f"the API has {large}, and ctl {shown}")
-        for command in (("status",), ("nodes",), ("clients",), ("sessions",), ("sessions", "show", "phone")):
+        for command in (("status",), ("nodes",), ("clients",), ("sessions", "list"), ("sessions", "show", "phone")):
             run(magpie, *ctl_of(node), *command)
             integers(json.loads(run(magpie, *ctl_of(node), "--json", *command)))
     finally:
         client.close()
+
+
+def keys_memberships_and_push_events(options):
+    magpie, old, ann = options.magpie, Cluster(options.magpie, 1), ("ann", "correct horse")
+    old.nodes[0].environment = {"MAGPIE_CLUSTER__PUSH_FILTERS": "team/#", "MAGPIE_CLUSTER__PUSH_INTERVAL": "1s"}
+    with old.keeping_home():
+        with old:
+            (node,) = old.nodes
+            run(magpie, *ctl_of(node), "user", "add", ann[0], answer=f"{ann[1]}\n")
+            key = json.loads(run(magpie, *ctl_of(node), "--json", "api-key", "add", "ci", "--scope", "read"))["key"]
+            phone(node, user=ann).close()
+            run(magpie, *ctl_of(node), "membership", "add", "ann", "team/#")
+            run(magpie, *ctl_of(node), "acl", "add", "allow", "subscribe", "$events/#", "--yes")
+            expected = {"before": publish(node, "team/1", "before")}
+            run(magpie, *ctl_of(node), "backup", old.home / "backup")
+        with restored(magpie, old.home / "backup", count=1, environment=node.environment) as new:
+            (node,) = new.nodes
+            code, body = http(node.http, "/api/v1/users/ann/memberships", token=key, seconds=30)
+            check(code == 200 and "team/#" in body, f"the API key or the membership is missing: {code} {body}")
+            worker = Paho(node.mqtt, 5)
+            try:
+                check(worker.subscribe(("$events/push/#", 1)) == [1], "the subscription was refused")
+                expected["after"] = publish(node, "team/2", "after")
+                while (event := json.loads(worker.take(1, PATIENCE_S)[0].payload))["topic"] != "team/2":
+                    pass
+            finally:
+                worker.close()
+            check((event["id"], event["clients"]) == (expected["after"], {"phone": "ann"}), f"the push event is {event}")
+            check(fetch(node, 2, False, ann) == expected, "the member's messages or their ids differ")
 
 
 def cold_copies_and_an_old_node(options):
@@ -186,6 +214,7 @@ def interrupt(magpie, backup, target):
 
 CASES = {
     "message ids stay and never repeat; Session Present is 0 once, or 1 on request": ids_and_sessions,
+    "API keys, memberships and push events work after a restore": keys_memberships_and_push_events,
     "cold copies of different ages; a node of the old cluster is refused": cold_copies_and_an_old_node,
     "bad sources are refused, and an interrupted restore does not start": refusals,
 }

@@ -82,26 +82,26 @@ def publish(node, topic, payload, **fields):
         return json.loads(response.read())["id"]
 
 
-def phone(node, name="phone"):
+def phone(node, user=None):
     """Connects with a persistent session, and asks for message ids."""
     wanted = properties("CONNECT", SessionExpiryInterval=3600, UserProperty=[("magpie-want", "id")])
-    return Paho(node.mqtt, 5, name, connect_properties=wanted, clean=False)
+    return Paho(node.mqtt, 5, "phone", connect_properties=wanted, clean=False, user=user)
 
 
-def subscribe_offline(node, name="phone"):
+def subscribe_offline(node):
     """Leaves an offline session that is subscribed to `chat/#`."""
-    client = phone(node, name)
+    client = phone(node)
     check(client.subscribe(("chat/#", 1)) == [1], "the subscription was refused")
     client.close()
 
 
-def fetch(node, count, present, name="phone"):
+def fetch(node, count, present, user=None):
     """Resumes a session without subscribing, and returns the ids of its `count` queued messages by payload."""
-    client = phone(node, name)
+    client = phone(node, user)
     try:
         check(client.connack[2].session_present == present, f"Session Present is not {int(present)}")
         messages = client.take(count) + client.settle(0.3)
     finally:
         client.close()
-    check(len(messages) == count, f"{name} received {[message.payload for message in messages]}, not {count} messages")
+    check(len(messages) == count, f"the phone received {[message.payload for message in messages]}, not {count} messages")
     return {message.payload.decode(): dict(message.properties.UserProperty)["magpie-id"] for message in messages}
