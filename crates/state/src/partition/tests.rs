@@ -29,6 +29,7 @@ use bytes::BytesMut;
 use magpie_codec::{Message, PacketId, QoS, SubscriptionOptions, Text, Will};
 
 use super::*;
+use crate::RowValue;
 use crate::{
     Cursor, Dedup, Incarnation, Laggard, NodeId, Publish, Record, StoredSubscription, StoredWill,
 };

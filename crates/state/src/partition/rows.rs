@@ -1,0 +1,118 @@
+//! The partition's state as rows of a checkpoint or snapshot. Each table encodes its own rows; this module dispatches by the key's first byte.
+
+use bytes::Bytes;
+
+use super::{PartitionState, table};
+use crate::wire::{finish, read_u8, read_u32};
+use crate::{DecodeError, Row, RowValue, Version};
+
+impl PartitionState {
+    pub(super) fn row_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
+        self.replicated_keys().chain(self.kept.keys())
+    }
+
+    /// Keys of the rows that are identical on every replica. This excludes the rows of messages, which differ.
+    pub(super) fn replicated_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
+        self.streams
+            .keys()
+            .chain(self.sessions.keys())
+            .chain(self.received.keys())
+            .chain(self.keys.row_keys())
+            .chain(self.events.keys())
+            .chain(self.push_cursor().map(|_| vec![table::PUSH_CURSOR]))
+            .chain(self.configured.map(|_| vec![table::CONFIGURED]))
+            .chain(self.limits_value().map(|_| vec![table::LIMITS]))
+            .chain(self.version_value().map(|_| vec![table::VERSION]))
+            .chain(self.fences.keys())
+            .chain(self.topic_memberships.keys())
+            .chain(self.share_groups.keys())
+            .chain(self.skipped.keys())
+            .chain(self.retained.keys())
+            .chain(self.outbox.keys())
+    }
+
+    /// The current value of a row; `None` if it was deleted.
+    pub(super) fn value(&self, key: &[u8]) -> Option<RowValue> {
+        let (table, key) = key.split_first()?;
+        let value = match *table {
+            table::KEPT => return self.kept.value(key),
+            table::STREAM => self.streams.value(key),
+            table::SESSION => self.sessions.value(key),
+            table::COHORT => self.sessions.cohort_value(key),
+            table::CLOCK => self.sessions.clock_value(),
+            table::CONFIGURED => self.configured_value(),
+            table::LIMITS => self.limits_value(),
+            table::VERSION => self.version_value(),
+            table::RECEIVED | table::RECEIVED_PLACES | table::RECEIVED_DIGESTS => {
+                self.received.value(*table, key)
+            }
+            table::EVENTS => self.events.value(key),
+            table::WAITING => self.events.waiting_value(key),
+            table::COOLDOWN => self.sessions.cooldowns.value(key),
+            table::PUSH_CURSOR => self.push_cursor_value(),
+            table::KEY => self.keys.value(key),
+            table::KEY_CLOCK => self.keys.clock_value(),
+            table::FENCE => self.fences.value(key),
+            table::SHARE_GROUP => self.share_groups.value(key),
+            table::SKIPPED => self.skipped.value(key),
+            table::RETAINED => self.retained.value(key),
+            table::OUTBOX => self.outbox.value(key),
+            table::TOPIC_MEMBERSHIP => self.topic_memberships.value(key),
+            table::UNCONFIRMED_USER => self.topic_memberships.unconfirmed_value(key),
+            table::TRIMMED => self.kept.trimmed_value(),
+            _ => None,
+        };
+        value.map(RowValue::Bytes)
+    }
+
+    pub(super) fn load_row(&mut self, row: Row) -> Result<(), DecodeError> {
+        let mut key = Bytes::from(row.key);
+        let Some(value) = row.value else {
+            return Ok(());
+        };
+        let table = read_u8(&mut key, "table of a row")?;
+        if table == table::KEPT {
+            return self.kept.load(key);
+        }
+        let value = value
+            .bytes()
+            .ok_or(DecodeError::new("row", "its value is in the log"))?;
+        let value = Bytes::from(value);
+        match table {
+            table::STREAM => self.streams.load(key, value),
+            table::SESSION => self.sessions.load(key, value),
+            table::COHORT => self.sessions.load_cohort(key, value),
+            table::CLOCK => self.sessions.load_clock(value),
+            table::CONFIGURED => self.load_configured(value),
+            table::LIMITS => self.load_limits(value),
+            table::VERSION => self.load_version(value),
+            table::RECEIVED | table::RECEIVED_PLACES | table::RECEIVED_DIGESTS => {
+                self.received.load(table, key, value)
+            }
+            table::EVENTS => self.events.load(key, value),
+            table::WAITING => self.events.load_waiting(key, value),
+            table::COOLDOWN => self.sessions.cooldowns.load(&key, value),
+            table::PUSH_CURSOR => self.load_push_cursor(value),
+            table::KEY => self.keys.load(key, value),
+            table::KEY_CLOCK => self.keys.load_clock(value),
+            table::FENCE => self.fences.load(key, value),
+            table::SHARE_GROUP => self.share_groups.load(key, value),
+            table::SKIPPED => self.skipped.load(key, value),
+            table::RETAINED => self.retained.load(value),
+            table::OUTBOX => self.outbox.load(key, value),
+            table::TOPIC_MEMBERSHIP => self.topic_memberships.load(key, value),
+            table::UNCONFIRMED_USER => self.topic_memberships.load_unconfirmed(key, value),
+            table::TRIMMED => self.kept.load_trimmed(&value),
+            _ => Err(DecodeError::new("table of a row", "unknown")),
+        }
+    }
+
+    fn version_value(&self) -> Option<Vec<u8>> {
+        (!self.version.is_first()).then(|| self.version.0.to_le_bytes().to_vec())
+    }
+
+    fn load_version(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
+        self.version = Version(read_u32(&mut value, "version")?);
+        finish(&value, "version")
+    }
+}
