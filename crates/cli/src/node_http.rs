@@ -12,7 +12,9 @@ use magpie_admin::api::ErrorBody;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use ureq::http::Response;
+use ureq::http::header::LOCATION;
 use ureq::tls::TlsConfig;
+use ureq::typestate::WithoutBody;
 use ureq::{Agent, RequestBuilder};
 
 /// The method of a request with a body.
@@ -113,8 +115,8 @@ impl NodeHttp {
         timeout: Duration,
     ) -> Self {
         let config = Agent::config_builder()
-            .tls_config(tls.clone().unwrap_or_default())
-            // A node never redirects, and an agent for plain HTTP has no crypto provider to follow one to HTTPS.
+            .tls_config(tls.clone().unwrap_or_else(|| https::trusting(&[])))
+            // A redirect would turn a change into a GET, whose success would pass for that of the change.
             .max_redirects(0)
             .timeout_global(Some(timeout))
             .http_status_as_error(false)
@@ -146,8 +148,7 @@ impl NodeHttp {
     /// If nothing answers.
     pub(crate) fn health(&self, path: &str) -> anyhow::Result<(bool, String)> {
         let mut response = self
-            .agent
-            .get(self.url(path))
+            .reading(path)
             .call()
             .map_err(|error| self.unreachable(&error))?;
         let text = response.body_mut().read_to_string().unwrap_or_default();
@@ -159,7 +160,7 @@ impl NodeHttp {
     /// # Errors
     /// If nothing answers, or with the API's own sentence.
     pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        let request = self.agent.get(self.url(&format!("/api/v1{path}")));
+        let request = self.reading(&format!("/api/v1{path}"));
         let mut response = self.accepted(self.authorized(request).call())?;
         response.body_mut().read_json().with_context(|| {
             format!(
@@ -175,7 +176,7 @@ impl NodeHttp {
     /// As [`get`](Self::get).
     pub(crate) fn lines(&self, path: &str, within: Duration) -> anyhow::Result<impl BufRead> {
         let patient = self.within(within);
-        let request = patient.agent.get(self.url(&format!("/api/v1{path}")));
+        let request = patient.reading(&format!("/api/v1{path}"));
         let response = self.accepted(self.authorized(request).call())?;
         let body = response.into_body().into_with_config();
         Ok(BufReader::new(body.limit(u64::MAX).reader()))
@@ -251,6 +252,15 @@ impl NodeHttp {
         Ok(response.body_mut().read_json().unwrap_or_default())
     }
 
+    /// A `GET` that follows the redirects of a proxy, without the credential. HTTPS follows none, so that it never ends in plain text.
+    fn reading(&self, path: &str) -> RequestBuilder<WithoutBody> {
+        let request = self.agent.get(self.url(path));
+        match self.tls {
+            Some(_) => request,
+            None => request.config().max_redirects(10).build(),
+        }
+    }
+
     fn url(&self, path: &str) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         format!("{scheme}://{}{path}", self.address)
@@ -277,6 +287,13 @@ impl NodeHttp {
             return Ok(response);
         }
         let status = response.status();
+        let location = response.headers().get(LOCATION);
+        if let Some(location) = location.filter(|_| status.is_redirection()) {
+            bail!(
+                "{} redirects to {location:?}, and the request was not carried out: give that server with --http",
+                self.address
+            );
+        }
         let body = response.body_mut().read_json::<ErrorBody>();
         let sentence = body.map_or_else(|_| format!("answered {status}"), |body| body.error);
         match status.as_u16() {
@@ -299,6 +316,12 @@ impl NodeHttp {
         if self.tls.is_some() && https::is_failure(error) {
             return anyhow::anyhow!(
                 "TLS with {} failed ({error}); is this the node's https_listen, under a name in its certificate, and is its CA trusted (--cafile)?",
+                self.address
+            );
+        }
+        if self.tls.is_none() && https::is_failure(error) {
+            return anyhow::anyhow!(
+                "{} redirects to HTTPS: use --http https://HOST:PORT",
                 self.address
             );
         }

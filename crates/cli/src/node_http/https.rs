@@ -22,10 +22,15 @@ pub(super) fn config(address: &str, cafile: Option<&Path>) -> anyhow::Result<Opt
         bail!("this system has no trusted CA certificates: name the node's CA with --cafile");
     }
     let roots = roots.iter().map(|it| Certificate::from_der(it).to_owned());
-    let config = TlsConfig::builder()
+    Ok(Some(trusting(&roots.collect::<Vec<_>>())))
+}
+
+/// Even a client for plain HTTP needs this: with the default configuration, ureq panics at a redirect to HTTPS.
+pub(super) fn trusting(roots: &[Certificate<'static>]) -> TlsConfig {
+    TlsConfig::builder()
         .unversioned_rustls_crypto_provider(magpie_tls::provider())
-        .root_certs(roots.into());
-    Ok(Some(config.build()))
+        .root_certs(roots.iter().cloned().into())
+        .build()
 }
 
 /// Whether the server was reached, but TLS failed.
