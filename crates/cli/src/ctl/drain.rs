@@ -6,6 +6,7 @@ use anyhow::bail;
 use clap::Args;
 use magpie_admin::api::drain::DrainPreview;
 use magpie_admin::api::status::Status;
+use serde::Deserialize;
 use serde_json::json;
 
 use super::preview::{Care, Preview};
@@ -32,16 +33,25 @@ pub(super) struct UndrainArgs {
     timeout: u64,
 }
 
+/// The part of a [`DrainPreview`] that a node's status has too.
+#[derive(Deserialize)]
+struct Progress {
+    node: String,
+    draining: bool,
+    clients: usize,
+    leading: usize,
+}
+
 impl DrainArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        let effect = node.get::<DrainPreview>("/drain");
+        // A load balancer may send each request to another node, and none to a draining one. So all requests name the node.
+        let id = node.get::<Status>("/status")?.node_id;
+        let named = format!("/drain?node={id}");
+        let effect = node.get::<DrainPreview>(&named);
         let refusal = effect.as_ref().ok().and_then(|it| it.refusal.clone());
         let refusal = refusal.filter(|_| !self.force);
-        // A node of an older release has no preview, refuses no drain, and rejects the parameter.
-        let path = match self.force && effect.is_ok() {
-            true => "/drain?force=true",
-            false => "/drain",
-        };
+        // A node of an older release has no preview, refuses no drain, and rejects the parameters.
+        let has_preview = effect.is_ok();
         // The operator is not asked about a drain that is refused. A dry run shows the effect, and then fails as the real run would.
         let is_confirmed = (refusal.is_none() || self.care.dry_run)
             && self.care.confirms(effect.map(|it| preview(&it)), json)?;
@@ -51,19 +61,33 @@ impl DrainArgs {
         if !is_confirmed {
             return Ok(());
         }
-        node.post(path)?;
-        let leads = |status: &Status| status.groups.iter().filter(|group| group.leading).count();
-        let is_drained = |status: &Status| status.clients == 0 && leads(status) == 0;
-        let status = wait(node, self.timeout, |it| !it.draining || is_drained(it))?;
-        let name = &status.node_name;
-        if !status.draining {
+        match has_preview {
+            true => node.post(&format!("{named}&force={}", self.force))?,
+            false => node.post("/drain")?,
+        }
+        let progress = || {
+            let status: Status = node.get("/status")?;
+            if has_preview && status.node_id != id {
+                return node.get(&named);
+            }
+            Ok(Progress {
+                node: status.node_name,
+                draining: status.draining,
+                clients: status.clients,
+                leading: status.groups.iter().filter(|group| group.leading).count(),
+            })
+        };
+        let is_drained = |it: &Progress| it.clients == 0 && it.leading == 0;
+        let last = wait(self.timeout, progress, |it| !it.draining || is_drained(it))?;
+        let name = &last.node;
+        if !last.draining {
             bail!("{name} was undrained or restarted before the drain was complete");
         }
-        if !is_drained(&status) {
+        if !is_drained(&last) {
             bail!(
                 "{name} still has {} clients and leads {} groups",
-                status.clients,
-                leads(&status)
+                last.clients,
+                last.leading
             );
         }
         match json {
@@ -78,12 +102,22 @@ impl DrainArgs {
 
 impl UndrainArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        let version = node.get::<Status>("/status")?.version;
+        let read_status = || node.get::<Status>("/status");
+        let before = read_status()?;
+        let version = before.version;
         if matches!(version.as_str(), "0.1.0" | "0.2.0") {
             bail!("the node runs release {version}, which cannot end a drain; restart it");
         }
+        // Behind a load balancer, the node that answers is not the drained one.
+        let draining = before.members.iter().filter(|it| it.draining);
+        for other in draining.filter(|it| !before.draining && it.state == "up") {
+            eprintln!(
+                "magpie: {} is not draining, but {} is: run this command on that node, or give its address with --http",
+                before.node_name, other.name
+            );
+        }
         node.delete("/drain")?;
-        let status = wait(node, self.timeout, |status| status.ready)?;
+        let status = wait(self.timeout, read_status, |status| status.ready)?;
         let name = &status.node_name;
         if !status.ready {
             bail!("{name} is not ready: {}", status.not_ready);
@@ -115,17 +149,17 @@ fn preview(effect: &DrainPreview) -> Preview {
     }
 }
 
-/// Polls the node's status until it satisfies `is_done` or the time is over, and returns the last one.
-fn wait(
-    node: &NodeHttp,
+/// Polls until a value satisfies `is_done` or the time is over, and returns the last one.
+fn wait<T>(
     timeout_s: u64,
-    is_done: impl Fn(&Status) -> bool,
-) -> anyhow::Result<Status> {
+    poll: impl Fn() -> anyhow::Result<T>,
+    is_done: impl Fn(&T) -> bool,
+) -> anyhow::Result<T> {
     let started = Instant::now();
     loop {
-        let status = node.get("/status")?;
-        if is_done(&status) || started.elapsed().as_secs() >= timeout_s {
-            return Ok(status);
+        let value = poll()?;
+        if is_done(&value) || started.elapsed().as_secs() >= timeout_s {
+            return Ok(value);
         }
         std::thread::sleep(Duration::from_millis(200));
     }
