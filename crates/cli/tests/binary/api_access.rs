@@ -1,7 +1,8 @@
-//! Access to the HTTP API: keys and their scopes, revocation, the rotation of the token, and HTTPS.
+//! Access to the HTTP API: keys and their scopes, revocation, the rotation of the token, HTTPS, and proxies.
 
 mod https;
 mod node;
+mod proxy;
 mod revocation;
 mod rotation;
 mod scopes;

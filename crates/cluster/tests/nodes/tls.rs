@@ -1,16 +1,23 @@
 //! TLS between nodes: they find each other by it, and nobody else is let in.
 
+use std::future::{pending, poll_fn};
 use std::sync::Arc;
 
 use magpie_cluster::{Config, TlsFiles};
+use magpie_rpc::{Channels, Directory, Identity, NodeTls, PeerChannel, Secret};
+use magpie_state::{Incarnation, NodeId};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt as _;
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tonic::codegen::{Service, http};
+use tonic::service::Routes;
+
+type Call = http::Request<tonic::body::Body>;
 
 /// An authority, and a certificate of a node that it has signed.
 fn files(directory: &TempDir) -> TlsFiles {
@@ -138,4 +145,48 @@ fn files_that_cannot_be_used_are_problems() {
         with(&|it| it.authority = good.key.clone()),
         ["cluster_tls_ca"]
     );
+}
+
+/// Whether a call from a node with the files `client` gets a response from one with the files `server`.
+async fn is_reached(client: Option<&TlsFiles>, server: Option<&TlsFiles>) -> bool {
+    let load = |files: &TlsFiles| NodeTls::load(files.clone()).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let directory = Directory::default();
+    directory.set(NodeId(2), listener.local_addr().unwrap().to_string());
+    let serving = magpie_rpc::serve(listener, server.map(load), Routes::default(), pending());
+    tokio::spawn(serving);
+    let incarnation = Incarnation {
+        counter: 1,
+        nonce: 1,
+    };
+    let identity = Identity::new(NodeId(1), incarnation, Secret::new(b"secret"));
+    let channels = Channels::with_tls(identity, directory, client.map(load));
+    let mut channel = channels.forwarding(NodeId(2));
+    let ready = poll_fn(|cx| <PeerChannel as Service<Call>>::poll_ready(&mut channel, cx));
+    ready.await.unwrap();
+    channel.call(Call::default()).await.is_ok()
+}
+
+#[tokio::test]
+async fn optional_tls_falls_back_only_for_a_node_without_tls() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [required, foreign] = directories.each_ref().map(files);
+    let optional = TlsFiles {
+        is_optional: true,
+        ..required.clone()
+    };
+    assert!(is_reached(Some(&optional), Some(&required)).await);
+    assert!(is_reached(Some(&required), Some(&optional)).await);
+    assert!(is_reached(Some(&optional), None).await);
+    assert!(is_reached(None, Some(&optional)).await);
+    assert!(!is_reached(Some(&required), None).await);
+    assert!(!is_reached(None, Some(&required)).await);
+
+    // Both would accept plain text. First the client rejects the server's certificate, then the server rejects the client's.
+    let distrustful = TlsFiles {
+        authority: foreign.authority,
+        ..optional.clone()
+    };
+    assert!(!is_reached(Some(&distrustful), Some(&optional)).await);
+    assert!(!is_reached(Some(&optional), Some(&distrustful)).await);
 }

@@ -51,8 +51,11 @@ impl Node {
         node
     }
 
+    /// Sets a flag, replacing its previous value.
     pub(super) fn flag(&mut self, flag: &str, value: &str) {
-        self.command.push(format!("--{flag}={value}"));
+        let prefix = format!("--{flag}=");
+        self.command.retain(|it| !it.starts_with(&prefix));
+        self.command.push(prefix + value);
     }
 
     pub(super) fn file_flag(&mut self, flag: &str, name: &str) {

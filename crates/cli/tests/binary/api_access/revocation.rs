@@ -156,3 +156,29 @@ fn a_key_keeps_its_scope_on_a_node_without_a_token() {
     node.prints("api-key remove monitor");
     node.expect(&key, "GET /status", "", 401);
 }
+
+#[test]
+fn off_loopback_a_node_without_a_token_accepts_only_keys() {
+    let mut node = Node::new(free_ports(3));
+    node.without_token();
+    node.start();
+    node.wait_for("listening");
+    let admin = node.add_key("root --scope admin");
+    let reader = node.add_key("monitor --scope read");
+    node.process = None;
+    node.flag("http-listen", &format!("0.0.0.0:{}", node.port + 1));
+    node.start();
+    node.wait_for("listening");
+
+    node.expect(&reader, "GET /users", "", 200);
+    node.expect(&reader, "POST /publish", MESSAGE, 403);
+    for credential in ["", TOKEN, "magpie_unknown"] {
+        node.expect(credential, "GET /status", "", 401);
+        node.expect(credential, "POST /publish", MESSAGE, 401);
+    }
+    // Removing the last key closes the API.
+    node.expect(&admin, "DELETE /api-keys/monitor", "", 204);
+    node.expect(&admin, "DELETE /api-keys/root", "", 204);
+    node.expect(&admin, "GET /status", "", 401);
+    node.expect("", "GET /status", "", 403);
+}
