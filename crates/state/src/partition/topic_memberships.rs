@@ -171,9 +171,12 @@ impl PartitionState {
         }))
         .encode(&mut record);
         let table = &mut self.topic_memberships;
-        // A change that was made after this record has been answered already. This one may be what remains of a request that timed out, and
-        // must not undo it. If its caller is still waiting, it proposes the change again.
-        let is_overtaken = table.confirmed > Position::end_of(based_on);
+        // This record may be left from a request that timed out, and must not undo a later change, confirmed or not. If its caller is still
+        // waiting, it proposes the change again. The records of one entry come from one node, in order.
+        let unconfirmed = table.unconfirmed.get(&change.user);
+        let earlier = unconfirmed.filter(|it| it.index() < revision.index());
+        let newest = earlier.copied().unwrap_or(table.confirmed);
+        let is_overtaken = newest > Position::end_of(based_on);
         // Half of the outbox is reserved for wills and session ends.
         let is_busy = table.unconfirmed.len() >= UNCONFIRMED_MAX
             || self.outbox.bytes_with_open() > self.limits.outbox_bytes_max / 2;

@@ -256,6 +256,18 @@ fn a_join_that_timed_out_does_not_undo_a_later_leave() {
 }
 
 #[test]
+fn a_join_that_timed_out_does_not_undo_a_leave_that_awaits_its_confirmation() {
+    let mut world = World::new();
+    let [delayed, other] = ["ann", "bob"].map(|user| world.request(user, "a", Some(QOS1)));
+    world.change("ann", "a", None);
+    assert_eq!(world.commit(delayed).conflicting, [0]);
+    assert_eq!(world.users.state.topic_membership_count(), 0);
+    assert!(world.commit(other).is_plain());
+    let bulk = ["a", "b"].map(|of| world.request("ann", of, Some(QOS1)));
+    assert!(world.users.send(A1, &bulk).is_plain());
+}
+
+#[test]
 fn a_retry_changes_nothing_but_is_confirmed_again() {
     let mut world = World::new();
     assert!(world.change("ann", "a", Some(QOS1)).is_plain());
