@@ -117,7 +117,10 @@ impl Sessions {
         let new = memberships.iter().filter_map(|(filter, qos)| {
             let known = session.subscription(filter.as_str());
             let is_current = known.is_some_and(|it| it.basis == Basis::Membership(*qos));
-            (!is_current).then(|| member_subscription(known, filter, *qos, since_of(filter)))
+            let since = (!is_current).then(|| since_of(filter))?;
+            // Positions are missing if the session was current when it was loaded. The change that makes it current again is in the outbox.
+            let is_complete = since.len() == partitions_of(filter, partitions).count();
+            is_complete.then(|| member_subscription(known, filter, *qos, since))
         });
         let new: Vec<_> = new.collect();
         self.put_subscriptions(number, &new, changed);

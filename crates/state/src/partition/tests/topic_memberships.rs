@@ -230,6 +230,29 @@ fn a_connect_that_read_before_a_leave_does_not_revive_the_subscription() {
 }
 
 #[test]
+fn a_connect_between_a_leave_and_a_new_join_does_not_subscribe_from_the_start_of_the_log() {
+    let mut world = World::new();
+    let epoch = world.connect("phone", "ann");
+    world.set("a/#", Some(QOS1));
+    world.set("a/#", None);
+    let rejoined_at = world.users.index;
+    world.change("ann", "a/#", Some(QOS1));
+    // The connection loaded the session before the leave reached it, so it took no positions for this filter.
+    let read = TopicMembershipRecord::Synchronize {
+        client: client("phone"),
+        epoch,
+        revision: world.users.state.membership_revision(),
+        memberships: vec![(filter("a/#"), QOS1)],
+        covered: Vec::new(),
+        since: Vec::new(),
+    };
+    let read = Record::TopicMembership(Box::new(read));
+    assert!(world.sessions.send(A1, &[read]).is_plain());
+    world.deliver(usize::MAX);
+    assert_eq!(world.needed_above("a/b"), Some(rejoined_at));
+}
+
+#[test]
 fn a_subscription_that_comes_to_depend_on_a_membership_loses_its_older_messages() {
     let mut world = World::new();
     let epoch = world.connect("phone", "ann");
