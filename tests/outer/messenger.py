@@ -1,36 +1,33 @@
 #!/usr/bin/env python3
 """The messenger of docs/tutorials/messenger.md with 200 users and 400 devices that sleep and wake, while nodes and workers are killed and restarted.
 
-    tests/outer/messenger.py --magpie target/release/magpie [--seed N]
+    tests/outer/messenger.py --magpie target/release/magpie [--seed N] [--users N]
 
-What has to hold: every message arrives on every device of its chat, once; a phone that sleeps is pushed before it wakes, once or twice; who is online is
-told in time; and the history has each chat in its order. The seed chooses who writes what to whom, and the faults.
+Devices publish directly, and users join and leave chats all the time. messenger_members.py decides which messages each device must and must not have. The suite
+also checks senders, order, push notifications, presence events and the history. The seed chooses the writers, the changes of members, and the faults.
 """
 
 import argparse
 import contextlib
-import json
 import sys
 import time
-import urllib.request
 import uuid
-from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 
 import messenger_alone
 import messenger_browser
 import messenger_checks as checks
+import packets
+from messenger_members import ALL_WITHIN_S, Oracle, Stay, churn
 from messenger_phones import Fleet, PushService
 from messenger_service import Person, Service
 from report import Failure, Suite, check, wait_until
 
-USERS = 200
-CHATS = 40
 WRITERS = 10
+# Threads that change members, with three users each.
+CHURNERS = 8
 # Messages per second of all writers together, about.
 RATE = 12
-# A phone that sleeps has to be woken for a message, and to have it, after this.
-ALL_WITHIN_S = 40
 
 
 class World:
@@ -40,34 +37,61 @@ class World:
         self.service, self.push, self.random = service, push, random
         self.fleet = Fleet(service.phones.port, random.random())
         push.wake = self.fleet.push
-        self.members = {}  # chat -> names
+        self.members = {}  # chat -> the users that never leave it
+        self.owners = {}
+        self.muted = set()  # (user, topic)
         self.said = {}  # (topic, sender, key) -> (id, first sent, answered)
+        self.oracle = Oracle(self.said)
+        self.events = checks.Events(service)
         self.observers, self.kills = [], []
 
-    def settle_in(self):
-        """Everybody signs up, is in three chats, and has two devices, half of the users a tablet among them that is always on."""
-        names = [f"user{number:03}" for number in range(USERS)]
+    def settle_in(self, users):
+        """Each user has two devices; every fourth has a tablet that is always on. All are in one large chat, which some mute, and there are small ones."""
+        names = [f"user{number:03}" for number in range(users)]
         with ThreadPoolExecutor(16) as pool:
             self.people = dict(zip(names, pool.map(lambda name: Person(self.service, name), names), strict=True))
-            owners = self.random.sample(names, CHATS)
+            owners = self.random.sample(names[::4], users // 5)
             list(pool.map(self.found, owners, [self.random.sample(names, 6) for _ in owners]))
-            self.found(names[0], names)
-            list(pool.map(self.equip, names))
+            large = self.found(names[0], names)
+            for name in names[1::3]:
+                self.mute(large, name)
+            list(pool.map(self.add_device, names * 2, [True] * users + [number % 4 != 0 for number in range(users)]))
+        self.churning = self.random.sample(names[1:], 3 * CHURNERS)
 
     def found(self, owner, members):
-        person = self.people[owner]
-        chat = person.ask("POST", "/api/chats", name=f"chat of {owner}")["id"]
-        person.ask("POST", f"/api/chats/{chat}/members", names=members)
+        stay = Stay(time.monotonic())
+        chat = self.people[owner].ask("POST", "/api/chats", name=f"chat of {owner}")["id"]
+        stay.joined = time.monotonic()
+        self.oracle.stays[owner][f"chat/g/{chat}"].append(stay)
+        self.owners[chat] = owner
+        self.join(chat, sorted(set(members) - {owner}))
         self.members[chat] = sorted({owner, *members})
         return chat
 
-    def equip(self, name):
+    def join(self, chat, names):
+        joining = time.monotonic()
+        self.people[self.owners[chat]].insist("POST", f"/api/chats/{chat}/members", names=names)
+        for name in names:
+            self.oracle.stays[name][f"chat/g/{chat}"].append(Stay(joining, time.monotonic()))
+
+    def leave(self, chat, name):
+        stay = self.oracle.stays[name][f"chat/g/{chat}"][-1]
+        stay.leaving = time.monotonic()
+        self.people[name].insist("DELETE", f"/api/chats/{chat}/members/me")
+        stay.left = time.monotonic()
+
+    def mute(self, chat, name):
+        self.people[name].ask("PUT", f"/api/chats/{chat}/mute")
+        self.muted.add((name, f"chat/g/{chat}"))
+
+    def add_device(self, name, is_phone):
         person = self.people[name]
-        for number in range(2):
-            is_phone = number == 0 or int(name[4:]) % 4 != 0
-            device = self.fleet.add(name, is_phone, lambda client: person.ask("POST", "/api/token", client=client))
-            if is_phone:
-                person.ask("PUT", f"/api/devices/{device.client}/push", address=device.client)
+        device = self.fleet.add(name, is_phone, lambda client: person.ask("POST", "/api/token", client=client))
+        if is_phone:
+            person.ask("PUT", f"/api/devices/{device.client}/push", address=device.client)
+
+    def devices_of(self, name):
+        return [device for device in self.fleet.devices.copy().values() if device.user == name]
 
     def observe(self):
         """On each node, somebody without a session reads everything."""
@@ -77,65 +101,80 @@ class World:
         wait_until(
             "all devices are there", 60, lambda: all(device.connections for device in devices) and all(one.client.there.is_set() for one in self.observers)
         )
-        # What was online before is told.
-        time.sleep(2 * checks.PRESENCE_WITHIN_S)
         return f"{len(devices)} devices, clients per node {[node.status().get('clients') for node in nodes]}"
 
     def talk(self, seconds, meanwhile=lambda: None):
-        """Many write at the same time, each message as often as it takes, and some of them once more: as if the answer had been lost."""
+        """Many users write at the same time, while others join and leave."""
         until = time.monotonic() + seconds
-        seeds = [self.random.random() for _ in range(WRITERS)]
-        with ThreadPoolExecutor(WRITERS) as pool:
-            writers = [pool.submit(self.write, type(self.random)(seed), until) for seed in seeds]
+        randoms = [type(self.random)(self.random.random()) for _ in range(WRITERS + CHURNERS)]
+        with ThreadPoolExecutor(len(randoms)) as pool:
+            writers = [pool.submit(self.write, random, until) for random in randoms[:WRITERS]]
+            churners = [pool.submit(churn, self, random, self.churning[at::CHURNERS], until) for at, random in enumerate(randoms[WRITERS:])]
             meanwhile()
-        return sum(writer.result() for writer in writers)
+        return f"{sum(one.result() for one in writers)} messages, {sum(one.result() for one in churners)} joins and leaves"
 
     def write(self, random, until):
         written = 0
         while time.monotonic() < until:
             chat = random.choice(list(self.members))
-            self.say(chat, random.choice(self.members[chat]), str(uuid.UUID(int=random.getrandbits(128))), 1 + (random.random() < 0.2))
+            self.say(chat, random.choice(self.members[chat]), random)
             written += 1
             time.sleep(random.uniform(0, 2 * WRITERS / RATE))
         return written
 
-    def say(self, chat, sender, key, times=1):
-        """Notes the message when it is safe. Sent more than once, it has one id all the same."""
+    def say(self, chat, sender, random, may_fail=False):
+        """Publishes from one of the sender's devices, sometimes twice with one key or with a forged sender. Returns the reason code of a refusal."""
+        device = max(self.devices_of(sender), key=lambda one: (not one.is_phone, one.is_awake))
+        topic, key, is_forged = f"chat/g/{chat}", str(uuid.UUID(int=random.getrandbits(128))), random.random() < 0.2
         first = time.monotonic()
-        with ThreadPoolExecutor(times) as pool:
-            ids = set(pool.map(lambda _: self.send(chat, sender, key), range(times)))
-        check(len(ids) == 1, f"repeats of {key} have the ids {ids}")
-        self.said[f"chat/g/{chat}", sender, key] = (ids.pop(), first, time.monotonic())
+        sent = [device.publish(topic, key, random.choice((1, 2)), is_forged) for _ in range(1 + (random.random() < 0.2))]
+        results = {one.result(60) for one in sent}
+        check(len(results) == 1, f"retries of {key} have the results {results}")
+        [result] = results
+        if isinstance(result, int):
+            check(may_fail, f"{sender} cannot publish to {topic}: {result:#x}")
+            return result
+        self.said[topic, sender, key] = (result, first, time.monotonic())
+        return None
 
-    def send(self, chat, sender, key):
-        deadline = time.monotonic() + 60
-        while True:
-            try:
-                return self.people[sender].ask("POST", f"/api/chats/{chat}/messages", text=f"{sender} says {key}", key=key)["id"]
-            except (OSError, Failure) as error:
-                check(time.monotonic() < deadline, f"{key} of {sender} is not taken: {error}")
-                time.sleep(0.1)
-
-    def topics(self, device):
-        return {f"chat/g/{chat}" for chat, names in self.members.items() if device.user in names}
-
-    def settle(self):
-        """Until every device has everything; those that sleep have to be pushed for that."""
-        lacking = {}
+    def wait_for(self, lacks):
+        """Waits until no device lacks a message."""
+        lacking = []
 
         def is_complete():
-            lacking.clear()
-            by_topic = defaultdict(set)
-            for name in self.said:
-                by_topic[name[0]].add(name)
-            for device in self.fleet.devices.values():
-                if missing := {name for topic in self.topics(device) for name in by_topic[topic]} - device.got.keys():
-                    lacking[device] = len(missing)
+            lacking[:] = [(device, name) for device in self.fleet.devices.values() for name in lacks(device)]
             return not lacking
 
         with contextlib.suppress(Failure):
-            wait_until("all have all", ALL_WITHIN_S, is_complete, every=0.5)
-        check(not lacking, f"{len(lacking)} devices lack messages: {'; '.join(f'{count}: {device}' for device, count in list(lacking.items())[:3])}")
+            wait_until("all messages have arrived", ALL_WITHIN_S, is_complete, every=0.5)
+        check(not lacking, f"{len(lacking)} deliveries are missing: {[self.oracle.describe(*one) for one in lacking[:3]]}")
+
+    def settle(self):
+        """Push notifications alone bring each chat's last message to all phones, except those of its sender and in muted chats."""
+        last = {name[0]: name for name in sorted(self.said, key=self.said.get)}
+        self.wait_for(
+            lambda device: [
+                name for name in self.oracle.missing(device) if last[name[0]] == name and name[1] != device.user and (device.user, name[0]) not in self.muted
+            ]
+        )
+
+    def judge(self):
+        """Phones that were not notified are opened by their users."""
+
+        def lacks(device):
+            if missing := self.oracle.missing(device):
+                device.wake()
+            return missing
+
+        # A leaked message may be queued for a phone that misses nothing.
+        visits = {device: len(device.connections) for name in self.churning for device in self.devices_of(name) if not device.is_awake}
+        for device in visits:
+            device.wake()
+        wait_until("the phones have connected", ALL_WITHIN_S, lambda: all(len(device.connections) > before for device, before in visits.items()))
+        time.sleep(1)
+        with contextlib.suppress(Failure):
+            self.wait_for(lacks)
+        return self.oracle.judge(self.fleet.devices.values())
 
     def disturb(self, faults):
         """One after the other, with some seconds in between."""
@@ -145,6 +184,7 @@ class World:
 
     def close(self):
         self.fleet.close()
+        self.events.close()
         for observer in self.observers:
             observer.client.close()
 
@@ -188,62 +228,32 @@ def faults_of(random):
     return found
 
 
-def join_and_leave(world):
-    """Who joins gets what is said from then on, also on phones that sleep; who leaves gets nothing more."""
-    devices = world.fleet.devices.values()
-    founder, leaver, *names = world.people
+def misbehaving_member(service):
+    """A user with a worker's name reads nothing else than its chats, and no message of it stops a worker."""
+    person = Person(service, "history")
+    chat = person.ask("POST", "/api/chats", name="chat")["id"]
+    topic, access = f"chat/g/{chat}", person.ask("POST", "/api/token", client=None)
+    Person(service, "stranger").ask("POST", "/api/chats", name="other chat")
+    with contextlib.closing(packets.connected(service.phones.port, access["client"], username="history", password=access["token"])) as device:
+        device.send(packets.subscribe(["chat/g/+", f"chat/g/{chat + 1}", "chat/u/stranger", "$events/push/+"]))
+        codes = device.expect(packets.SUBACK)[-4:]
+        check(codes == b"\x87" * 4, f"SUBACK {codes.hex()}")
+        for qos, key, payload in ((0, "a", b"no id"), (1, None, b"no key"), (1, "b", b"\xff"), (1, "\ufeff", "good \U0001f600".encode())):
+            device.send(packets.publish(topic, payload, qos, properties=packets.user_property("magpie-key", key) if key else b""))
+            check(not qos or not any(device.expect(packets.PUBACK)[2:3]), f"{payload} is refused")
 
-    def sleepers():
-        return [name for name in names if not any(device.is_awake for device in devices if device.user == name)]
+    def stored():
+        service.check_runs()
+        return [(one["from"], one["text"]) for one in person.ask("GET", f"/api/chats/{chat}/messages")["messages"]]
 
-    joined, left = world.found(founder, []), world.found(founder, [leaver])
-    # Devices that are awake come back for a new token.
-    time.sleep(4)
-    wait_until("somebody sleeps", 30, sleepers)
-    joiner = sleepers()[0]
-    world.people[founder].ask("POST", f"/api/chats/{joined}/members", names=[joiner])
-    world.members[joined].append(joiner)
-    world.say(joined, founder, str(uuid.uuid4()))
-    world.people[leaver].ask("DELETE", f"/api/chats/{left}/members/me")
-    world.members[left].remove(leaver)
-    world.say(left, founder, str(uuid.uuid4()))
-    world.settle()
-    check(not any(name[0] == f"chat/g/{left}" for device in devices if device.user == leaver for name in device.got), f"{leaver} still reads the chat")
-
-
-def nobody_stops_a_worker(service):
-    """Neither people who have the workers' names and leave a chat, which forbids it to them, nor messages that cannot be stored."""
-    people = [Person(service, f"history-{number}") for number in (1, 2, 3)]
-    founder = Person(service, "founder")
-    chat = founder.ask("POST", "/api/chats", name="chat")["id"]
-    path = f"/api/chats/{chat}"
-    founder.ask("POST", f"{path}/members", names=[person.name for person in people])
-    for person in people:
-        person.ask("DELETE", f"{path}/members/me")
-    node = service.cluster.nodes[0]
-    for payload in (
-        "",
-        "no JSON",
-        "[]",
-        "{}",
-        '{"from": "founder", "key": "a", "text": "\\ud83d"}',
-        '{"from": "founder", "key": "b", "text": {}}',
-        "[" * 20_000,
-    ):
-        body = json.dumps({"topic": f"chat/g/{chat}", "payload": payload}).encode()
-        headers = {"Content-Type": "application/json", "Authorization": f"Bearer {node.token}"}
-        urllib.request.urlopen(urllib.request.Request(f"http://127.0.0.1:{node.http}/api/v1/publish", body, headers), timeout=20).close()
-    founder.ask("POST", f"{path}/messages", text="good \U0001f600", key="c")
-    wait_until(
-        "the good message is stored", 20, lambda: [one["text"] for one in founder.ask("GET", f"{path}/messages")["messages"]] == ["good \U0001f600"], every=0.2
-    )
-    service.check_runs()
+    wait_until("the good message is stored", 20, lambda: stored() == [("history", "good \U0001f600")], every=0.2)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--magpie", required=True, help="the binary")
     parser.add_argument("--seed", type=int)
+    parser.add_argument("--users", type=int, default=200, help="at least 40")
     arguments = parser.parse_args()
     suite = Suite("messenger", arguments.seed)
     suite.step("what fails at the broker can be done again", messenger_alone.try_all)
@@ -254,9 +264,9 @@ def main():
         except Exception as error:  # noqa: BLE001 - told as a step
             suite.step("nodes, service and workers start", fail, error)
             return suite.end()
-        suite.step("nobody stops a worker", nobody_stops_a_worker, service)
+        suite.step("a member can neither read other chats nor stop a worker", misbehaving_member, service)
         world = ends.enter_context(contextlib.closing(World(service, push, suite.random)))
-        if suite.step("200 users sign up, with two devices each", world.settle_in) and suite.step("all are there", world.observe):
+        if suite.step(f"{arguments.users} users sign up, with two devices each", world.settle_in, arguments.users) and suite.step("all are there", world.observe):
             phases(suite, world)
     return suite.end()
 
@@ -269,23 +279,21 @@ def phases(suite, world):
     faults = faults_of(suite.random)
 
     def talk(seconds, meanwhile=lambda: None):
-        written = world.talk(seconds, meanwhile)
+        done = world.talk(seconds, meanwhile)
         world.settle()
         world.service.check_runs()
         check(not world.fleet.errors, f"{world.fleet.errors[:3]}")
-        return f"{written} messages"
+        return done
 
     devices = world.fleet.devices.values()
     suite.step("two more talk in browsers", messenger_browser.chat, world.service)
-    suite.step("they talk", talk, 10)
-    suite.step(f"they talk while {', '.join(name for name, _ in faults)}", talk, 45, lambda: world.disturb(faults))
-    suite.step("somebody joins a chat while asleep, and somebody leaves one", join_and_leave, world)
-    suite.step(
-        "each message is on each device of its chat, once, in order", checks.messages, world.said, [(device, world.topics(device)) for device in devices]
-    )
+    suite.step("they talk, join and leave", talk, 10)
+    suite.step(f"the same while {', '.join(name for name, _ in faults)}", talk, 45, lambda: world.disturb(faults))
+    suite.step("each device has the messages of its memberships, and no others", world.judge)
+    suite.step("messages have their verified sender and one id, and come in order", checks.messages, world.said, devices)
     suite.step("who reads along without a session misses nothing while there", checks.observed, world.said, world.observers)
-    suite.step("phones were pushed before they woke, once or twice", checks.pushes, devices)
-    suite.step("who is online was told in time", checks.presence, devices, world.observers, world.kills, time.monotonic())
+    suite.step("notifications have a preview, and skip former members, the sender and muted chats", checks.pushes, world)
+    suite.step("presence events came in time", checks.presence, devices, world.events, world.kills, time.monotonic())
     suite.step("three workers wrote the history of each chat in its order", checks.history, world.said, world.service.home / "messenger.db")
 
 

@@ -11,12 +11,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from unittest.mock import patch
 
+import jwt
 from messenger_service import EXAMPLE, PASSWORD
 from report import check
-
-LONGEST_PASSWORD = 65_535
-# A session that has moved just then.
-MOVED = {"missing": [], "refused": [{"client": "phone", "error": "it moved, or its connection did not answer in time: repeat the request"}]}
 
 
 class Broker:
@@ -50,7 +47,7 @@ class Broker:
             if failure[0] == method and failure[1] in path:
                 self.failures.remove(failure)
                 return failure[2:]
-        return 200, {"id": 7, "missing": [], "refused": [], "results": [{"id": "1"} for _ in given.get("messages", [])]}
+        return 200, {"memberships": [], "next": None, "refused": [], "warning": None}
 
     def times(self, method, part):
         return sum(method == one[0] and part in one[1] for one in self.asked)
@@ -62,12 +59,13 @@ class Broker:
 
 def load(home, broker):
     """The example's modules, as a program of its own would have them."""
-    for key in ("token", "session"):
+    for key in ("token", "session", "api"):
         (home / f"{key}.key").write_bytes(base64.b64encode(os.urandom(32)))
     environment = {
         "DATABASE": str(home / "alone.db"),
         "TOKEN_KEY": str(home / "token.key"),
         "SESSION_KEY": str(home / "session.key"),
+        "API_KEY": str(home / "api.key"),
         "BROKER_API": f"http://127.0.0.1:{broker.server.server_port}",
     }
     with patch.dict(os.environ, environment), patch.object(sys, "path", [str(EXAMPLE), *sys.path]):
@@ -83,9 +81,9 @@ def try_all():
         anna, ben = (sign_up(service, name) for name in ("anna", "ben"))
         chat = anna("POST", "/api/chats", 200, name="chat")["id"]
         members(broker, anna, ben, chat)
-        messages(broker, anna, chat)
+        token = jwt.decode(anna("POST", "/api/token", 200, client=None)["token"], options={"verify_signature": False})
+        check(token.keys() == {"sub", "client", "aud", "exp"}, f"a token carries more than the identity: {token}")
         logging_out(broker, ben)
-        tokens(service)
 
 
 def sign_up(service, name):
@@ -101,35 +99,27 @@ def sign_up(service, name):
 
 
 def members(broker, anna, ben, chat):
-    path = f"/api/chats/{chat}/members"
-    broker.failures = [("PUT", "/subscriptions/", 200, MOVED)]
-    anna("POST", path, 200, names=["ben"])
-    check(broker.times("PUT", "/users/ben/subscriptions/") == 2, "a device that was refused for the moment is not subscribed")
+    path = f"/api/chats/{chat}"
+    for method, part in (("GET", "messages"), ("GET", "members"), ("POST", "members"), ("PUT", "mute")):
+        ben(method, f"{path}/{part}", 404, names=["ben"])
 
-    broker.failures = [("DELETE", "/subscriptions/", 401, {"error": "no token"})]
-    ben("DELETE", f"{path}/me", 503)
-    ben("DELETE", f"{path}/me", 200)
-    check(broker.times("DELETE", "/users/ben/subscriptions/") == 2, "the subscription stays")
-    ben("DELETE", f"{path}/me", 404)
-    broker.failures = [("PUT", "/subscriptions/", 401, {"error": "no token"})]
-    anna("POST", path, 503, names=["ben"])
-    anna("POST", path, 200, names=["ben"])
-    check(broker.times("DELETE", "/acl/7") == 1, "the rule of a former member stays")
-    check(broker.times("PUT", "/users/ben/subscriptions/") == 4, "who is a member already is not subscribed")
+    def add(status, *failures):
+        """The chat is on the second page of Anna's memberships."""
+        broker.asked.clear()
+        broker.failures = [
+            ("GET", "/users/anna/memberships?limit=1000&after=a%2Fb", 200, {"memberships": [{"filter": f"chat/g/{chat}"}], "next": None}),
+            ("GET", "/users/anna/memberships", 200, {"memberships": [{"filter": "chat/g/0"}], "next": "a/b"}),
+            *failures,
+        ]
+        anna("POST", f"{path}/members", status, names=["ben"])
 
-
-def messages(broker, anna, chat):
-    path = f"/api/chats/{chat}/messages"
-    before = broker.times("POST", "/publish")
-    for wrong in ({"text": "\ud83d", "key": "k"}, {"text": "hello", "key": "\udc00"}, {"text": "", "key": "k"}, {"text": "hello"}):
-        anna("POST", path, 400, **wrong)
-    check(broker.times("POST", "/publish") == before, "the broker got a message that nobody can store")
-    # What is wrong with the service must not look like a fault of the message: the page would drop it.
-    broker.failures = [("POST", "/publish", 401, {"error": "no token"})]
-    anna("POST", path, 503, text="hello", key="k")
-    broker.failures = [("POST", "/publish", 207, {"results": [{"error": "the key belongs to another message", "status": 409}]})]
-    anna("POST", path, 409, text="hello", key="k")
-    anna("POST", path, 200, text="hello \U0001f600", key="k")
+    add(200, ("POST", "/memberships", 503, {"error": "not confirmed"}))
+    check(broker.times("POST", "/memberships") == 2, "an unconfirmed change is not repeated")
+    add(409, ("POST", "/memberships", 200, {"refused": [{"user": "ben", "error": "too many memberships"}], "warning": None}))
+    add(503, ("POST", "/memberships", 401, {"error": "unknown key"}))
+    broker.failures = [("POST", "/memberships", 401, {"error": "unknown key"})]
+    ben("DELETE", f"{path}/members/me", 503)
+    ben("DELETE", f"{path}/members/me", 200)
 
 
 def logging_out(broker, ben):
@@ -138,25 +128,6 @@ def logging_out(broker, ben):
     ben("POST", "/api/logout", 503, client=client)
     ben("POST", "/api/logout", 200, client=client)
     check(broker.times("DELETE", f"/sessions/{client}") == 2, "the session stays")
-
-
-def tokens(service):
-    """With as many chats and friends as there can be, and the longest names."""
-    user = "u" * 32
-    ask = sign_up(service, user)
-    database = service.database.connect()
-    friends = [f"{number:032}" for number in range(service.FRIENDS + 100)]
-    with contextlib.closing(database), database:
-        database.executemany("INSERT INTO users VALUES (?, '')", [[name] for name in friends])
-        # The highest ids that SQLite can give.
-        chats = [2**63 - 1 - number for number in range(service.CHATS)]
-        database.executemany("INSERT INTO chats VALUES (?, 'chat')", [[chat] for chat in chats])
-        database.executemany("INSERT INTO members (chat, user) VALUES (?, ?)", [(chat, user) for chat in chats])
-        database.executemany("INSERT INTO members (chat, user) VALUES (?, ?)", [(chats[number % len(chats)], name) for number, name in enumerate(friends)])
-    access = ask("POST", "/api/token", 200, client=None)
-    check(len(access["chats"]) == 1 + service.CHATS and len(access["online"]) == service.FRIENDS, "a token lacks chats or friends")
-    check(len(access["token"]) <= LONGEST_PASSWORD, f"a token has {len(access['token'])} bytes")
-    ask("POST", "/api/chats", 409, name="one more")
 
 
 if __name__ == "__main__":

@@ -61,8 +61,10 @@ def chat(service):
         check(ben.width() <= 390, f"the narrow page is {ben.width()} pixels wide")
 
         # What did not work is told, and the chat goes on.
-        ben.network(False)
         ben.press("anna (online)")
+        ben.press("Mute")
+        ben.see("Unmute")
+        ben.network(False)
         ben.press("Leave")
         ben.see("You are still in the chat")
         ben.press("All chats")
@@ -72,7 +74,9 @@ def chat(service):
         ben.press(MARKUP)
         write(anna, "you are still here")
         ben.see("you are still here")
-        ben.press("All chats")
+        ben.press("Leave")
+        anna.see("only you")
+        check(ben.count("#chats li") == 0, "the chat is still listed")
         ben.press("Log out")
         ben.see("Log in")
 

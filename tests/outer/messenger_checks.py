@@ -8,7 +8,9 @@ import time
 from collections import Counter, defaultdict
 
 import jwt
+import paho.mqtt.client as mqtt
 from clients import Patient
+from messenger_phones import text_of
 from report import check, wait_until
 
 # A message that was acknowledged must have arrived after this where somebody is there, also on a busy machine.
@@ -21,39 +23,65 @@ BUSY = 4  # Processes that want to run, for each processor. The suite alone make
 DOWN_AFTER_S = 10
 
 
+def token(service, name, *topics):
+    rules = [{"action": "subscribe", "topic": topic} for topic in topics]
+    claims = {"sub": name, "client": name, "aud": "messenger", "exp": int(time.time()) + 3600, "acl": rules}
+    return jwt.encode(claims, (service.home / "token.key").read_text(), "HS256")
+
+
 class Observer:
-    """Somebody without a session who reads all chats, and who is online, on one node."""
+    """A client without a persistent session that reads all chats on one node."""
 
     def __init__(self, service, node, version):
         self.name = f"observer-{node.name}"
         self.got = defaultdict(list)  # topic -> (sender, key) as they came
-        self.online = defaultdict(list)  # user -> (when, whether), as it was told
-        topics = ["chat/g/+", "online/+"]
-        rules = [{"action": "subscribe", "topic": topic} for topic in topics]
-        claims = {"sub": self.name, "client": self.name, "aud": "messenger", "exp": int(time.time()) + 3600, "acl": rules}
-        token = jwt.encode(claims, (service.home / "token.key").read_text(), "HS256")
-        self.client = Patient(self.name, [node.mqtt], topics, version, self.received, user=(self.name, token))
+        self.client = Patient(self.name, [node.mqtt], ["chat/g/+"], version, self.received, user=(self.name, token(service, self.name, "chat/g/+")))
 
-    def received(self, _client, message, at):
-        if message.topic.startswith("online/"):
-            self.online[message.topic.removeprefix("online/")].append((at, message.payload == b"1"))
-        else:
-            told = json.loads(message.payload)
-            self.got[message.topic].append((told["from"], told["key"]))
+    def received(self, _client, message, _at):
+        sender, _, key = message.payload.decode().partition(" says ")
+        self.got[message.topic].append((sender, key))
+
+
+class Events:
+    """Records the broker's presence and push events, with a persistent session."""
+
+    def __init__(self, service):
+        self.pushes = []
+        self.online = defaultdict(list)  # user -> (when, whether)
+        self.connected = defaultdict(set)  # user -> clients
+        self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, "events", clean_session=False)
+        self.client.username_pw_set("events", token(service, "events", "$events/#"))
+        self.client.reconnect_delay_set(0.1, 0.5)
+        granted = []
+        self.client.on_message, self.client.on_subscribe = self.received, lambda _client, _data, _id, codes, _properties: granted.extend(codes)
+        self.client.connect("127.0.0.1", service.phones.port)
+        self.client.subscribe([("$events/presence/+", 1), ("$events/push/+", 1)])
+        self.client.loop_start()
+        wait_until("events are subscribed to", 30, lambda: granted == [1, 1])
+
+    def received(self, _client, _data, message):
+        content = json.loads(message.payload)
+        if message.topic.startswith("$events/push/"):
+            self.pushes.append(content)
+        for event in content.get("events", []):
+            clients = self.connected[event["user"]]
+            (clients.add if event["event"] == "connected" else clients.discard)(event["client"])
+            self.online[event["user"]].append((time.monotonic(), bool(clients)))
+
+    def close(self):
+        self.client.disconnect()
+        self.client.loop_stop()
 
 
 def messages(said, devices):
-    """Each device has each message of its chats, under one id, in the order of the ids."""
-    ids = {name: stamp for name, (stamp, _, _) in said.items()}
-    deliveries = 0
-    for device, topics in devices:
-        expected = {name: stamp for name, stamp in ids.items() if name[0] in topics}
-        check(device.got == expected, f"{device.client} has {len(device.got)} messages, and {len(expected)} are for it")
-        check(not device.doubles, f"{device.client} got doubles: {device.doubles[:3]}")
+    """Each message has its publisher as the verified sender and one id, and comes in the order of the ids."""
+    for device in devices:
+        wrong = [name for name, stamp in device.got.items() if name not in said or said[name][0] != stamp]
+        check(not wrong, f"{device.client} got messages that were not published with this sender and id: {wrong[:3]}")
+        check(not device.doubles, f"{device.client} got duplicates: {device.doubles[:3]}")
         for topic, order in device.order.items():
             check(order == sorted(order), f"{device.client} got {topic} out of order")
-        deliveries += len(expected)
-    return f"{len(ids)} messages, {deliveries} deliveries"
+    return f"{len(said)} messages, {sum(len(device.got) for device in devices)} deliveries"
 
 
 def observed(said, observers):
@@ -73,21 +101,26 @@ def observed(said, observers):
     return f"{owed} deliveries to who reads along"
 
 
-def pushes(devices):
-    """Nobody was pushed more than twice for one absence, and few came back for nothing."""
-    woken, needless = Counter(), 0
-    for device in devices:
-        for last, following in zip(device.connections, [*device.connections[1:], None], strict=True):
-            pushed = [at for at in device.pushes if last.ended <= at < (following.ended if following else float("inf"))]
-            check(len(pushed) <= 2, f"pushed {len(pushed)} times for one absence: {device}")
-            if last.is_slept_after and following:
-                woken[len(pushed)] += 1
-                needless += not following.messages
-    check(needless <= woken.total() / 20, f"{needless} of {woken.total()} phones were woken for nothing")
-    return f"phones woke {woken.total()} times, {woken[2]} of them after two pushes, {needless} of them for nothing"
+def pushes(world):
+    """Events name only devices that may have the message. Notifications have its preview, and skip the sender and muted chats."""
+    names = {(name[0], stamp): name for name, (stamp, _, _) in world.said.items()}
+    topics, devices = {topic for topic, _ in names}, world.fleet.devices
+    skipped = Counter()
+    for event in [event for event in world.events.pushes if event["topic"] in topics]:
+        name = names[event["topic"], event["id"]]
+        check((event["sender"], event["payload"]) == (name[1], text_of(name)), f"the event for {name} is {event}")
+        for client, user in event["clients"].items():
+            check(devices[client].user == user and world.oracle.allows(devices[client], name), f"an event names {world.oracle.describe(devices[client], name)}")
+            skipped.update(sender=user == name[1], muted=(user, name[0]) in world.muted)
+    for shown in world.push.shown:
+        name, user = names[shown["collapse_id"], shown["id"]], devices[shown["to"]].user
+        check(shown["body"] == f"{name[1]}: {text_of(name)}", f"the notification for {name} is {shown}")
+        check(user != name[1] and (user, name[0]) not in world.muted, f"{user} is the sender or has muted the chat: {shown}")
+    check(world.push.shown and skipped["muted"], f"the run proves too little: {len(world.push.shown)} notifications, skipped {skipped}")
+    return f"{len(world.push.shown)} notifications; skipped {skipped['sender']} for the sender and {skipped['muted']} in muted chats"
 
 
-def presence(devices, observers, kills, now):
+def presence(devices, events, kills, now):
     """What everybody is told of a user is never older than it may be, for each of the user's devices."""
     by_user = defaultdict(list)
     for device in devices:
@@ -101,18 +134,11 @@ def presence(devices, observers, kills, now):
         known_off = [(float("-inf"), float("inf"))]
         for device in connections:
             known_off = common(known_off, away(device, kills))
-        for observer in observers:
-            for begin, end in observer.client.all_intervals():
-                # What is retained may come a moment before the SUBACK.
-                told = [(max(at, begin), is_online) for at, is_online in observer.online[user] if begin - 1 <= at < end]
-                if not told or told[0][0] > begin:
-                    # Who is told nothing takes the user for away.
-                    told.insert(0, (begin, False))
-                for (at, is_online), until in zip(told, [at for at, _ in told[1:]] + [min(end, now)], strict=False):
-                    told_times += 1
-                    for since, upto in common([(at, until)], known_off if is_online else known_on):
-                        what = f"{user} was said to be {'on' if is_online else 'off'}line for {upto - since:.1f} s more, to {observer.name}"
-                        late.append((upto - since, what))
+        told = [(float("-inf"), False), *events.online[user]]
+        for (at, is_online), until in zip(told, [at for at, _ in told[1:]] + [now], strict=True):
+            told_times += 1
+            for since, upto in common([(at, until)], known_off if is_online else known_on):
+                late.append((upto - since, f"{user} was reported {'on' if is_online else 'off'}line for {upto - since:.1f} s more"))
     late.sort(reverse=True)
     wrong = [what for seconds, what in late if seconds > within]
     check(not wrong, f"{len(wrong)} of {told_times} times: {'; '.join(wrong[:5])}")

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import json
 import random
 import struct
@@ -14,30 +15,38 @@ import packets
 
 SESSION_S = 3600
 KEEP_ALIVE_S = 20
+RETRY_LATER = 0x83
+DUP = 8
+
+
+def text_of(name):
+    """The text of the message with this topic, sender and key."""
+    return f"{name[1]} says {name[2]}"
 
 
 class PushService:
-    """Stands for that of the phones' system: it knows phones by an address, and wakes them; once for each collapse id."""
+    """A mock of FCM or APNs: it records notifications, and wakes the phones."""
 
     def __init__(self):
-        self.shown = set()
+        self.shown = []
         self.wake = lambda address: None
         outer = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self):
                 pushed = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-                name = pushed["to"], pushed["collapse_id"]
-                if name not in outer.shown:
-                    outer.shown.add(name)
-                    outer.wake(pushed["to"])
+                outer.shown.append(pushed)
+                outer.wake(pushed["to"])
                 self.send_response(204)
                 self.end_headers()
 
             def log_message(self, *_):
                 pass
 
-        self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        class Server(ThreadingHTTPServer):
+            request_queue_size = 256
+
+        self.server = Server(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server.server_port}/"
         threading.Thread(target=self.server.serve_forever, daemon=True).start()
 
@@ -53,7 +62,6 @@ class Connection:
         self.began = time.monotonic()
         self.accepted = self.left = self.ended = float("inf")
         self.messages = 0
-        self.is_slept_after = False
 
 
 class Device:
@@ -63,7 +71,12 @@ class Device:
         self.fleet, self.user, self.is_phone, self.log_in = fleet, user, is_phone, log_in
         self.client = log_in(None)["client"]
         self.random = random.Random(f"{fleet.seed} {self.client.partition('-')[0]} {is_phone}")
-        self.got = {}  # (sender, key) -> id
+        self.created = time.monotonic()
+        self.got = {}  # (topic, verified sender, key) -> id
+        self.got_on = {}  # The same key -> the connection that delivered it first.
+        self.writer = None
+        self.unacknowledged = {}  # packet id -> the packet to resend, and the future of its result
+        self.packet_ids = itertools.count(1)
         self.order = defaultdict(list)  # topic -> ids as they came for the first time
         self.doubles = []
         self.connections = []  # Those that were accepted.
@@ -85,16 +98,17 @@ class Device:
                     # Many come back at once; each after a pause of its own.
                     await asyncio.sleep(self.random.uniform(0.05, 1))
             if not self.is_awake:
-                await self.pushed.wait()
+                if not self.unacknowledged:
+                    await self.pushed.wait()
                 await asyncio.sleep(self.random.uniform(0, 1))
                 self.is_awake = True
 
     async def connection(self):
         self.access = await asyncio.to_thread(self.log_in, self.client)
-        connection, pings, self.comes_back = Connection(), None, None
+        connection, pings = Connection(), None
         reader, writer = await asyncio.open_connection("127.0.0.1", self.fleet.port)
         try:
-            wants = packets.session_expiry(SESSION_S) + packets.user_property("magpie-want", "id")
+            wants = packets.session_expiry(SESSION_S) + packets.user_property("magpie-want", "id") + packets.user_property("magpie-want", "sender")
             writer.write(
                 packets.connect(self.client, clean=False, keep_alive_s=KEEP_ALIVE_S, properties=wants, username=self.user, password=self.access["token"])
             )
@@ -107,15 +121,16 @@ class Device:
             if self.connections and not body[0] & 1:
                 self.fleet.errors.append(f"{self.client} lost its session")
             self.connections.append(connection)
-            if self.access["online"]:
-                # Who is in no small chat is shown nobody.
-                writer.write(packets.subscribe(self.access["online"], qos=0))
+            self.pushed.clear()
+            self.writer = writer
+            for packet_id in self.unacknowledged:
+                self.transmit(packet_id)
             pings = asyncio.create_task(ping(writer))
             await self.listen(reader, writer)
         finally:
-            for later in (pings, self.comes_back):
-                if later:
-                    later.cancel()
+            self.writer = None
+            if pings:
+                pings.cancel()
             connection.ended = time.monotonic()
             if connection.left > connection.ended:
                 # The node may have told of it a moment before it was noticed here.
@@ -136,9 +151,11 @@ class Device:
                 break
             if kind >> 4 == packets.PUBLISH:
                 self.take(kind, body, writer)
-            elif kind >> 4 == packets.SUBACK and any(code >= 0x80 for code in body[3:]):
-                self.fleet.errors.append(f"{self.client}: SUBACK {body.hex()}")
+            elif kind >> 4 in (packets.PUBACK, packets.PUBREC, packets.PUBCOMP):
+                self.acknowledged(kind >> 4, body)
             elif kind >> 4 == packets.DISCONNECT:
+                if body[:1] == b"\x87":
+                    self.fleet.errors.append(f"{self.client} was disconnected as not authorized")
                 raise ConnectionError("the node stops")
         self.sleep()
         if self.random.random() < 0.7:
@@ -148,8 +165,7 @@ class Device:
 
     def sleep(self):
         self.connections[-1].left = min(self.connections[-1].left, time.monotonic())
-        self.connections[-1].is_slept_after = True
-        self.pushed.clear()
+        self.writer = None
         self.is_awake = False
 
     def __str__(self):
@@ -163,21 +179,56 @@ class Device:
         topic, qos = body[2:end].decode(), kind >> 1 & 3
         packet_id, end = (struct.unpack("!H", body[end : end + 2])[0], end + 2) if qos else (None, end)
         stamps, payload = user_properties(body[end:])
-        if topic.startswith("online/"):
-            return
         self.connections[-1].messages += 1
-        if topic.startswith("chat/g/"):
-            message = json.loads(payload)
-            name, stamp = (topic, message["from"], message["key"]), stamps["magpie-id"]
-            if name not in self.got:
-                self.got[name] = stamp
-                self.order[topic].append(stamp)
-            elif self.got[name] != stamp:
-                self.doubles.append((name, self.got[name], stamp))
+        name, stamp = (topic, stamps["magpie-sender"], stamps["magpie-key"]), stamps["magpie-id"]
+        if payload.decode() != text_of(name):
+            self.fleet.errors.append(f"{self.client} got {payload} as {name}")
+        if name not in self.got:
+            self.got[name], self.got_on[name] = stamp, self.connections[-1]
+            self.order[topic].append(stamp)
+        elif self.got[name] != stamp:
+            self.doubles.append((name, self.got[name], stamp))
         writer.write(packets.acknowledge(packets.PUBACK, packet_id))
-        if topic.startswith("chat/u/") and not self.comes_back:
-            # Its chats have changed: it leaves, and comes back with a token for them.
-            self.comes_back = asyncio.get_running_loop().call_later(0.2, writer.write, packets.GOODBYE)
+
+    def publish(self, topic, key, qos, is_forged):
+        """From any thread. The future gives the message's id, or the reason code of a refusal."""
+
+        async def send():
+            packet_id, result = next(self.packet_ids), self.fleet.loop.create_future()
+            properties = packets.user_property("magpie-key", key) + is_forged * packets.user_property("magpie-sender", "mallory")
+            self.unacknowledged[packet_id] = packets.publish(topic, text_of((topic, self.user, key)).encode(), qos, packet_id, properties=properties), result
+            self.transmit(packet_id)
+            return await result
+
+        return asyncio.run_coroutine_threadsafe(send(), self.fleet.loop)
+
+    def transmit(self, packet_id):
+        if not self.writer:
+            self.pushed.set()
+            return
+        data, result = self.unacknowledged[packet_id]
+        self.writer.write(data)
+        if data[0] >> 4 == packets.PUBLISH:
+            self.unacknowledged[packet_id] = bytes([data[0] | DUP]) + data[1:], result
+
+    def acknowledged(self, kind, body):
+        packet_id, code = int.from_bytes(body[:2]), int.from_bytes(body[2:3])
+        if kind == packets.PUBCOMP:
+            del self.unacknowledged[packet_id]
+        elif code == RETRY_LATER:
+            # A new connection resends the message anyway.
+            writer = self.writer
+            self.fleet.loop.call_later(0.2, lambda: self.writer is writer and self.transmit(packet_id))
+        else:
+            _, result = self.unacknowledged.pop(packet_id)
+            result.set_result(code or user_properties(body[3:])[0]["magpie-id"])
+            if kind == packets.PUBREC and not code:
+                self.unacknowledged[packet_id] = packets.acknowledge(packets.PUBREL, packet_id), None
+                self.transmit(packet_id)
+
+    def wake(self):
+        """From any thread: the user opens the app."""
+        self.fleet.loop.call_soon_threadsafe(self.pushed.set)
 
     def push(self):
         self.pushes.append(time.monotonic())
@@ -246,7 +297,7 @@ async def ping(writer):
 
 
 def user_properties(rest):
-    """Those of a PUBLISH that has no others, and its payload."""
+    """Those of a packet that has no others, and its payload."""
     length, at = rest[0], 1
     if length > 127:
         length, at = length & 127 | rest[1] << 7, 2

@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 import urllib.error
 import urllib.request
 from http.cookiejar import CookieJar
@@ -17,7 +18,7 @@ from nodes import Cluster, free_ports, http
 from report import Failure, check, wait_until
 
 EXAMPLE = Path(__file__).parents[2] / "docs" / "examples" / "messenger"
-WORKERS = ("presence.py", "push.py push-1", "push.py push-2", "history.py history-1", "history.py history-2", "history.py history-3")
+WORKERS = ("push.py push-1", "push.py push-2", "history.py history-1", "history.py history-2", "history.py history-3")
 PASSWORD = "correct horse"
 
 
@@ -56,26 +57,27 @@ class Service:
             (self.home / f"{key}.key").write_bytes(base64.b64encode(os.urandom(32)))
         self.port = free_ports(1)
         self.url = f"http://127.0.0.1:{self.port}"
-        self.push_url = push_url
+        self.magpie, self.push_url = Path(magpie).resolve(), push_url
         base = free_ports(3)
         self.websockets = [SimpleNamespace(name=node.name, mqtt=base + number, http=node.http) for number, node in enumerate(self.cluster.nodes)]
         for node, websocket in zip(self.cluster.nodes, self.websockets, strict=True):
             # Without a token, nobody is let in.
             node.arguments.remove("--allow-anonymous")
             node.arguments += ["--ws-listen", f"127.0.0.1:{websocket.mqtt}"]
-            node.environment = {"MAGPIE_AUTH__JWT_SECRET_FILE": str(self.home / "token.key")}
+            node.environment = {"MAGPIE_AUTH__JWT_SECRET_FILE": str(self.home / "token.key"), "MAGPIE_CLUSTER__EVENTS": "true"}
         self.programs = []
 
     def __enter__(self):
         self.cluster.__enter__()
         try:
+            self.ctl("acl", "add", "--file", "acl.txt")
+            (self.home / "api.key").write_text(self.ctl("api-key", "add", "messenger", "--scope", "backend"))
             self.phones = balancer(self.cluster.nodes).__enter__()
             self.browsers = balancer(self.websockets).__enter__()
             environment = {
                 **os.environ,
                 "PYTHONUNBUFFERED": "1",
                 "BROKER_API": ",".join(f"http://127.0.0.1:{node.http}" for node in self.cluster.nodes),
-                "MAGPIE_API_TOKEN": self.cluster.nodes[0].token,
                 "BROKER_MQTT": f"mqtt://127.0.0.1:{self.phones.port}",
                 "BROKER_WEBSOCKET": f"ws://127.0.0.1:{self.browsers.port}/mqtt",
                 "ORIGIN": self.url,
@@ -100,6 +102,13 @@ class Service:
                 getattr(self, front).__exit__(*error)
         self.cluster.__exit__(*error)
 
+    def ctl(self, *arguments):
+        node = self.cluster.nodes[0]
+        environment = {**os.environ, "MAGPIE_HTTP_LISTEN": f"127.0.0.1:{node.http}", "MAGPIE_API_TOKEN": node.token}
+        done = subprocess.run([self.magpie, "ctl", *arguments], cwd=self.home, env=environment, capture_output=True, text=True, timeout=60, check=False)
+        check(done.returncode == 0, f"ctl {arguments}: {done.stderr}")
+        return done.stdout
+
     def check_runs(self):
         for program in self.programs:
             program.check_runs()
@@ -120,3 +129,13 @@ class Person:
                 return json.loads(answer.read())
         except urllib.error.HTTPError as error:
             raise Failure(f"{self.name}: {method} {path}: {error.code} {error.read().decode()[:300]}") from error
+
+    def insist(self, method, path, **body):
+        """Repeats the request while the service responds with 503."""
+        until = time.monotonic() + 60
+        while True:
+            try:
+                return self.ask(method, path, **body)
+            except Failure as error:
+                if error.__cause__.code != 503 or time.monotonic() > until:
+                    raise

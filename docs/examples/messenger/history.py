@@ -1,9 +1,8 @@
-"""Stores what is said in all chats. Start several, each with a name: each chat goes to one of them at a time.
+"""Stores the messages of all chats. Start several, each with its own name: a chat goes to one of them at a time.
 
 python history.py history-1
 """
 
-import json
 import sys
 
 import broker
@@ -13,19 +12,16 @@ DATABASE = database.connect()
 
 
 def store(packet) -> None:
-    stamps = dict(packet.properties.UserProperty)
-    stamp, at_ms = stamps["magpie-id"], int(stamps["magpie-time"])
+    # A member can publish anything, and a message that crashed one worker would crash the next one too.
     try:
-        message = json.loads(packet.payload)
-        # `encode` finds half characters: JSON can have them, the database cannot.
-        sender, key, text = (message[name].encode().decode() for name in ("from", "key", "text"))
-        chat = int(packet.topic.rpartition("/")[2])
-    except (AttributeError, LookupError, RecursionError, TypeError, ValueError) as error:
-        raise broker.Unfit(repr(error)) from error
-    with DATABASE:  # On disk, and only then acknowledged. What comes again is there already.
-        DATABASE.execute(
-            "INSERT OR IGNORE INTO messages (chat, id, at_ms, sender, key, text) VALUES (?, ?, ?, ?, ?, ?)", (chat, stamp, at_ms, sender, key, text)
-        )
+        properties = dict(packet.properties.UserProperty)
+        message = [properties[f"magpie-{name}"] for name in ("id", "time", "sender", "key")]
+        row = [int(packet.topic.rpartition("/")[2]), *message, packet.payload.decode()]
+    except (AttributeError, KeyError, ValueError) as error:
+        print(f"skipped a message to {packet.topic}: {type(error).__name__}: {error}", file=sys.stderr)
+        return
+    with DATABASE:  # A redelivered message is ignored.
+        DATABASE.execute("INSERT OR IGNORE INTO messages (chat, id, at_ms, sender, key, text) VALUES (?, ?, ?, ?, ?, ?)", row)
 
 
-broker.work(sys.argv[1], "$share/history/chat/g/+", store)
+broker.work("history", sys.argv[1], "chat/g/+", store)

@@ -1,9 +1,8 @@
-"""Wakes phones for which a message waits. Start several, each with a name.
+"""Notifies phones of messages that they have not received. Start several, each with its own name.
 
 python push.py push-1
 """
 
-import itertools
 import json
 import os
 import sys
@@ -15,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 import broker
 import database
 
-# Here the request for your push service goes, such as FCM or APNs. Until it is set, this program only says whom it would wake.
+# Your push service, such as FCM or APNs. Without it, the worker prints the notifications.
 PUSH_URL = os.environ.get("PUSH_URL")
 
 DATABASE = database.connect()
@@ -23,37 +22,39 @@ DATABASE = database.connect()
 POOL = ThreadPoolExecutor(50)
 
 
-def wake(address: str, event: str) -> bool:
-    """Whether there is such a phone. It need not be told what is new: it connects, and gets it."""
+def notify(notification: dict) -> bool:
+    """Returns False if the push service no longer knows the phone."""
     if not PUSH_URL:
-        print(f"would wake {address}", flush=True)
+        print(f"would send {notification}", flush=True)
         return True
-    # If a worker dies, another one wakes some phones again for the same event: push services show only one notification of each collapse id.
-    body = json.dumps({"to": address, "collapse_id": event}).encode()
+    request = urllib.request.Request(PUSH_URL, json.dumps(notification).encode(), {"Content-Type": "application/json"})
     for pause_s in (1, 4, 0):
         try:
-            urllib.request.urlopen(urllib.request.Request(PUSH_URL, body, {"Content-Type": "application/json"}), timeout=10).close()
+            urllib.request.urlopen(request, timeout=10).close()
             return True
-        except urllib.error.HTTPError as error:
-            if error.code in (404, 410):
-                return False
-            problem = error
         except OSError as error:
-            problem = error
-        time.sleep(pause_s)
-    print(f"{address} was not woken: {problem}", file=sys.stderr)
+            if isinstance(error, urllib.error.HTTPError) and error.code in (404, 410):
+                return False
+            print(f"cannot notify {notification['to']}: {error}", file=sys.stderr)
+            time.sleep(pause_s)
     return True
 
 
-def wake_all(packet) -> None:
-    event = dict(packet.properties.UserProperty)["magpie-id"]
-    clients = json.dumps(list(json.loads(packet.payload)["clients"]))
-    rows = DATABASE.execute("SELECT push FROM devices WHERE push IS NOT NULL AND client IN (SELECT value FROM json_each(?))", [clients])
-    addresses = [row["push"] for row in rows]
-    gone = [[address] for address, is_there in zip(addresses, POOL.map(wake, addresses, itertools.repeat(event)), strict=False) if not is_there]
-    if gone:
-        with DATABASE:
-            DATABASE.executemany("UPDATE devices SET push = NULL WHERE push = ?", gone)
+def notify_all(packet) -> None:
+    event = json.loads(packet.payload)
+    # The sender's other devices and users who muted the chat get the message when they next connect.
+    phones = DATABASE.execute(
+        """SELECT push, name FROM devices, chats WHERE chats.id = ? AND push IS NOT NULL AND client IN (SELECT key FROM json_each(?))
+           AND user IS NOT ? AND user NOT IN (SELECT user FROM muted WHERE chat = chats.id)""",
+        [event["topic"].rpartition("/")[2], json.dumps(event["clients"]), event["sender"]],
+    )
+    preview = event.get("payload", "") + ("…" if event.get("truncated") else "")
+    # A phone shows only the newest notification of each collapse id.
+    content = {"collapse_id": event["topic"], "id": event["id"], "body": f"{event['sender']}: {preview}"}
+    notifications = [{"to": phone["push"], "title": phone["name"], **content} for phone in phones]
+    gone = [[one["to"]] for one, is_known in zip(notifications, POOL.map(notify, notifications), strict=True) if not is_known]
+    with DATABASE:
+        DATABASE.executemany("UPDATE devices SET push = NULL WHERE push = ?", gone)
 
 
-broker.work(sys.argv[1], "$share/push/$events/waiting/+", wake_all)
+broker.work("push", sys.argv[1], "$events/push/+", notify_all)

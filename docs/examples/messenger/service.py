@@ -1,4 +1,4 @@
-"""The service: people log in, their devices get tokens for the broker, and what they write goes through here to their chats.
+"""The service: it logs users in, issues tokens to their devices, manages chats, and serves the history.
 
 python service.py
 """
@@ -8,8 +8,8 @@ import os
 import re
 import secrets
 import sqlite3
-import time
 from pathlib import Path
+from urllib.parse import quote
 
 import broker
 import database
@@ -23,10 +23,7 @@ ORIGIN = os.environ.get("ORIGIN", "http://127.0.0.1:8000")
 WEBSOCKET = os.environ.get("BROKER_WEBSOCKET", "ws://127.0.0.1:8083/mqtt")
 HERE = Path(__file__).parent
 TOKEN_S = 3600
-# Nobody is shown who of a large chat is online: that would be a message to each member for each who comes or goes.
-SMALL_CHAT = 50
-# Chats of a user, and people whom one sees online. With the longest names, a token for so many has 65,253 bytes, and a password of MQTT has 65,535 at most.
-CHATS, FRIENDS = 300, 300
+MEMBERS_SHOWN = 100
 NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
 # For names that do not exist, so that an answer does not tell whether one does.
 NO_PASSWORD = generate_password_hash(secrets.token_hex())
@@ -55,11 +52,6 @@ def close(_error) -> None:
 @app.errorhandler(HTTPException)
 def refuse(error: HTTPException):
     return {"error": error.description}, error.code
-
-
-@app.errorhandler(broker.Unfit)
-def unfit(error: broker.Unfit):
-    return {"error": str(error)}, 409
 
 
 @app.errorhandler(broker.Refused)
@@ -93,10 +85,19 @@ def me() -> str:
     return session.get("user") or abort(401, "log in first")
 
 
-def members(chat: int) -> list[str]:
-    """Of a chat of this user. Others are told that there is none."""
-    names = [row["user"] for row in db().execute("SELECT user FROM members WHERE chat = ? ORDER BY user", [chat])]
-    return names if me() in names else abort(404, "there is no such chat")
+def my_chats() -> list[int]:
+    """The user's memberships at the broker are the only record of them."""
+    found, after = [], ""
+    while after is not None:
+        page = broker.call("GET", f"/users/{me()}/memberships?limit=1000" + (after and f"&after={quote(after, safe='')}"))
+        found += [int(one["filter"].removeprefix("chat/g/")) for one in page["memberships"]]
+        after = page["next"]
+    return found
+
+
+def require_member(chat: int) -> None:
+    if chat not in my_chats():
+        abort(404, "there is no such chat")
 
 
 # Logging in
@@ -157,21 +158,7 @@ def token():
         client = f"{user}-{secrets.token_hex(8)}"
         with db():
             db().execute("INSERT INTO devices (client, user) VALUES (?, ?)", [client, user])
-    chats, friends = topics_of(user)
-    access = broker.token(user, client, chats + friends, TOKEN_S, chats)
-    return {"user": user, "client": client, "token": access, "chats": chats, "online": friends, "url": WEBSOCKET}
-
-
-def topics_of(user: str) -> tuple[list[str], list[str]]:
-    """What the devices of a user may read: chats, to which they are subscribed by their token; and who is online, to which they subscribe themselves while
-    somebody looks."""
-    chats = db().execute("SELECT chat FROM members WHERE user = ? ORDER BY chat DESC LIMIT ?", [user, CHATS])
-    friends = db().execute(
-        """SELECT DISTINCT user FROM members WHERE user != ?1 AND chat IN (
-            SELECT chat FROM members WHERE chat IN (SELECT chat FROM members WHERE user = ?1) GROUP BY chat HAVING count(*) <= ?2) LIMIT ?3""",
-        [user, SMALL_CHAT, FRIENDS],
-    )
-    return [f"chat/u/{user}", *(f"chat/g/{row['chat']}" for row in chats)], [f"online/{row['user']}" for row in friends]
+    return {"user": user, "client": client, "token": broker.token(user, client, TOKEN_S), "url": WEBSOCKET}
 
 
 @app.put("/api/devices/<client>/push")
@@ -191,124 +178,74 @@ def set_push(client: str):
 @app.get("/api/chats")
 def chats():
     mine = db().execute(
-        "SELECT id, name, (SELECT max(id) FROM messages WHERE chat = chats.id) AS last FROM chats JOIN members ON chat = id WHERE user = ? ORDER BY id", [me()]
+        """SELECT id, name, (SELECT max(id) FROM messages WHERE chat = chats.id) AS last, EXISTS (SELECT 1 FROM muted WHERE chat = chats.id AND user = ?) AS muted
+           FROM chats WHERE id IN (SELECT value FROM json_each(?)) ORDER BY id""",
+        [me(), json.dumps(my_chats())],
     )
-    return {"chats": [{**chat, "members": members(chat["id"])} for chat in map(dict, mine.fetchall())]}
+    return {"chats": [dict(chat) for chat in mine]}
 
 
 @app.post("/api/chats")
 def begin_chat():
     user, name = me(), field("name", 100)
-    check_room([user])
     with db():
         chat = db().execute("INSERT INTO chats (name) VALUES (?)", [name]).lastrowid
-        db().execute("INSERT INTO members (chat, user) VALUES (?, ?)", [chat, user])
-    tell_of_change(user)
+    change_members(add=[{"user": user, "filter": f"chat/g/{chat}", "publish": True}])
     return {"id": chat}
+
+
+@app.get("/api/chats/<int:chat>/members")
+def members(chat: int):
+    require_member(chat)
+    page = broker.call("GET", f"/memberships?filter=chat%2Fg%2F{chat}&limit={MEMBERS_SHOWN}")
+    names = sorted(one["user"] for one in page["memberships"])
+    return {"members": names, "more": page["next"] is not None, "online": broker.call("POST", "/online", {"users": names})["online"]}
 
 
 @app.post("/api/chats/<int:chat>/members")
 def add_members(chat: int):
-    before, names = members(chat), given("names")
-    if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
-        abort(400, "names: a list of users")
+    require_member(chat)
+    names = given("names")
+    if not isinstance(names, list) or not 0 < len(names) <= 1000 or not all(isinstance(name, str) for name in names):
+        abort(400, "names: a list of 1 to 1,000 users")
     known = {row["name"] for row in db().execute("SELECT name FROM users WHERE name IN (SELECT value FROM json_each(?))", [json.dumps(names)])}
     if unknown := set(names) - known:
         abort(404, f"there is nobody called {min(unknown)}")
-    check_room(names, chat)
-    with db():
-        db().executemany("INSERT OR IGNORE INTO members (chat, user) VALUES (?, ?)", [(chat, name) for name in names])
-    # Also for those who are members already: the last request may have come only so far.
-    lift_bans(chat, names)
-    for name in known:
-        # From now on, messages wait for the phones that are asleep. What is awake comes for a new token.
-        subscribe("PUT", name, chat)
-    tell_of_change(*known.union(before))
+    change_members(add=[{"user": name, "filter": f"chat/g/{chat}", "publish": True} for name in known])
     return {}
-
-
-def check_room(names: list[str], chat: int = 0) -> None:
-    """Whether these people can be in one more chat."""
-    full = db().execute(
-        "SELECT user FROM members WHERE chat != ? AND user IN (SELECT value FROM json_each(?)) GROUP BY user HAVING count(*) >= ?",
-        [chat, json.dumps(names), CHATS],
-    )
-    if row := full.fetchone():
-        abort(409, f"{row['user']} is in {CHATS} chats already: more are not possible")
-
-
-def subscribe(method: str, user: str, chat: int) -> None:
-    """Subscribes all devices of a user to a chat (PUT), or ends that (DELETE)."""
-
-    def is_done(answer: dict) -> bool:
-        # What is refused for another reason has no right to the chat yet: a device that is awake, with its old token.
-        return not answer["missing"] and not any("repeat the request" in one["error"] for one in answer["refused"])
-
-    broker.call(method, f"/users/{user}/subscriptions/chat%2Fg%2F{chat}", is_done=is_done)
 
 
 @app.delete("/api/chats/<int:chat>/members/me")
 def leave(chat: int):
-    """The database comes last: whoever is still a member can do all of it again."""
-    user, before = me(), members(chat)
-    # The tokens that the devices have would allow them to subscribe again. A rule that is there already keeps its number.
-    rule = broker.call("POST", "/acl", {"effect": "deny", "action": "subscribe", "who": f"user:{user}", "pattern": f"chat/g/{chat}"})
-    ban(rule["id"], chat, user)
-    subscribe("DELETE", user, chat)
-    with db():
-        db().execute("DELETE FROM members WHERE chat = ? AND user = ?", [chat, user])
-    # Until now, there were new tokens for the chat.
-    ban(rule["id"], chat, user)
-    tell_of_change(*before)
+    change_members(remove=[{"user": me(), "filter": f"chat/g/{chat}"}])
     return {}
 
 
-def ban(rule: int, chat: int, user: str) -> None:
+def change_members(**changes: list[dict]) -> None:
+    """One request subscribes or unsubscribes all devices of the users, connected or offline, and changes their permissions."""
+    result = broker.call("POST", "/memberships", changes)
+    if result["warning"]:
+        app.logger.warning("%s", result["warning"])
+    # Open pages then reload their list of chats.
+    notices = [{"topic": f"chat/u/{one['user']}", "qos": 0} for change in changes.values() for one in change]
+    broker.call("POST", "/publish", {"messages": notices})
+    for one in result["refused"]:
+        abort(409, f"{one['user']}: {one['error']}")
+
+
+@app.route("/api/chats/<int:chat>/mute", methods=["PUT", "DELETE"])
+def mute(chat: int):
+    require_member(chat)
+    statement = "INSERT OR IGNORE INTO muted VALUES (?, ?)" if request.method == "PUT" else "DELETE FROM muted WHERE chat = ? AND user = ?"
     with db():
-        db().execute("INSERT OR REPLACE INTO bans VALUES (?, ?, ?, ?)", [rule, chat, user, time.time() + TOKEN_S])
-
-
-def lift_bans(chat: int, names: list[str]) -> None:
-    """For those who are members again, and where the old tokens have expired."""
-    bans = db().execute(
-        "SELECT rule FROM bans WHERE until < ? OR chat = ? AND user IN (SELECT value FROM json_each(?))", [time.time(), chat, json.dumps(names)]
-    )
-    lifted = bans.fetchall()
-    for row in lifted:
-        try:
-            broker.call("DELETE", f"/acl/{row['rule']}")
-        except broker.Refused as error:
-            if error.status != 404:  # The rule is gone already.
-                raise
-        with db():
-            db().execute("DELETE FROM bans WHERE rule = ?", [row["rule"]])
-    if lifted:
-        time.sleep(1)  # Until all nodes know.
-
-
-def tell_of_change(*users: str) -> None:
-    """Their devices then ask for their chats, and for a token that is good for them."""
-    for begin in range(0, len(users), 500):
-        broker.publish(*({"topic": f"chat/u/{user}", "payload": "chats"} for user in users[begin : begin + 500]))
-
-
-# Messages
-
-
-@app.post("/api/chats/<int:chat>/messages")
-def send(chat: int):
-    """The sender gives each message a key, and repeats it with the same as long as no answer comes."""
-    user, text, key = me(), field("text", 10_000), field("key", 64)
-    members(chat)
-    payload = json.dumps({"key": key, "from": user, "text": text})
-    [published] = broker.publish({"topic": f"chat/g/{chat}", "payload": payload, "key": f"{user}/{key}"})
-    return {"id": published}
+        db().execute(statement, [chat, me()])
+    return {}
 
 
 @app.get("/api/chats/<int:chat>/messages")
 def read(chat: int):
     """The newest messages, or those before one."""
-    members(chat)
+    require_member(chat)
     rows = db().execute(
         "SELECT id, at_ms, key, sender AS 'from', text FROM messages WHERE chat = ? AND id < ? ORDER BY id DESC LIMIT 50",
         [chat, request.args.get("before", "~")],
