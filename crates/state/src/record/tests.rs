@@ -216,7 +216,7 @@ fn records_of_sessions_survive_a_round_trip() {
             },
             id,
             since: vec![(PartitionId(2), Position::end_of(4))],
-            basis: crate::Basis::Own,
+            basis: Basis::Own,
         })
         .collect();
     round_trip(&Record::Subscribe {
@@ -336,7 +336,7 @@ fn a_subscription_wakes_with_the_qos_that_it_had() {
                 id: Some(7),
                 since: vec![(PartitionId(2), Position::end_of(4))],
                 filter,
-                basis: crate::Basis::Own,
+                basis: Basis::Own,
             };
             assert_eq!(awake.qos_at_rest(), None);
             let mut turned = awake.clone();

@@ -98,7 +98,12 @@ async fn resume(node: &Node, id: &str, last: &str) -> Received {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn joins_and_leaves_hold_while_devices_race_with_them_and_a_node_is_killed() {
-    let mut cluster = Cluster::start_with(&[("MAGPIE_PARTITIONS", "4")]).await;
+    // With the default heartbeat, two nodes on a busy machine keep losing their leaders.
+    let settings = &[
+        ("MAGPIE_CLUSTER__HEARTBEAT", "500ms"),
+        ("MAGPIE_PARTITIONS", "4"),
+    ];
+    let mut cluster = Cluster::start_with(settings).await;
     close_cluster(&cluster.nodes).await;
     let (mut roaming, mut devices) = (JoinSet::new(), Vec::new());
     // The last one stays on the node that is killed.
