@@ -88,9 +88,19 @@ spec:
                   - sh
                   - -c
                   - |
-                    magpie health --stoppable 2>/proc/1/fd/2 && exit
+                    # Two pods may pass the check at once. So each drains, which the other notices, and checks again.
+                    may_stop() {
+                      magpie health --stoppable || return
+                      magpie ctl drain --force --yes --timeout 5
+                      sleep 3
+                      magpie health --stoppable && return
+                      magpie ctl undrain --timeout 1
+                      sleep "$(shuf -i 0-6 -n 1)"
+                      return 1
+                    }
+                    magpie health --stoppable >/dev/null 2>/proc/1/fd/2
                     misses=0
-                    until [ "$misses" -ge 5 ] || magpie health --stoppable; do
+                    until [ "$misses" -ge 5 ] || may_stop; do
                       if magpie health --live && getent hosts magpie-ready; then misses=0; else misses=$((misses + 1)); fi
                       sleep 2
                     done >/dev/null 2>&1

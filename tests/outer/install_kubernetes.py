@@ -113,7 +113,14 @@ def roll_out(running, network, stack, new_first):
         return http(9883, "/stoppablez", host=pod.address)[0] == 503
 
     wait_until("a healthy cluster can spare a pod", 30, lambda: not is_needed(last))
-    check(ends(last.pre_stop(), 30), "the hook delays a rollout of a healthy cluster")
+    # An eviction and a rollout delete two pods at once.
+    hooks = {pod: pod.pre_stop() for pod in (second, last)}
+    while hooks:
+        wait_until("one hook ends", 90, lambda: any(hook.poll() is not None for hook in hooks.values()))
+        leaving = next(pod for pod, hook in hooks.items() if hook.poll() is not None)
+        check(ends(hooks.pop(leaving), 1) and not any(ends(hook, 5) for hook in hooks.values()), "two pods stop at once")
+        # This stands in for its restart.
+        leaving.run("magpie ctl undrain")
     first.remove()
     wait_until("the loss is noticed", 30, lambda: is_needed(last))
     hook = last.pre_stop()
