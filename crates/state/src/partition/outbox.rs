@@ -183,6 +183,11 @@ impl Outbox {
         }
     }
 
+    /// The number of the last batch made for `target`; 0 before the first.
+    pub(super) fn last(&self, target: PartitionId) -> u64 {
+        self.by_target.get(&target).map_or(0, |queue| queue.last)
+    }
+
     /// Drops the batches up to the one that each target has `taken`, and numbers the others from 1. The changed rows are not noted.
     pub(super) fn renumber(&mut self, taken: impl Fn(PartitionId) -> u64) {
         for (target, mut queue) in std::mem::take(self).by_target {

@@ -6,7 +6,9 @@
 use std::collections::HashSet;
 
 use super::{PartitionState, fences, received, streams};
-use crate::{NodeLife, PartitionId, Position, Version, partitions_of};
+use crate::{
+    MembershipChange, NodeLife, PartitionId, Position, Version, partition_of, partitions_of,
+};
 
 /// The parameters of a restore.
 #[derive(Debug, Clone, Copy)]
@@ -26,6 +28,9 @@ impl Restore {
     pub fn apply(self, states: &mut [PartitionState]) {
         let partitions = u16::try_from(states.len()).expect("at most 1024 partitions");
         let ids = || (0..partitions).map(PartitionId);
+        for id in ids() {
+            end_former_memberships(states, id, partitions);
+        }
         let taken_by: Vec<_> = states
             .iter_mut()
             .map(|state| std::mem::take(&mut state.streams))
@@ -61,6 +66,29 @@ impl Restore {
             }
             place.0 -= 1;
         }
+    }
+}
+
+/// Applies the leaves that the sessions of partition `id` have missed. Otherwise push events would name former members until they connect.
+///
+/// If the user's partition is the older one, the subscription stays, so that repeating the join saves its queued messages.
+fn end_former_memberships(states: &mut [PartitionState], id: PartitionId, partitions: u16) {
+    let state = &states[usize::from(id.0)];
+    let ended = state.sessions.memberships().filter(|(user, filter)| {
+        let source = partition_of(user, partitions);
+        let of_user = &states[usize::from(source.0)];
+        let is_newer = of_user.outbox.last(id) > state.streams.last(NodeLife::outbox(source));
+        is_newer && !of_user.topic_memberships.contains(user, filter.as_str())
+    });
+    let ended: Vec<_> = ended.collect();
+    let state = &mut states[usize::from(id.0)];
+    for (user, filter) in ended {
+        let leave = MembershipChange {
+            user,
+            filter,
+            options: None,
+        };
+        (state.sessions).membership_changed(&leave, &[], Position::START, &mut state.changed);
     }
 }
 

@@ -203,6 +203,10 @@ impl TopicMemberships {
         self.by_user.iter().map(membership)
     }
 
+    pub(super) fn contains(&self, user: &str, filter: &str) -> bool {
+        self.by_user.contains_key(&pair(user, filter))
+    }
+
     fn set(
         &mut self,
         user: &str,

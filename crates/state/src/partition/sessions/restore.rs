@@ -1,5 +1,7 @@
 //! The Sessions' part of a [restore](crate::partition::Restore).
 
+use magpie_codec::{Text, TopicFilter};
+
 use super::Sessions;
 use super::session::{Rare, Session};
 use crate::{ShareSession, StoredSubscription};
@@ -37,6 +39,15 @@ impl Sessions {
                 session.set_inflight(Vec::new());
             }
         }
+    }
+
+    /// The user and filter of each subscription that stands for a topic membership.
+    pub(in super::super) fn memberships(&self) -> impl Iterator<Item = (Text, TopicFilter)> + '_ {
+        self.table.iter().flat_map(|(_, session)| {
+            let all = session.subscriptions.iter();
+            let memberships = all.filter(|it| it.basis.is_membership());
+            memberships.filter_map(|it| Some((session.owner()?, it.topic_filter())))
+        })
     }
 
     /// All shared subscriptions, each with its Session as of its first connection.

@@ -248,43 +248,79 @@ fn a_member_from_a_later_session_does_not_block_a_new_subscription() {
     assert!(matches!(members(&new)[..], [(_, Some(B1))]));
 }
 
-#[test]
-fn a_session_gets_the_memberships_that_are_newer_than_it() {
-    let mut old = replicas();
-    old[0].try_connect_as(A1, "phone", true, 60, None, Some("ann"));
-    let since = Position::end_of(3);
-    let join = TopicMembershipRecord::Change {
-        change: MembershipChange {
-            user: Text::from_static("ann"),
-            filter: filter("chat/#"),
-            options: Some(MembershipOptions {
-                qos: QoS::AtLeastOnce,
-                may_publish: false,
-                history: VisibleHistory::Joined,
-            }),
-        },
-        start: MembershipStart {
-            at_ms: 5,
-            since: [(HERE, since), (THERE, since)].into(),
-        },
-        based_on: old[1].index,
-        limits: MembershipLimits {
-            user_max: 100,
-            partition_max: 100,
-        },
+const SINCE: Position = Position::end_of(3);
+
+/// Ann's join or leave.
+fn membership(is_join: bool) -> (MembershipChange, MembershipStart) {
+    let change = MembershipChange {
+        user: Text::from_static("ann"),
+        filter: filter("chat/#"),
+        options: is_join.then_some(MembershipOptions {
+            qos: QoS::AtLeastOnce,
+            may_publish: false,
+            history: VisibleHistory::Joined,
+        }),
     };
-    old[1].send(A1, &[Record::TopicMembership(Box::new(join))]);
-    old[1].apply(&PartitionCommand::OutboxDone {
-        target: HERE,
-        upto: 1,
+    let start = MembershipStart {
+        at_ms: 5,
+        since: [(HERE, SINCE), (THERE, SINCE)].into(),
+    };
+    (change, start)
+}
+
+/// Restores Ann's session, which may have received her join, with her partition after these joins and leaves. Returns whether the session
+/// is subscribed.
+fn is_subscribed_after_restore(has_joined: bool, changes: &[bool]) -> bool {
+    let source = partition_of("ann", PARTITIONS);
+    let (users, sessions) = (usize::from(source.0), usize::from(1 - source.0));
+    let mut old = replicas();
+    old[sessions].try_connect_as(A1, "phone", true, 60, None, Some("ann"));
+    if has_joined {
+        let (change, start) = membership(true);
+        let join = TopicMembershipRecord::Changed {
+            change,
+            start,
+            revision: SINCE,
+        };
+        let records = [Record::TopicMembership(Box::new(join))];
+        old[sessions].send(NodeLife::outbox(source), &records);
+    }
+    for is_join in changes {
+        let (change, start) = membership(*is_join);
+        let record = TopicMembershipRecord::Change {
+            change,
+            start,
+            based_on: old[users].index,
+            limits: MembershipLimits {
+                user_max: 100,
+                partition_max: 100,
+            },
+        };
+        old[users].send(A1, &[Record::TopicMembership(Box::new(record))]);
+    }
+    old[users].apply(&PartitionCommand::OutboxDone {
+        target: PartitionId(1 - source.0),
+        upto: changes.len() as u64,
     });
 
-    let [sessions, users] = restored(old, false);
-    assert_eq!(users.state.topic_membership_count(), 1);
-    assert_eq!(
-        sessions.state.needed_above(THERE, &topic("chat/42")),
-        Some(since)
-    );
+    let new = restored(old, false);
+    let is_member = changes.last() == Some(&true);
+    let count = new[users].state.topic_membership_count();
+    assert_eq!(count, usize::from(is_member));
+    let needed = new[sessions].state.needed_above(THERE, &topic("chat/42"));
+    assert!(needed.is_none_or(|it| it == SINCE), "{needed:?}");
+    needed.is_some()
+}
+
+#[test]
+fn a_session_gets_the_membership_changes_that_are_newer_than_it() {
+    assert!(is_subscribed_after_restore(false, &[true]));
+    assert!(!is_subscribed_after_restore(true, &[true, false]));
+}
+
+#[test]
+fn a_session_keeps_a_membership_that_is_newer_than_its_users_partition() {
+    assert!(is_subscribed_after_restore(true, &[]));
 }
 
 #[test]
