@@ -118,7 +118,7 @@ fn print_plan(plan: &Plan, has_directories: bool) {
     let lost = plan.groups.iter().filter(|it| it.1.is_none()).count();
     if lost > 0 {
         println!(
-            "Partitions without a source: {lost}. Their sessions, queued messages and retained messages are lost, unless you add a backup or \
+            "Partitions without a source: {lost}. Their sessions, memberships, and queued and retained messages are lost, unless you add a backup or \
              another node's directory."
         );
     }
