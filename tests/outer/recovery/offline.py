@@ -43,6 +43,9 @@ def ids_and_sessions(options):
                 used += fresh.values()
                 wait_for_messages(node, "only the queued messages are left", 64)
                 node.kill()
+                # The logs of this source are trimmed, and its indexes are those of a restore.
+                with restored(magpie, "--from-data-dir", node.directory, "--yes", *flags, count=1) as again:
+                    check(fetch(again.nodes[0], 64, present) == queued | fresh, "a second restore changed the messages or their ids")
                 node.start()
                 new.wait_ready()
                 check(fetch(node, 64, present) == queued | fresh, "the messages or their ids differ")
