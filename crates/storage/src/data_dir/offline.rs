@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
@@ -108,7 +109,12 @@ impl UnfinishedDataDir {
     /// # Errors
     /// [`Error::NotEmpty`], [`Error::InUse`], [`Error::Io`].
     pub fn create(path: &Path) -> Result<Self, Error> {
-        fs::create_dir_all(path).map_err(Error::io("create", path))?;
+        if !path.exists() {
+            // It will hold payloads and password hashes, as the backup does.
+            fs::create_dir_all(path)
+                .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o700)))
+                .map_err(Error::io("create", path))?;
+        }
         // The first check keeps the lock file out of a directory that is refused. The second one is safe from races.
         check_empty(path)?;
         let dir = DataDir {
