@@ -35,7 +35,7 @@ pub enum Error {
         offset: u64,
         /// The part of the backup, such as "in partition 3".
         place: String,
-        /// What is wrong.
+        /// The check that failed.
         why: String,
     },
     /// The node could not take the backup, and sent its reason instead.

@@ -122,7 +122,8 @@ async fn list(
     let mut rest = keys.filter(|key| Some(&key.name) > page.after.as_ref());
     let keys = rest.by_ref().take(page.limit());
     let keys: Vec<_> = keys.map(|key| ApiKey::from(&**key)).collect();
-    let next = rest.next().and(keys.last()).map(|key| key.name.clone());
+    let last = keys.last().filter(|_| rest.next().is_some());
+    let next = last.map(|key| key.name.clone());
     Ok(Json(ApiKeyList { keys, next }))
 }
 
