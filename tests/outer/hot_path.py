@@ -30,6 +30,9 @@ class Load:
 LOADS = {
     "qos0": Load(1, "pubsub -q 0"),
     "qos1": Load(1, "pubsub -q 1"),
+    # Their messages carry a sender.
+    "qos0-user": Load(1, "pubsub -q 0 -u user-12345 -P secret"),
+    "qos1-user": Load(1, "pubsub -q 1 -u user-12345 -P secret"),
     "qos2-lasting": Load(1, "pubsub -q 2 --durable"),
     "fanout": Load(1, "fanout -q 0"),
     "qos0-across": Load(3, "pubsub -q 0 --cross"),
@@ -66,6 +69,9 @@ def one_round(number: int, binaries: list[Path], load: Load, seconds: int) -> li
 def microseconds(binary: Path, generator: Path, load: Load, seconds: int) -> float:
     """Processor time of all nodes for one delivery."""
     with contextlib.redirect_stdout(io.StringIO()), Cluster(binary, load.nodes) as cluster:
+        if " -u " in load.bench:
+            ctl = [binary, "ctl", "--http", f"127.0.0.1:{cluster.nodes[0].http}", "--token-file", cluster.home / "token"]
+            subprocess.run([*ctl, "user", "add", "user-12345"], input=b"secret", capture_output=True, timeout=60, check=True)
         hosts = ",".join(f"127.0.0.1:{node.mqtt}" for node in cluster.nodes)
         pids = ",".join(str(node.process.pid) for node in cluster.nodes)
         command = [generator, "bench", *load.bench.split(), "--hosts", hosts, "--pid", pids, "--warmup", "500ms", "--duration", f"{seconds}s", "--json"]
