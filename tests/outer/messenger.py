@@ -290,7 +290,7 @@ def phases(suite, world):
     suite.step("they talk, join and leave", talk, 10)
     suite.step(f"the same while {', '.join(name for name, _ in faults)}", talk, 45, lambda: world.disturb(faults))
     suite.step("each device has the messages of its memberships, and no others", world.judge)
-    suite.step("messages have their verified sender and one id, and come in order", checks.messages, world.said, devices)
+    suite.step("messages have their verified sender and one id, and come in order", checks.messages, world.said, world.oracle, devices)
     suite.step("who reads along without a session misses nothing while there", checks.observed, world.said, world.observers)
     suite.step("notifications have a preview, and skip former members, the sender and muted chats", checks.pushes, world)
     suite.step("presence events came in time", checks.presence, devices, world.events, world.kills, time.monotonic())

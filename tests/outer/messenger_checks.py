@@ -73,14 +73,17 @@ class Events:
         self.client.loop_stop()
 
 
-def messages(said, devices):
+def messages(said, oracle, devices):
     """Each message has its publisher as the verified sender and one id, and comes in the order of the ids."""
     for device in devices:
         wrong = [name for name, stamp in device.got.items() if name not in said or said[name][0] != stamp]
         check(not wrong, f"{device.client} got messages that were not published with this sender and id: {wrong[:3]}")
         check(not device.doubles, f"{device.client} got duplicates: {device.doubles[:3]}")
-        for topic, order in device.order.items():
-            check(order == sorted(order), f"{device.client} got {topic} out of order")
+        last = {}
+        for name, stamp in device.got.items():
+            if oracle.is_ordered(device, name):
+                check(last.get(name[0], "") < stamp, f"{device.client} got {stamp} of {name[0]} after {last.get(name[0])}")
+                last[name[0]] = stamp
     return f"{len(said)} messages, {sum(len(device.got) for device in devices)} deliveries"
 
 

@@ -52,12 +52,19 @@ class Oracle:
     def missing(self, device):
         return [name for topic, stay in self.all_stays(device) for name in self.owed(device, topic, stay) if name not in device.got]
 
-    def allows(self, device, name, connected=-NEVER):
+    def allows(self, device, name, connection=None):
         """Whether the message may have been published during a stay and during the session. A connection that began after the leave gets nothing of that stay."""
         if name not in self.said:
             return False
         _, first, done = self.said[name]
-        return device.created <= done and any(stay.joining <= done and max(first, connected) <= stay.left for stay in self.stays[device.user][name[0]])
+        began = max(first, connection.began) if connection else first
+        return device.created <= done and any(stay.joining <= done and began <= stay.left for stay in self.stays[device.user][name[0]])
+
+    def is_ordered(self, device, name):
+        """The guarantees exempt a message that is published during a join or during the session's first CONNECT."""
+        _, first, done = self.said[name]
+        starts = [(device.created, device.connections[0].accepted), *((stay.joining, stay.joined) for stay in self.stays[device.user][name[0]])]
+        return not any(begin <= done and first <= end for begin, end in starts)
 
     def describe(self, device, name):
         now = time.monotonic()
@@ -69,7 +76,7 @@ class Oracle:
         lost, leaked, counts = [], [], Counter()
         for device in devices:
             lost += [self.describe(device, name) for name in self.missing(device)]
-            leaked += [self.describe(device, name) for name in device.got if not self.allows(device, name, device.got_on[name].began)]
+            leaked += [self.describe(device, name) for name in device.got if not self.allows(device, name, device.got_on.get(name))]
             for topic, stay in self.all_stays(device):
                 counts["owed"] += len(self.owed(device, topic, stay))
                 if stay.left < NEVER:

@@ -8,7 +8,6 @@ import random
 import struct
 import threading
 import time
-from collections import defaultdict
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import packets
@@ -72,12 +71,11 @@ class Device:
         self.client = log_in(None)["client"]
         self.random = random.Random(f"{fleet.seed} {self.client.partition('-')[0]} {is_phone}")
         self.created = time.monotonic()
-        self.got = {}  # (topic, verified sender, key) -> id
-        self.got_on = {}  # The same key -> the connection that delivered it first.
+        self.got = {}  # (topic, verified sender, key) -> id, in the order of first arrival
+        self.got_on = {}  # The same key -> the connection that delivered it first, unless it was a retransmission.
         self.writer = None
         self.unacknowledged = {}  # packet id -> the packet to resend, and the future of its result
         self.packet_ids = itertools.count(1)
-        self.order = defaultdict(list)  # topic -> ids as they came for the first time
         self.doubles = []
         self.connections = []  # Those that were accepted.
         self.pushes = []  # When.
@@ -184,8 +182,9 @@ class Device:
         if payload.decode() != text_of(name):
             self.fleet.errors.append(f"{self.client} got {payload} as {name}")
         if name not in self.got:
-            self.got[name], self.got_on[name] = stamp, self.connections[-1]
-            self.order[topic].append(stamp)
+            if not kind & DUP:
+                self.got_on[name] = self.connections[-1]
+            self.got[name] = stamp
         elif self.got[name] != stamp:
             self.doubles.append((name, self.got[name], stamp))
         writer.write(packets.acknowledge(packets.PUBACK, packet_id))
