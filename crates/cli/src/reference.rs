@@ -254,10 +254,11 @@ mod tests {
         for (text, times) in [
             ("\n## magpie sub\n", 1),
             ("\n### magpie ctl user add\n", 1),
-            ("| `--cafile FILE` |", 1),
+            ("| `--capath DIR` |", 1),
             ("| `--warmup ", 1),
             ("(#options-of-pub-sub-rr)", 3),
-            ("| `--data-dir DIR` |", 1),
+            // Of `dev` and `restore`, but not the setting of `start`.
+            ("| `--data-dir DIR` |", 2),
             ("| `--mqtt-listen", 0),
             ("stop-with-stdin", 0),
             ("config-reference", 0),
