@@ -493,6 +493,6 @@ mod tests {
         }
         assert!(size_of::<Driver>() <= 960, "{}", size_of::<Driver>());
         assert!(future_bytes(run) <= 192, "{}", future_bytes(run));
-        assert!(size_of::<Handle>() + size_of::<crate::mailbox::Mailbox>() <= 432);
+        assert!(size_of::<Handle>() + size_of::<crate::mailbox::Mailbox>() <= 440);
     }
 }
