@@ -383,6 +383,9 @@ mod tests {
 
     use super::*;
 
+    /// `tracing` caches for all threads whether a log statement is enabled. A test without a subscriber must not decide that for the other.
+    static REFUSING: Mutex<()> = Mutex::new(());
+
     /// A table that has told the others of one subscriber, and that they have no room for it.
     fn refused(filter: &TopicFilter) -> Table {
         let mut table = Table::default();
@@ -398,6 +401,7 @@ mod tests {
 
     #[test]
     fn nothing_is_left_of_a_share_group_that_was_refused() {
+        let _alone = REFUSING.lock();
         let filter = TopicFilter::from_static("$share/workers/jobs");
         let mut table = refused(&filter);
         table.remove(&filter, Duration::ZERO);
@@ -419,6 +423,7 @@ mod tests {
 
     #[test]
     fn a_filter_in_the_log_cannot_begin_a_line_or_command_a_terminal() {
+        let _alone = REFUSING.lock();
         let written = Written::default();
         let writer = written.clone();
         let log = tracing_subscriber::fmt()
