@@ -32,7 +32,7 @@ pub struct MailboxConfig {
     /// The maximum number of queued messages, however small. With the defaults, `bytes_max` is reached first. Not a setting: only tests change it.
     #[serde(skip)]
     pub messages_max: usize,
-    /// The most memory for messages queued for one connection: topic, payload and properties, plus about 250 bytes each. When the mailbox is full,
+    /// The most memory for messages queued for one connection: topic, payload and properties, plus about 300 bytes each. When the mailbox is full,
     /// QoS 0 messages are dropped and counted, and QoS 1 and 2 messages stay queued in the log; those of the direct class close the connection. One
     /// message is always accepted, whatever its size. Default 8 MiB.
     pub bytes_max: ByteSize,

@@ -376,6 +376,6 @@ fn describe() {
     );
     describe_gauge!(
         "magpie_mailbox_bytes",
-        "Memory of the messages queued for connected clients: topic, payload and properties, plus about 250 bytes each."
+        "Memory of the messages queued for connected clients: topic, payload and properties, plus about 300 bytes each."
     );
 }

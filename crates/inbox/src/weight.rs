@@ -23,7 +23,7 @@ const OVERHEAD_BYTES: usize = 2 * size_of::<Delivery>() + size_of::<Message>() +
 pub struct Weight {
     /// How many they are, whatever their size.
     pub messages: usize,
-    /// Topics, payloads and properties, and about 250 bytes for each message.
+    /// Topics, payloads and properties, and about 300 bytes for each message.
     pub bytes: usize,
 }
 

@@ -50,8 +50,8 @@ fn small_messages_are_bounded_by_the_memory_that_they_take() {
             .take_while(|_| offer(&queue, &small) == Offered::Queued)
             .count();
         assert_eq!(offer(&queue, &small), full);
-        // As many as a hundred publishers may have under way, and more.
-        assert!(count > 25_000, "{count}");
+        // About as many as a hundred publishers may have in flight.
+        assert!(count > 24_000, "{count}");
         assert!(
             count.next_power_of_two() * size_of::<Delivery>() + count * size_of::<Message>()
                 <= BYTES
