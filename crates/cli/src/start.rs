@@ -58,7 +58,10 @@ impl StartArgs {
         file_limit::apply(&mut config);
         let metrics = Metrics::install()?;
         #[cfg(target_env = "gnu")]
-        free_memory::return_periodically();
+        {
+            free_memory::speed_up_messages();
+            free_memory::return_periodically();
+        }
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()?;
