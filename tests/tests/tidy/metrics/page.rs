@@ -31,7 +31,12 @@ pub(super) fn text() -> String {
     let mut metrics = BTreeMap::new();
     for file in sources() {
         let code: Vec<&str> = file.code().map(|(_, line)| line).collect();
-        collect(&code.join("\n"), &mut metrics);
+        let code = code.join("\n");
+        collect(&code, &mut metrics);
+        for name in leader_gauges(&code) {
+            let metric = metrics.entry(name.to_owned()).or_default();
+            metric.labels.insert("partition".to_owned());
+        }
     }
     let released = fs::read_to_string(root().join("tests/surface/metrics.txt")).expect("the list");
     for (name, label) in released.lines().filter_map(|line| line.split_once(' ')) {
@@ -106,6 +111,22 @@ fn collect(code: &str, metrics: &mut BTreeMap<String, Metric>) {
             rest = after;
         }
     }
+}
+
+/// The names that a file passes to `LeaderGauges`, as a list or as a constant.
+fn leader_gauges(code: &str) -> impl Iterator<Item = &str> {
+    let calls = code.split("LeaderGauges::new(partition, &").skip(1);
+    let lists = calls.filter_map(|call| match call.split_once(')')?.0 {
+        list if list.starts_with('[') => Some(list),
+        name => {
+            let (_, value) = code
+                .split_once(&format!("const {name}:"))?
+                .1
+                .split_once('=')?;
+            Some(value.split_once(';')?.0)
+        }
+    });
+    lists.flat_map(|list| list.split('"').skip(1).step_by(2))
 }
 
 /// The code before the next string literal, its text, and the code after it.
