@@ -1,0 +1,24 @@
+# The alerts on backups, for `promtool test rules`. They span days, so they have a file with a longer evaluation interval.
+rule_files:
+  - ../../deploy/monitoring/alerts.yml
+evaluation_interval: 10m
+tests:
+  - name: one cluster is backed up daily, one stopped after its first backup, and one never was
+    interval: 2m
+    input_series:
+      - {series: 'magpie_backup_last_timestamp_seconds{job="daily",instance="a"}', values: '60x720 86400x720 172800x60'}
+      - {series: 'magpie_backup_last_timestamp_seconds{job="stopped",instance="b"}', values: '60x1500'}
+      - {series: 'magpie_backup_last_timestamp_seconds{job="never",instance="c"}', values: '0x1500'}
+    alert_rule_test:
+      - {eval_time: 25h, alertname: MagpieBackupOld, exp_alerts: []}
+      - {eval_time: 25h, alertname: MagpieNoBackup, exp_alerts: []}
+      - eval_time: 49h
+        alertname: MagpieBackupOld
+        exp_alerts:
+          - exp_labels: {job: stopped, severity: warning}
+            exp_annotations: {summary: "The last backup of stopped is more than 26 hours old. Check the job that runs magpie ctl backup"}
+      - eval_time: 49h
+        alertname: MagpieNoBackup
+        exp_alerts:
+          - exp_labels: {job: never, severity: warning}
+            exp_annotations: {summary: "never has never been backed up. Schedule magpie ctl backup"}
