@@ -85,7 +85,7 @@ pub struct PublishHeader {
     pub expiry_interval_s: Option<u32>,
     /// The receiver is told the message's [stamp](Message::stamp), as the first user properties. Version 5 only.
     pub mark: Option<ClusterMark>,
-    /// What the user property [`SENDER_PROPERTY`] holds. MQTT 5 only.
+    /// The treatment of the user property [`SENDER_PROPERTY`]. MQTT 5 only.
     pub sender: SenderProperty,
 }
 
