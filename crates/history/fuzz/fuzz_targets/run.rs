@@ -1,0 +1,55 @@
+//! Whatever becomes of the bytes of a run, reading it neither panics nor hangs. Checksums are off, so that the parsers see the damage.
+#![no_main]
+
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::LazyLock;
+
+use libfuzzer_sys::fuzz_target;
+use magpie_history::{Entry, Selection, Span, Store, Suspects, newest_first, scan};
+
+/// The path and the bytes of an intact run with three blocks.
+static INTACT: LazyLock<(PathBuf, Vec<u8>)> = LazyLock::new(|| {
+    let dir = std::env::temp_dir().join("magpie-history-fuzz");
+    Store::destroy(&dir).expect("a temporary directory");
+    let series = Store::open(dir.clone()).expect("an empty store").series(1);
+    let entries = (1..=70).map(|position| Entry {
+        topic: [&b"a"[..], b"a/1", b"b"][position as usize % 3],
+        position,
+        time_ms: position,
+        sender: b"ann",
+        flags: 0,
+        body: &[1; 1000],
+    });
+    series.append(entries, 70);
+    series.flush(&|_| true).expect("a temporary directory");
+    let path = dir.join("1-0-46.run");
+    let bytes = std::fs::read(&path).expect("the run was written");
+    (path, bytes)
+});
+
+// Each three bytes of input replace one byte of the file, counted from its start or from its end.
+fuzz_target!(|input: &[u8]| {
+    let _ = magpie_history::entries(input);
+    let (path, intact) = &*INTACT;
+    let mut bytes = intact.clone();
+    for &[near, far, value] in input.as_chunks().0 {
+        let at = match far {
+            0..128 => bytes.len() - 1 - usize::from(near),
+            _ => usize::from(far - 128) * 256 + usize::from(near),
+        };
+        bytes[at] = value;
+    }
+    std::fs::write(path, bytes).expect("a temporary directory");
+    let store = Store::inspect(path.parent().expect("a file").into()).expect("damage is no error");
+    let series = store.series(1);
+    let visit = |_: &Entry<'_>| ControlFlow::<Infallible>::Continue(());
+    let _ = newest_first(&[series.view()], b"a/1", Span::ALL, visit);
+    let _ = scan(&[series.view()], Selection::of(Span::ALL), visit);
+    let suspects = Suspects {
+        topics: vec![b"b"],
+        senders: vec![b"ann"],
+    };
+    let _ = series.erase(&suspects, &|_| true);
+});

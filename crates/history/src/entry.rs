@@ -1,0 +1,126 @@
+//! A message as history stores it, and the ways to select some.
+
+/// One message. Entries are ordered by topic, then by position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Entry<'a> {
+    /// The Topic Name.
+    pub topic: &'a [u8],
+    /// The position in the partition's log.
+    pub position: u64,
+    /// The time of publication, in Unix milliseconds. It comes from the publisher's node, so it does not always rise with the position.
+    pub time_ms: u64,
+    /// The publisher's user name; empty if it had none.
+    pub sender: &'a [u8],
+    /// Stored for the caller.
+    pub flags: u8,
+    /// Stored for the caller: the properties and the payload.
+    pub body: &'a [u8],
+}
+
+impl<'a> Entry<'a> {
+    pub(crate) const fn key(&self) -> (&'a [u8], u64) {
+        (self.topic, self.position)
+    }
+}
+
+/// A range of positions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Span {
+    /// The last position before the range.
+    pub above: u64,
+    /// The last position in the range.
+    pub upto: u64,
+}
+
+impl Span {
+    /// Every position.
+    pub const ALL: Self = Self {
+        above: 0,
+        upto: u64::MAX,
+    };
+
+    /// The positions that both spans have, if any.
+    #[must_use]
+    pub fn intersect(self, other: Self) -> Option<Self> {
+        let (above, upto) = (self.above.max(other.above), self.upto.min(other.upto));
+        (above < upto).then_some(Self { above, upto })
+    }
+
+    pub(crate) const fn contains(self, position: u64) -> bool {
+        self.above < position && position <= self.upto
+    }
+
+    pub(crate) const fn covers(self, other: Self) -> bool {
+        self.above <= other.above && other.upto <= self.upto
+    }
+}
+
+/// A contiguous range of topics.
+#[derive(Clone, Copy, Debug)]
+pub enum Topics<'a> {
+    /// One topic.
+    Exact(&'a [u8]),
+    /// The topics that begin with these bytes.
+    Prefix(&'a [u8]),
+}
+
+/// The entries that a scan visits.
+#[derive(Clone, Copy, Debug)]
+pub struct Selection<'a> {
+    /// Their topics.
+    pub topics: Topics<'a>,
+    /// Their positions.
+    pub span: Span,
+    /// Their earliest time.
+    pub from_ms: u64,
+    /// The topic and position at which an earlier scan stopped. This one continues behind it.
+    pub after: Option<(&'a [u8], u64)>,
+}
+
+impl<'a> Selection<'a> {
+    /// Every entry of a span.
+    #[must_use]
+    pub const fn of(span: Span) -> Self {
+        Self {
+            topics: Topics::Prefix(&[]),
+            span,
+            from_ms: 0,
+            after: None,
+        }
+    }
+
+    /// The entries of one topic in a span.
+    #[must_use]
+    pub const fn of_topic(topic: &'a [u8], span: Span) -> Self {
+        Self {
+            topics: Topics::Exact(topic),
+            ..Self::of(span)
+        }
+    }
+
+    /// All selected entries are ordered after this key.
+    pub(crate) fn start(&self) -> (&'a [u8], u64) {
+        let (Topics::Exact(first) | Topics::Prefix(first)) = self.topics;
+        let first = (first, self.span.above);
+        self.after.map_or(first, |after| after.max(first))
+    }
+
+    /// Whether all selected entries are ordered before this key.
+    pub(crate) fn ends_before(&self, key: (&[u8], u64)) -> bool {
+        match self.topics {
+            Topics::Exact(topic) => key > (topic, self.span.upto),
+            Topics::Prefix(prefix) => key.0 > prefix && !key.0.starts_with(prefix),
+        }
+    }
+
+    pub(crate) fn includes(&self, entry: &Entry<'_>) -> bool {
+        let has_topic = match self.topics {
+            Topics::Exact(topic) => entry.topic == topic,
+            Topics::Prefix(prefix) => prefix.is_empty() || entry.topic.starts_with(prefix),
+        };
+        has_topic
+            && self.span.contains(entry.position)
+            && entry.time_ms >= self.from_ms
+            && self.after.is_none_or(|after| entry.key() > after)
+    }
+}

@@ -1,0 +1,36 @@
+//! The files in which one replica of a partition keeps message history.
+//!
+//! A [`Store`] is a directory with one [`Series`] per history rule. A series collects messages in memory, in log order, and writes them as
+//! a *run*: an immutable file that covers a [`Span`] of positions and is sorted by topic. Neighbouring runs are merged, and expire as whole
+//! files. So a page of one topic costs about one block per run, and no memory per topic.
+//!
+//! ```text
+//!            floor                                                      durable      appended
+//!   expired    │◄──────── run ────────►│◄── run ──►│    hole    │◄─ run ─►│◄─ memtable ─►│
+//! ```
+//!
+//! A *hole* is a span that this replica lacks, after a snapshot or because a file is damaged. Reads that touch one fail, until the caller
+//! [fills](Series::fill) it from another replica.
+//!
+//! The crate knows neither Raft nor MQTT, and reads no clock. Its calls block. Which entries are visible is the caller's decision.
+
+mod block;
+mod cursor;
+mod entry;
+mod error;
+mod memtable;
+mod run;
+mod series;
+mod store;
+mod view;
+
+pub use block::{BlockWriter, entries};
+pub use entry::{Entry, Selection, Span, Topics};
+pub use error::Error;
+pub use run::Summary;
+pub use series::{Fill, MergeLimits, Series, Suspects};
+pub use store::Store;
+pub use view::{View, newest_first, scan};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,175 @@
+//! Writes a run to a temporary file, with bounded memory.
+
+use std::fs::{File, OpenOptions};
+use std::io::{BufWriter, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use super::{MAGIC, Summary, remove_file, trailer_crc};
+use crate::block::{put_bytes, put_number};
+use crate::{BlockWriter, Entry, Error, Span};
+
+/// A block ends with the entry that reaches this size.
+const BLOCK_BYTES: usize = if cfg!(test) { 256 } else { 32 << 10 };
+const BUFFER_BYTES: usize = 256 << 10;
+/// A large run is synced in steps, so that its writes do not delay the log's.
+const SYNC_EVERY_BYTES: u64 = 16 << 20;
+
+/// Dropping it before it is [renamed](Self::rename) deletes the file.
+#[derive(Debug)]
+pub(crate) struct RunWriter {
+    path: PathBuf,
+    file: BufWriter<File>,
+    summary: Summary,
+    synced_bytes: u64,
+    block: BlockWriter,
+    /// The topic and position of the block's first entry, encoded for the index.
+    first_key: Vec<u8>,
+    /// The lowest and highest position and the latest time in the block.
+    bounds: [u64; 3],
+    index: Vec<u8>,
+    senders: Vec<u32>,
+}
+
+impl RunWriter {
+    pub(crate) fn create(path: PathBuf, span: Span) -> Result<Self, Error> {
+        let file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path);
+        Ok(Self {
+            file: BufWriter::with_capacity(BUFFER_BYTES, file.map_err(Error::io(&path))?),
+            path,
+            summary: Summary {
+                span,
+                ..Summary::default()
+            },
+            synced_bytes: 0,
+            block: BlockWriter::default(),
+            first_key: Vec::new(),
+            bounds: [0; 3],
+            index: Vec::new(),
+            senders: Vec::new(),
+        })
+    }
+
+    /// Appends an entry, which must be ordered after all earlier ones.
+    pub(crate) fn push(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
+        let (position, time_ms) = (entry.position, entry.time_ms);
+        if self.block.bytes().is_empty() {
+            put_bytes(&mut self.first_key, entry.topic);
+            put_number(&mut self.first_key, position);
+            self.bounds = [position, position, time_ms];
+        }
+        let [lowest, highest, latest_ms] = self.bounds;
+        self.bounds = [
+            lowest.min(position),
+            highest.max(position),
+            latest_ms.max(time_ms),
+        ];
+        let summary = &mut self.summary;
+        if summary.messages == 0 || time_ms < summary.earliest_ms {
+            summary.earliest_ms = time_ms;
+        }
+        summary.latest_ms = summary.latest_ms.max(time_ms);
+        summary.messages += 1;
+        self.note_sender(entry.sender);
+        self.block.push(entry);
+        match self.block.bytes().len() >= BLOCK_BYTES {
+            true => self.end_block(),
+            false => Ok(()),
+        }
+    }
+
+    /// Writes the index and the trailer, and syncs the file.
+    pub(crate) fn finish(&mut self) -> Result<Summary, Error> {
+        self.end_block()?;
+        self.compact_senders();
+        let senders: Vec<u8> = self
+            .senders
+            .iter()
+            .flat_map(|hash| hash.to_le_bytes())
+            .collect();
+        let summary = &mut self.summary;
+        let fields = [
+            self.index.len() as u64,
+            crc32fast::hash(&self.index).into(),
+            senders.len() as u64,
+            crc32fast::hash(&senders).into(),
+            summary.messages,
+            summary.earliest_ms,
+            summary.latest_ms,
+            MAGIC,
+        ];
+        let trailer = fields.map(u64::to_le_bytes).concat();
+        let crc = u64::from(trailer_crc(&trailer, summary.span)).to_le_bytes();
+        for part in [&self.index[..], &senders, &trailer, &crc] {
+            self.file.write_all(part).map_err(Error::io(&self.path))?;
+            summary.bytes += part.len() as u64;
+        }
+        self.sync()?;
+        Ok(self.summary)
+    }
+
+    pub(crate) fn rename(self, to: &Path) -> Result<(), Error> {
+        std::fs::rename(&self.path, to).map_err(Error::io(to))
+    }
+
+    fn end_block(&mut self) -> Result<(), Error> {
+        let block = self.block.bytes();
+        if block.is_empty() {
+            return Ok(());
+        }
+        self.file.write_all(block).map_err(Error::io(&self.path))?;
+        self.summary.bytes += block.len() as u64;
+        put_number(&mut self.index, block.len() as u64);
+        put_number(&mut self.index, crc32fast::hash(block).into());
+        self.index.append(&mut self.first_key);
+        for bound in self.bounds {
+            put_number(&mut self.index, bound);
+        }
+        self.block.clear();
+        match self.summary.bytes - self.synced_bytes >= SYNC_EVERY_BYTES {
+            true => self.sync(),
+            false => Ok(()),
+        }
+    }
+
+    fn sync(&mut self) -> Result<(), Error> {
+        self.synced_bytes = self.summary.bytes;
+        let synced = self
+            .file
+            .flush()
+            .and_then(|()| self.file.get_ref().sync_data());
+        synced.map_err(Error::io(&self.path))
+    }
+
+    fn note_sender(&mut self, sender: &[u8]) {
+        if sender.is_empty() {
+            return;
+        }
+        let hash = crc32fast::hash(sender);
+        if self.senders.last() == Some(&hash) {
+            return;
+        }
+        if self.senders.len() == self.senders.capacity() {
+            // Memory follows the number of distinct senders, not that of the entries.
+            self.compact_senders();
+            self.senders.reserve(self.senders.len().max(4096));
+        }
+        self.senders.push(hash);
+    }
+
+    fn compact_senders(&mut self) {
+        self.senders.sort_unstable();
+        self.senders.dedup();
+    }
+}
+
+impl Drop for RunWriter {
+    fn drop(&mut self) {
+        // After a rename there is no such file. A leftover is deleted at the next start.
+        let _ = remove_file(&self.path);
+    }
+}

@@ -1,0 +1,212 @@
+//! A series: the runs and the memtable of one history rule.
+//!
+//! Two callers may write at the same time. One follows the log: it appends, flushes and moves the floor. The other does the
+//! maintenance. Neither touches a run that the other may replace.
+
+mod maintenance;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+use crate::memtable::Memtable;
+use crate::run::{Run, RunWriter};
+use crate::{Entry, Error, Selection, Span, View};
+pub use maintenance::{Fill, MergeLimits, Suspects};
+
+/// The history of one rule on one replica.
+#[derive(Debug)]
+pub struct Series {
+    id: u64,
+    dir: PathBuf,
+    contents: Mutex<Contents>,
+    /// Numbers the temporary files.
+    writers: AtomicU64,
+    is_closed: AtomicBool,
+}
+
+#[derive(Debug)]
+struct Contents {
+    view: View,
+    /// Damaged runs that overlap a hole. If no replica can fill it, their intact blocks are salvaged.
+    damaged: Vec<Arc<Run>>,
+}
+
+impl Series {
+    /// `runs` are ascending and disjoint.
+    pub(crate) fn new(id: u64, dir: PathBuf, runs: Vec<Arc<Run>>) -> Self {
+        let end = runs.last().map_or(0, |run| run.summary.span.upto);
+        let view = View {
+            floor: 0,
+            runs,
+            memtable: Arc::new(Memtable::after(end)),
+        };
+        Self {
+            id,
+            dir,
+            contents: Mutex::new(Contents {
+                view,
+                damaged: Vec::new(),
+            }),
+            writers: AtomicU64::new(0),
+            is_closed: AtomicBool::new(false),
+        }
+    }
+
+    /// The series as it is now.
+    #[must_use]
+    pub fn view(&self) -> View {
+        self.contents.lock().view.clone()
+    }
+
+    /// The positions that are only in memory. The log must keep them, and the next append continues behind them.
+    #[must_use]
+    pub fn buffered(&self) -> Span {
+        self.contents.lock().view.memtable.span
+    }
+
+    /// The memory that the buffered entries take, in bytes.
+    #[must_use]
+    pub fn buffered_bytes(&self) -> usize {
+        self.contents.lock().view.memtable.memory()
+    }
+
+    /// Hides the entries up to `floor`. It never goes back.
+    pub fn raise_floor(&self, floor: u64) {
+        let view = &mut self.contents.lock().view;
+        view.floor = view.floor.max(floor);
+        if view.memtable.span.upto < floor {
+            view.memtable = Arc::new(Memtable::after(floor));
+        }
+    }
+
+    /// Appends all entries up to the position `upto`, in the order of their positions. Those that it has already are ignored.
+    pub fn append<'a>(&self, entries: impl IntoIterator<Item = Entry<'a>>, upto: u64) {
+        let view = &mut self.contents.lock().view;
+        // This copies the memtable only if a reader has it right now.
+        let memtable = Arc::make_mut(&mut view.memtable);
+        let known = memtable.span.upto;
+        for entry in entries.into_iter().filter(|entry| entry.position > known) {
+            memtable.push(&entry);
+        }
+        memtable.span.upto = known.max(upto);
+    }
+
+    /// Writes the buffered entries that `keep` accepts into a run, durably.
+    ///
+    /// # Errors
+    /// [`Error::Io`], [`Error::Closed`]. The entries stay buffered.
+    pub fn flush(&self, keep: &dyn Fn(&Entry<'_>) -> bool) -> Result<(), Error> {
+        let view = self.view();
+        let buffered = view.memtable.span;
+        let next = Memtable::after(buffered.upto);
+        let Some(visible) = buffered.intersect(view.span()) else {
+            self.contents.lock().view.memtable = Arc::new(next);
+            return Ok(());
+        };
+        // An empty run only records that its span has no entries. The new one takes that over, so an idle series keeps one file.
+        let is_absorbed = |run: &&Arc<Run>| {
+            run.summary.messages == 0
+                && run.summary.span.upto == buffered.above
+                && !run.is_damaged()
+        };
+        let absorbed = view.runs.last().filter(is_absorbed);
+        let above = absorbed.map_or(buffered.above, |run| run.summary.span.above);
+        let mut writer = self.writer(Span { above, ..buffered })?;
+        let entries = view.memtable.select(&Selection::of(visible));
+        for entry in entries.iter().filter(|entry| keep(entry)) {
+            writer.push(entry)?;
+        }
+        self.install(writer, Some(next))
+    }
+
+    /// Continues behind `position`, because the log no longer has the entries up to there. They become a hole.
+    ///
+    /// # Errors
+    /// As [`flush`](Self::flush).
+    pub fn skip_to(&self, position: u64, keep: &dyn Fn(&Entry<'_>) -> bool) -> Result<(), Error> {
+        if self.buffered().upto < position {
+            self.flush(keep)?;
+            self.contents.lock().view.memtable = Arc::new(Memtable::after(position));
+        }
+        Ok(())
+    }
+
+    /// Makes running and later writes fail. No run appears in the directory after this.
+    pub(crate) fn close(&self) {
+        let _contents = self.contents.lock();
+        self.is_closed.store(true, Ordering::Relaxed);
+    }
+
+    fn check_open(&self) -> Result<(), Error> {
+        match self.is_closed.load(Ordering::Relaxed) {
+            true => Err(Error::Closed),
+            false => Ok(()),
+        }
+    }
+
+    fn writer(&self, span: Span) -> Result<RunWriter, Error> {
+        self.check_open()?;
+        create_dir(&self.dir)?;
+        let number = self.writers.fetch_add(1, Ordering::Relaxed);
+        RunWriter::create(self.dir.join(format!("{:x}-{number}.tmp", self.id)), span)
+    }
+
+    /// Makes a run durable, in place of the runs that it covers and, for a flush, of the memtable. After a crash in between, the store
+    /// deletes the covered runs when it opens.
+    fn install(&self, mut writer: RunWriter, memtable: Option<Memtable>) -> Result<(), Error> {
+        let summary = writer.finish()?;
+        let run = Arc::new(Run::new(
+            self.dir.join(Run::file_name(self.id, summary.span)),
+            summary,
+        ));
+        {
+            // Under the lock, so that no run appears after `close`.
+            let _contents = self.contents.lock();
+            self.check_open()?;
+            writer.rename(&run.path)?;
+        }
+        sync_dir(&self.dir)?;
+        let mut contents = self.contents.lock();
+        contents.damaged.retain(|old| old.path != run.path);
+        let view = &mut contents.view;
+        let is_covered = |old: &mut Arc<Run>| summary.span.covers(old.summary.span);
+        let covered: Vec<_> = view.runs.extract_if(.., is_covered).collect();
+        let at = view
+            .runs
+            .partition_point(|old| old.summary.span.upto <= summary.span.above);
+        view.runs.insert(at, Arc::clone(&run));
+        if let Some(memtable) = memtable {
+            view.memtable = Arc::new(memtable);
+        }
+        drop(contents);
+        covered
+            .iter()
+            .filter(|old| old.path != run.path)
+            .try_for_each(|old| old.delete())
+    }
+}
+
+/// Creates a directory and its missing parents durably.
+fn create_dir(dir: &Path) -> Result<(), Error> {
+    let Some(parent) = dir.parent().filter(|_| !dir.is_dir()) else {
+        return Ok(());
+    };
+    create_dir(parent)?;
+    std::fs::create_dir_all(dir).map_err(Error::io(dir))?;
+    sync_dir(parent)
+}
+
+fn sync_dir(dir: &Path) -> Result<(), Error> {
+    let dir = if dir.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        dir
+    };
+    File::open(dir)
+        .and_then(|it| it.sync_all())
+        .map_err(Error::io(dir))
+}

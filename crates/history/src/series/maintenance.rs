@@ -1,0 +1,263 @@
+//! Rewrites the runs of a series: merges, expiry, erasure, and the filling of holes. Call these one at a time.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use super::Series;
+use crate::cursor::{Cursor, merge};
+use crate::run::{Run, RunWriter};
+use crate::{Entry, Error, Selection, Span, Summary, entries};
+
+/// The number of neighbours in a merge.
+const MERGE_WIDTH: usize = 8;
+/// A merged run is at least this many times as large as its largest input, which bounds how often an entry is rewritten.
+const MERGE_GROWTH: u64 = 4;
+/// Runs below this size count as equally large.
+const SMALL_RUN_BYTES: u64 = 32 << 10;
+
+/// The bounds of a merged run. Runs expire whole, so these bound how long expired entries stay on disk.
+#[derive(Clone, Copy, Debug)]
+pub struct MergeLimits {
+    /// The size of the file.
+    pub bytes: u64,
+    /// The time between its earliest and its latest entry.
+    pub period_ms: u64,
+}
+
+/// Where entries to erase may be.
+#[derive(Clone, Debug, Default)]
+pub struct Suspects<'a> {
+    /// In these topics.
+    pub topics: Vec<&'a [u8]>,
+    /// Among the entries of these senders.
+    pub senders: Vec<&'a [u8]>,
+}
+
+/// A run for a part of a hole, which is being copied from another replica.
+#[derive(Debug)]
+pub struct Fill {
+    series: Arc<Series>,
+    writer: RunWriter,
+    span: Span,
+    last: Option<(Vec<u8>, u64)>,
+}
+
+impl Series {
+    /// Deletes the runs below the floor, and the damaged runs that have been replaced. Sets aside the runs that are newly found damaged.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn collect_garbage(&self) -> Result<(), Error> {
+        let mut guard = self.contents.lock();
+        let contents = &mut *guard;
+        let (view, damaged) = (&mut contents.view, &mut contents.damaged);
+        damaged.extend(view.runs.extract_if(.., |run| run.is_damaged()));
+        let floor = view.floor;
+        let mut garbage: Vec<_> = view
+            .runs
+            .extract_if(.., |run| run.summary.span.upto <= floor)
+            .collect();
+        garbage.extend(damaged.extract_if(.., |run| view.holes(run.summary.span).is_empty()));
+        drop(guard);
+        garbage.iter().try_for_each(|run| run.delete())
+    }
+
+    /// Releases the file descriptors and block indexes of the runs that were not read since the last call.
+    pub fn close_idle_runs(&self) {
+        self.view().runs.iter().for_each(|run| run.close_if_idle());
+    }
+
+    /// Merges one group of neighbouring runs of similar size, without the entries that `keep` rejects. Returns false if there is none.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`], [`Error::Io`], [`Error::Closed`].
+    pub fn merge(
+        &self,
+        limits: MergeLimits,
+        keep: &dyn Fn(&Entry<'_>) -> bool,
+    ) -> Result<bool, Error> {
+        let view = self.view();
+        let summaries: Vec<Summary> = view.runs().copied().collect();
+        let Some(chosen) = choose_merge(&summaries, limits) else {
+            return Ok(false);
+        };
+        self.rewrite(&view.runs[chosen], view.floor, keep)?;
+        Ok(true)
+    }
+
+    /// Rewrites every run that has a suspected entry which `keep` rejects. Flush first. When this succeeds, no file of the series has one.
+    ///
+    /// # Errors
+    /// [`Error::Incomplete`] while a damaged file awaits its replacement; otherwise as [`merge`](Self::merge).
+    pub fn erase(
+        &self,
+        suspects: &Suspects<'_>,
+        keep: &dyn Fn(&Entry<'_>) -> bool,
+    ) -> Result<(), Error> {
+        let view = self.view();
+        for run in &view.runs {
+            let has_rejected = |selection| {
+                let check = |entry: &Entry<'_>| match keep(entry) {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                };
+                Ok::<_, Error>(merge(vec![Cursor::of_run(run, selection)?], check)?.is_some())
+            };
+            let mut is_affected = !suspects.senders.is_empty()
+                && run.may_have(&suspects.senders)?
+                && has_rejected(Selection::of(Span::ALL))?;
+            for topic in &suspects.topics {
+                is_affected = is_affected || has_rejected(Selection::of_topic(topic, Span::ALL))?;
+            }
+            if is_affected {
+                self.rewrite(std::slice::from_ref(run), view.floor, keep)?;
+            }
+        }
+        self.collect_garbage()?;
+        match self.contents.lock().damaged.is_empty() {
+            true => Ok(()),
+            false => Err(Error::Incomplete),
+        }
+    }
+
+    /// Begins a run for `span`, which must be a part of a hole.
+    ///
+    /// # Errors
+    /// [`Error::Malformed`] if it is not; [`Error::Io`], [`Error::Closed`].
+    pub fn fill(self: &Arc<Self>, span: Span) -> Result<Fill, Error> {
+        self.collect_garbage()?;
+        if self.view().holes(span) != [span] {
+            return Err(Error::Malformed);
+        }
+        Ok(Fill {
+            series: Arc::clone(self),
+            writer: self.writer(span)?,
+            span,
+            last: None,
+        })
+    }
+
+    /// Closes a hole that no replica can fill, with the intact blocks of the damaged runs. Returns the number of entries saved.
+    ///
+    /// # Errors
+    /// As [`fill`](Self::fill).
+    pub fn salvage(
+        self: &Arc<Self>,
+        hole: Span,
+        keep: &dyn Fn(&Entry<'_>) -> bool,
+    ) -> Result<u64, Error> {
+        let Fill { mut writer, .. } = self.fill(hole)?;
+        let damaged = self.contents.lock().damaged.clone();
+        let mut cursors = Vec::new();
+        for run in &damaged {
+            match Cursor::of_run(run, Selection::of(hole)) {
+                Ok(cursor) => cursors.push(cursor.skipping_damage()),
+                Err(Error::Damaged { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let saved = self.copy(cursors, &mut writer, keep)?;
+        self.install(writer, None)?;
+        self.collect_garbage()?;
+        Ok(saved)
+    }
+
+    /// Replaces adjacent runs by one.
+    fn rewrite(
+        &self,
+        runs: &[Arc<Run>],
+        floor: u64,
+        keep: &dyn Fn(&Entry<'_>) -> bool,
+    ) -> Result<(), Error> {
+        let mut writer = self.writer(Span {
+            above: runs[0].summary.span.above,
+            upto: runs[runs.len() - 1].summary.span.upto,
+        })?;
+        let visible = Selection::of(Span {
+            above: floor,
+            ..Span::ALL
+        });
+        let cursors = runs.iter().map(|run| Cursor::of_run(run, visible));
+        self.copy(cursors.collect::<Result<_, _>>()?, &mut writer, keep)?;
+        self.install(writer, None)
+    }
+
+    /// Returns the number of entries written.
+    fn copy(
+        &self,
+        from: Vec<Cursor<'_>>,
+        to: &mut RunWriter,
+        keep: &dyn Fn(&Entry<'_>) -> bool,
+    ) -> Result<u64, Error> {
+        let mut written = 0;
+        let failure = merge(from, |entry| {
+            if !keep(entry) {
+                return ControlFlow::Continue(());
+            }
+            written += 1;
+            let pushed = self.check_open().and_then(|()| to.push(entry));
+            pushed.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+        })?;
+        failure.map_or(Ok(written), Err)
+    }
+}
+
+impl Fill {
+    /// Appends a block of entries. They must lie in the span, and continue the order of topic and position.
+    ///
+    /// # Errors
+    /// [`Error::Malformed`], [`Error::Io`].
+    pub fn push(&mut self, block: &[u8]) -> Result<(), Error> {
+        let entries = entries(block)?;
+        let mut last = self
+            .last
+            .as_ref()
+            .map(|(topic, position)| (&topic[..], *position));
+        for entry in &entries {
+            if !self.span.contains(entry.position) || last >= Some(entry.key()) {
+                return Err(Error::Malformed);
+            }
+            last = Some(entry.key());
+            self.writer.push(entry)?;
+        }
+        self.last = last.map(|(topic, position)| (topic.to_vec(), position));
+        Ok(())
+    }
+
+    /// Makes the run durable and visible.
+    ///
+    /// # Errors
+    /// [`Error::Io`], [`Error::Closed`].
+    pub fn finish(self) -> Result<(), Error> {
+        self.series.install(self.writer, None)?;
+        self.series.collect_garbage()
+    }
+}
+
+/// Chooses the cheapest merge within the limits.
+fn choose_merge(runs: &[Summary], limits: MergeLimits) -> Option<Range<usize>> {
+    // The next flush may replace an empty last run.
+    let runs = match runs {
+        [settled @ .., last] if last.messages == 0 => settled,
+        _ => runs,
+    };
+    let cost = |group: &[Summary]| {
+        let sizes = || group.iter().map(|run| run.bytes.max(SMALL_RUN_BYTES));
+        let filled = || group.iter().filter(|run| run.messages > 0);
+        let earliest_ms = filled().map(|run| run.earliest_ms).min().unwrap_or(0);
+        let latest_ms = filled().map(|run| run.latest_ms).max().unwrap_or(0);
+        let bytes: u64 = group.iter().map(|run| run.bytes).sum();
+        let is_allowed = group
+            .windows(2)
+            .all(|pair| pair[0].span.upto == pair[1].span.above)
+            && sizes().max()? * MERGE_GROWTH <= sizes().sum()
+            && bytes <= limits.bytes
+            && latest_ms.saturating_sub(earliest_ms) <= limits.period_ms;
+        is_allowed.then_some(bytes)
+    };
+    let groups = runs.windows(MERGE_WIDTH).enumerate();
+    let (_, first) = groups
+        .filter_map(|(first, group)| Some((cost(group)?, first)))
+        .min()?;
+    Some(first..first + MERGE_WIDTH)
+}

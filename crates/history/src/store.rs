@@ -1,0 +1,138 @@
+//! The directory with one replica's history. The names of its files are its only catalogue.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::run::{Run, remove_file};
+use crate::{Error, Series, Span};
+
+/// The series of one replica. The directory is created with the first run.
+#[derive(Debug)]
+pub struct Store {
+    dir: PathBuf,
+    series: Mutex<BTreeMap<u64, Arc<Series>>>,
+}
+
+impl Store {
+    /// Opens a directory, and deletes what a crash has left: unfinished files, and runs that a merge has replaced.
+    ///
+    /// # Errors
+    /// [`Error::Io`]. A damaged file is no error; it is a hole.
+    pub fn open(dir: PathBuf) -> Result<Self, Error> {
+        let (runs, leftovers) = list(&dir)?;
+        leftovers.iter().try_for_each(|path| remove_file(path))?;
+        Self::with_runs(dir, runs)
+    }
+
+    /// Opens the directory of a stopped node for reading, and changes nothing in it.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn inspect(dir: PathBuf) -> Result<Self, Error> {
+        let (runs, _) = list(&dir)?;
+        Self::with_runs(dir, runs)
+    }
+
+    fn with_runs(dir: PathBuf, files: Vec<RunFile>) -> Result<Self, Error> {
+        let mut runs: BTreeMap<u64, Vec<Arc<Run>>> = BTreeMap::new();
+        for (id, span, path) in files {
+            runs.entry(id)
+                .or_default()
+                .push(Arc::new(Run::load(path, span)?));
+        }
+        let series = runs
+            .into_iter()
+            .map(|(id, runs)| (id, Arc::new(Series::new(id, dir.clone(), runs))));
+        let series = Mutex::new(series.collect());
+        Ok(Self { dir, series })
+    }
+
+    /// The series with this id, which is empty if it is new.
+    #[must_use]
+    pub fn series(&self, id: u64) -> Arc<Series> {
+        let new = || Arc::new(Series::new(id, self.dir.clone(), Vec::new()));
+        Arc::clone(self.series.lock().entry(id).or_insert_with(new))
+    }
+
+    /// The ids of all series.
+    #[must_use]
+    pub fn ids(&self) -> Vec<u64> {
+        self.series.lock().keys().copied().collect()
+    }
+
+    /// Deletes a series with its files.
+    ///
+    /// # Errors
+    /// [`Error::Io`]. The series stays listed, so that the caller tries again.
+    pub fn remove(&self, id: u64) -> Result<(), Error> {
+        self.series(id).close();
+        let prefix = format!("{id:x}-");
+        let files = file_names(&self.dir)?;
+        let mut own = files.iter().filter(|name| name.starts_with(&prefix));
+        own.try_for_each(|name| remove_file(&self.dir.join(name)))?;
+        self.series.lock().remove(&id);
+        Ok(())
+    }
+
+    /// Ends the running writes of all series. The files stay.
+    pub fn close(&self) {
+        self.series
+            .lock()
+            .values()
+            .for_each(|series| series.close());
+    }
+
+    /// Deletes the directory of a store that is closed.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn destroy(dir: &Path) -> Result<(), Error> {
+        match std::fs::remove_dir_all(dir) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(dir)(error)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The series, the span and the path of a run.
+type RunFile = (u64, Span, PathBuf);
+
+/// Returns the runs, ascending and disjoint within each series, and the files that are not needed.
+fn list(dir: &Path) -> Result<(Vec<RunFile>, Vec<PathBuf>), Error> {
+    let (mut found, mut leftovers) = (Vec::new(), Vec::new());
+    for name in file_names(dir)? {
+        match Run::parse_name(&name) {
+            Some((id, span)) => found.push((id, span, dir.join(name))),
+            None if name.ends_with(".tmp") => leftovers.push(dir.join(name)),
+            None => {}
+        }
+    }
+    // A merged run comes before those that it covers.
+    found.sort_by_key(|(id, span, _)| (*id, span.above, Reverse(span.upto)));
+    let mut runs: Vec<RunFile> = Vec::new();
+    for (id, span, path) in found {
+        match runs.last() {
+            Some((last_id, last, _)) if *last_id == id && span.above < last.upto => {
+                leftovers.push(path)
+            }
+            _ => runs.push((id, span, path)),
+        }
+    }
+    Ok((runs, leftovers))
+}
+
+fn file_names(dir: &Path) -> Result<Vec<String>, Error> {
+    let listed = std::fs::read_dir(dir).and_then(|files| {
+        let names = files.map(|file| Ok(file?.file_name().to_string_lossy().into_owned()));
+        names.collect()
+    });
+    match listed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        listed => listed.map_err(Error::io(dir)),
+    }
+}

@@ -1,0 +1,439 @@
+//! A series against a list of messages, under random operations and damage. Blocks are small in tests, so that runs have many.
+
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use tempfile::TempDir;
+
+use crate::{
+    BlockWriter, Entry, Error, MergeLimits, Selection, Series, Span, Store, Suspects, Topics, View,
+    entries, newest_first, scan,
+};
+
+const TOPICS: [&str; 6] = ["a", "a/1", "a/10", "a/2", "b", "b/1"];
+const SENDERS: [&str; 3] = ["", "ann", "ben"];
+const UNLIMITED: MergeLimits = MergeLimits {
+    bytes: u64::MAX,
+    period_ms: u64::MAX,
+};
+
+/// An owned entry. The fields are in the order in which entries are sorted.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Message {
+    topic: Vec<u8>,
+    position: u64,
+    time_ms: u64,
+    sender: Vec<u8>,
+    flags: u8,
+    body: Vec<u8>,
+}
+
+impl Message {
+    fn at(position: u64) -> Self {
+        let mixed = (position.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) as usize;
+        Self {
+            topic: TOPICS[mixed % 6].into(),
+            position,
+            // Clocks differ between nodes.
+            time_ms: 1000 + position + mixed as u64 % 7,
+            sender: SENDERS[mixed / 6 % 3].into(),
+            flags: mixed as u8,
+            body: format!("text of {position}.{}", "x".repeat(mixed % 90)).into(),
+        }
+    }
+
+    fn of(entry: &Entry<'_>) -> Self {
+        Self {
+            topic: entry.topic.into(),
+            position: entry.position,
+            time_ms: entry.time_ms,
+            sender: entry.sender.into(),
+            flags: entry.flags,
+            body: entry.body.into(),
+        }
+    }
+
+    fn entry(&self) -> Entry<'_> {
+        Entry {
+            topic: &self.topic,
+            position: self.position,
+            time_ms: self.time_ms,
+            sender: &self.sender,
+            flags: self.flags,
+            body: &self.body,
+        }
+    }
+}
+
+struct Replica {
+    dir: TempDir,
+    series: Arc<Series>,
+}
+
+impl Replica {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let series = Store::open(dir.path().into()).unwrap().series(7);
+        Self { dir, series }
+    }
+
+    /// One run for each ten positions.
+    fn with_runs(runs: u64) -> Self {
+        let replica = Self::new();
+        for run in 1..=runs {
+            replica.append_upto(run * 10);
+            replica.flush();
+        }
+        replica
+    }
+
+    fn append_upto(&self, upto: u64) {
+        let messages = messages(self.series.buffered().upto, upto);
+        self.series
+            .append(messages.iter().map(Message::entry), upto);
+    }
+
+    fn flush(&self) {
+        self.series.flush(&|_| true).unwrap();
+    }
+
+    fn restart(&mut self) {
+        let floor = self.series.view().span().above;
+        self.series = Store::open(self.dir.path().into()).unwrap().series(7);
+        self.series.raise_floor(floor);
+    }
+
+    fn files(&self) -> Vec<PathBuf> {
+        let files = std::fs::read_dir(self.dir.path()).unwrap();
+        let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
+        files.sort();
+        files
+    }
+
+    fn all(&self) -> Result<Vec<Message>, Error> {
+        scanned(&[self.series.view()], Selection::of(Span::ALL))
+    }
+
+    /// Fills all holes, a few entries at a time.
+    fn copy_from(&self, donor: &Self) {
+        let view = [donor.series.view()];
+        while let Some(hole) = self.series.view().holes(Span::ALL).first() {
+            let piece = view[0].first_piece(*hole).unwrap();
+            let mut fill = self.series.fill(piece).unwrap();
+            for page in scanned(&view, Selection::of(piece)).unwrap().chunks(3) {
+                fill.push(&block(page)).unwrap();
+            }
+            fill.finish().unwrap();
+        }
+    }
+}
+
+fn messages(above: u64, upto: u64) -> Vec<Message> {
+    (above + 1..=upto).map(Message::at).collect()
+}
+
+fn sorted(mut messages: Vec<Message>) -> Vec<Message> {
+    messages.sort();
+    messages
+}
+
+fn block(messages: &[Message]) -> Vec<u8> {
+    let mut block = BlockWriter::default();
+    messages.iter().for_each(|it| block.push(&it.entry()));
+    block.finish()
+}
+
+fn collect(into: &mut Vec<Message>) -> impl FnMut(&Entry<'_>) -> ControlFlow<Infallible> {
+    |entry| {
+        into.push(Message::of(entry));
+        ControlFlow::Continue(())
+    }
+}
+
+fn scanned(views: &[View], selection: Selection<'_>) -> Result<Vec<Message>, Error> {
+    let mut found = Vec::new();
+    scan(views, selection, collect(&mut found))?;
+    Ok(found)
+}
+
+fn backwards(views: &[View], topic: &str, span: Span) -> Result<Vec<Message>, Error> {
+    let mut found = Vec::new();
+    newest_first(views, topic.as_bytes(), span, collect(&mut found))?;
+    Ok(found)
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Append(u64),
+    AppendAndFlush(u64),
+    Merge,
+    Restart,
+    RaiseFloor(u64),
+    /// The log is gone for this many positions, which another replica has.
+    Snapshot(u64),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        2 => (0..30_u64).prop_map(Step::Append),
+        12 => (0..30_u64).prop_map(Step::AppendAndFlush),
+        3 => Just(Step::Merge),
+        1 => Just(Step::Restart),
+        1 => (0..40_u64).prop_map(Step::RaiseFloor),
+        1 => (1..60_u64).prop_map(Step::Snapshot),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 48, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn every_read_agrees_with_a_list(
+        steps in prop::collection::vec(step(), 1..40),
+        (above, length, from_ms, after) in (0..200_u64, 0..600_u64, 900..1400_u64, 1..300_u64),
+    ) {
+        let (mut replica, donor) = (Replica::new(), Replica::new());
+        let (mut floor, mut end) = (0, 0);
+        for step in steps {
+            match step {
+                Step::Append(more) | Step::AppendAndFlush(more) => end += more,
+                Step::Merge => drop(replica.series.merge(UNLIMITED, &|_| true).unwrap()),
+                Step::Restart => replica.restart(),
+                Step::RaiseFloor(by) => {
+                    floor = end.min(floor + by);
+                    replica.series.raise_floor(floor);
+                    replica.series.collect_garbage().unwrap();
+                }
+                Step::Snapshot(more) => {
+                    end += more;
+                    replica.series.skip_to(end, &|_| true).unwrap();
+                    prop_assert!(matches!(replica.all(), Err(Error::Incomplete)));
+                    donor.append_upto(end);
+                    replica.copy_from(&donor);
+                }
+            }
+            replica.append_upto(end);
+            if matches!(step, Step::AppendAndFlush(_)) {
+                replica.flush();
+            }
+        }
+        let (views, expected) = ([replica.series.view()], sorted(messages(floor, end)));
+        prop_assert_eq!(&replica.all().unwrap(), &expected);
+        let span = Span { above, upto: above + length };
+        let after = Message::at(after);
+        for topic in TOPICS {
+            let in_span = || expected.iter().filter(|it| it.position > span.above && it.position <= span.upto);
+            let of_topic: Vec<_> = in_span().filter(|it| it.topic == topic.as_bytes()).cloned().collect();
+            prop_assert_eq!(&scanned(&views, Selection::of_topic(topic.as_bytes(), span)).unwrap(), &of_topic);
+            prop_assert_eq!(backwards(&views, topic, span).unwrap(), Vec::from_iter(of_topic.into_iter().rev()));
+            let selection = Selection { topics: Topics::Prefix(topic.as_bytes()), span, from_ms, after: Some((&after.topic, after.position)) };
+            let selected = in_span().filter(|it| it.topic.starts_with(topic.as_bytes()) && it.time_ms >= from_ms && **it > after);
+            prop_assert_eq!(scanned(&views, selection).unwrap(), Vec::from_iter(selected.cloned()));
+        }
+    }
+
+    #[test]
+    fn damage_anywhere_is_detected_and_repaired(at: prop::sample::Index, bit in 0..8_u8, is_cut: bool) {
+        let (mut replica, donor) = (Replica::with_runs(3), Replica::with_runs(3));
+        let path = &replica.files()[1];
+        let mut bytes = std::fs::read(path).unwrap();
+        let at = at.index(bytes.len());
+        match is_cut {
+            true => bytes.truncate(at),
+            false => bytes[at] ^= 1 << bit,
+        }
+        std::fs::write(path, bytes).unwrap();
+        replica.restart();
+        let suspects = Suspects { senders: vec![b"ann"], ..Suspects::default() };
+        prop_assert!(replica.all().is_err() || replica.series.erase(&suspects, &|_| true).is_err());
+        prop_assert!(matches!(replica.all(), Err(Error::Incomplete)));
+        replica.copy_from(&donor);
+        replica.restart();
+        prop_assert_eq!(replica.all().unwrap(), sorted(messages(0, 30)));
+        prop_assert_eq!(replica.files().len(), 3);
+    }
+
+    #[test]
+    fn any_bytes_decode_or_are_refused(bytes in prop::collection::vec(prop_oneof![0..4_u8, any::<u8>()], 0..60)) {
+        if let Ok(decoded) = entries(&bytes) {
+            let messages: Vec<_> = decoded.iter().map(Message::of).collect();
+            let encoded = block(&messages);
+            prop_assert_eq!(entries(&encoded).unwrap(), decoded);
+        }
+    }
+}
+
+#[test]
+fn the_file_format_never_changes() {
+    let replica = Replica::new();
+    replica.append_upto(2);
+    replica.flush();
+    let [path] = &replica.files()[..] else {
+        panic!("not one file");
+    };
+    assert!(path.ends_with("7-0-2.run"));
+    let bytes = std::fs::read(path).unwrap();
+    assert_eq!((bytes.len(), crc32fast::hash(&bytes)), (236, 871_870_792));
+}
+
+#[test]
+fn overlapping_series_yield_each_message_once() {
+    let (old, young) = (Replica::with_runs(3), Replica::new());
+    young.series.raise_floor(15);
+    young.append_upto(35);
+    for views in [[&old, &young], [&young, &old]] {
+        let views = views.map(|replica| replica.series.view());
+        let expected = sorted(messages(0, 35));
+        assert_eq!(scanned(&views, Selection::of(Span::ALL)).unwrap(), expected);
+        let of_topic = expected.into_iter().rev().filter(|it| it.topic == b"b");
+        assert_eq!(
+            backwards(&views, "b", Span::ALL).unwrap(),
+            Vec::from_iter(of_topic)
+        );
+    }
+}
+
+#[test]
+fn merges_keep_the_number_of_files_small_and_respect_their_limits() {
+    let replica = Replica::with_runs(8);
+    let merge = |limits| replica.series.merge(limits, &|_| true).unwrap();
+    assert!(!merge(MergeLimits {
+        bytes: 2000,
+        ..UNLIMITED
+    }));
+    assert!(!merge(MergeLimits {
+        period_ms: 50,
+        ..UNLIMITED
+    }));
+    for run in 9..100 {
+        replica.append_upto(run * 10);
+        replica.flush();
+        while merge(UNLIMITED) {}
+        assert!(replica.files().len() < 16, "{:?}", replica.files());
+    }
+    assert_eq!(replica.all().unwrap(), sorted(messages(0, 990)));
+}
+
+#[test]
+fn an_idle_series_keeps_one_file_and_an_expired_one_none() {
+    let mut replica = Replica::new();
+    for upto in 1..5 {
+        replica.series.append([], upto);
+        replica.flush();
+    }
+    replica.restart();
+    assert_eq!(
+        (replica.files().len(), replica.series.buffered().upto),
+        (1, 4)
+    );
+    replica.series.raise_floor(4);
+    replica.series.collect_garbage().unwrap();
+    assert_eq!(replica.files().len(), 0);
+}
+
+#[test]
+fn a_crash_in_a_merge_leaves_each_message_once() {
+    let mut replica = Replica::with_runs(8);
+    let read = |path: PathBuf| (std::fs::read(&path).unwrap(), path);
+    let inputs: Vec<_> = replica.files().into_iter().map(read).collect();
+    assert!(replica.series.merge(UNLIMITED, &|_| true).unwrap());
+    for (bytes, path) in &inputs[..5] {
+        std::fs::write(path, bytes).unwrap();
+    }
+    std::fs::write(replica.dir.path().join("7-0.tmp"), "unfinished").unwrap();
+    replica.restart();
+    assert_eq!(replica.files().len(), 1);
+    assert_eq!(replica.all().unwrap(), sorted(messages(0, 80)));
+}
+
+#[test]
+fn erased_entries_leave_every_file() {
+    let replica = Replica::with_runs(4);
+    let suspects = Suspects {
+        topics: vec![b"a/1"],
+        senders: vec![b"ben"],
+    };
+    let keep = |entry: &Entry<'_>| entry.topic != b"a/1" && entry.sender != b"ben";
+    replica.series.erase(&suspects, &keep).unwrap();
+    let (kept, erased): (Vec<_>, Vec<_>) = messages(0, 40)
+        .into_iter()
+        .partition(|it| keep(&it.entry()));
+    assert_eq!(replica.all().unwrap(), sorted(kept));
+    let on_disk: Vec<u8> = replica
+        .files()
+        .iter()
+        .flat_map(|it| std::fs::read(it).unwrap())
+        .collect();
+    assert!(erased.len() > 10);
+    for message in erased {
+        assert!(
+            !on_disk
+                .windows(message.body.len())
+                .any(|it| it == message.body)
+        );
+    }
+}
+
+#[test]
+fn without_another_replica_only_the_damaged_block_is_lost() {
+    let mut replica = Replica::new();
+    replica.append_upto(50);
+    replica.flush();
+    let path = &replica.files()[0];
+    let mut bytes = std::fs::read(path).unwrap();
+    bytes[1000] ^= 1;
+    std::fs::write(path, bytes).unwrap();
+    assert!(matches!(replica.all(), Err(Error::Damaged { .. })));
+    let saved = replica
+        .series
+        .salvage(Span { above: 0, upto: 50 }, &|_| true)
+        .unwrap();
+    assert!((42..50).contains(&saved), "{saved}");
+    replica.restart();
+    let left = replica.all().unwrap();
+    assert_eq!(left.len() as u64, saved);
+    assert!(left.iter().all(|it| *it == Message::at(it.position)));
+}
+
+#[test]
+fn a_fill_refuses_entries_that_are_out_of_order_or_outside_its_hole() {
+    let replica = Replica::with_runs(1);
+    replica.series.skip_to(20, &|_| true).unwrap();
+    assert!(matches!(
+        replica.series.fill(Span { above: 5, upto: 20 }),
+        Err(Error::Malformed)
+    ));
+    for wrong in [
+        vec![Message::at(21)],
+        vec![Message::at(12), Message::at(12)],
+    ] {
+        let mut fill = replica
+            .series
+            .fill(Span {
+                above: 10,
+                upto: 20,
+            })
+            .unwrap();
+        assert!(matches!(fill.push(&block(&wrong)), Err(Error::Malformed)));
+    }
+    assert_eq!(replica.files().len(), 1);
+}
+
+#[test]
+fn a_removed_series_leaves_no_file_and_takes_no_write() {
+    let replica = Replica::with_runs(2);
+    let store = Store::open(replica.dir.path().into()).unwrap();
+    let (series, other) = (store.series(7), store.series(0x77));
+    other.append([], 5);
+    other.flush(&|_| true).unwrap();
+    store.remove(7).unwrap();
+    series.append([], 30);
+    assert!(matches!(series.flush(&|_| true), Err(Error::Closed)));
+    assert_eq!((store.ids(), replica.files().len()), (vec![0x77], 1));
+}

@@ -1,0 +1,151 @@
+//! Reads history: a consistent view of a series, and the two orders in which its entries are visited.
+
+use std::cmp::Reverse;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use crate::cursor::{Cursor, merge};
+use crate::memtable::Memtable;
+use crate::run::Run;
+use crate::{Entry, Error, Selection, Span, Summary, entries};
+
+/// A series at one moment. A read fails with [`Error::Damaged`] if a merge has deleted one of its files meanwhile: take a new view then.
+#[derive(Clone, Debug)]
+pub struct View {
+    pub(crate) floor: u64,
+    /// Ascending and disjoint.
+    pub(crate) runs: Vec<Arc<Run>>,
+    pub(crate) memtable: Arc<Memtable>,
+}
+
+impl View {
+    /// The positions that the series answers for: above its floor, and up to the last appended one.
+    #[must_use]
+    pub fn span(&self) -> Span {
+        Span {
+            above: self.floor,
+            upto: self.memtable.span.upto,
+        }
+    }
+
+    /// The runs, oldest first.
+    pub fn runs(&self) -> impl DoubleEndedIterator<Item = &Summary> {
+        self.runs.iter().map(|run| &run.summary)
+    }
+
+    /// The parts of `span` that the series lacks, oldest first.
+    #[must_use]
+    pub fn holes(&self, span: Span) -> Vec<Span> {
+        let mut above = self.floor;
+        let gaps = self.parts().filter_map(|part| {
+            let gap = Span {
+                above,
+                upto: part.above,
+            };
+            above = above.max(part.upto);
+            gap.intersect(span)
+        });
+        gaps.collect()
+    }
+
+    /// The oldest part of `span` that one run or the memtable has. Copying a hole in such pieces keeps the sizes of the runs.
+    #[must_use]
+    pub fn first_piece(&self, span: Span) -> Option<Span> {
+        let span = span.intersect(self.span())?;
+        self.parts().find_map(|part| part.intersect(span))
+    }
+
+    fn parts(&self) -> impl Iterator<Item = Span> {
+        let intact = self.runs.iter().filter(|run| !run.is_damaged());
+        intact
+            .map(|run| run.summary.span)
+            .chain([self.memtable.span])
+    }
+
+    /// The part of `span` that the series answers for, if it has all of that.
+    fn readable(&self, span: Span) -> Result<Option<Span>, Error> {
+        match self.holes(span).is_empty() {
+            true => Ok(span.intersect(self.span())),
+            false => Err(Error::Incomplete),
+        }
+    }
+
+    /// The runs that may have selected entries, oldest first.
+    fn runs_for(&self, selection: Selection<'_>) -> impl DoubleEndedIterator<Item = &Arc<Run>> {
+        let (span, from_ms) = (selection.span, selection.from_ms);
+        self.runs.iter().filter(move |run| {
+            let summary = &run.summary;
+            summary.messages > 0
+                && summary.latest_ms >= from_ms
+                && summary.span.intersect(span).is_some()
+        })
+    }
+}
+
+/// Visits the selected entries of some series by topic and position, each once, until `visit` breaks.
+///
+/// # Errors
+/// [`Error::Incomplete`], [`Error::Damaged`], [`Error::Io`].
+pub fn scan<B>(
+    views: &[View],
+    selection: Selection<'_>,
+    visit: impl FnMut(&Entry<'_>) -> ControlFlow<B>,
+) -> Result<Option<B>, Error> {
+    let mut cursors = Vec::new();
+    for view in views {
+        let Some(span) = view.readable(selection.span)? else {
+            continue;
+        };
+        let selection = Selection { span, ..selection };
+        for run in view.runs_for(selection) {
+            cursors.push(Cursor::of_run(run, selection)?);
+        }
+        cursors.push(Cursor::of_memtable(&view.memtable, selection));
+    }
+    merge(cursors, visit)
+}
+
+/// Visits the entries of one topic from the newest back, each once, until `visit` breaks. Each series must hold all of the topic's messages
+/// above its floor.
+///
+/// # Errors
+/// As [`scan`].
+pub fn newest_first<B>(
+    views: &[View],
+    topic: &[u8],
+    mut span: Span,
+    mut visit: impl FnMut(&Entry<'_>) -> ControlFlow<B>,
+) -> Result<Option<B>, Error> {
+    // Each series serves the positions that those before it did not cover.
+    let mut views: Vec<&View> = views.iter().collect();
+    views.sort_by_key(|view| Reverse(view.span().upto));
+    for view in views {
+        let Some(readable) = view.readable(span)? else {
+            continue;
+        };
+        span.upto = readable.above;
+        let selection = Selection::of_topic(topic, readable);
+        let mut visit_all = |entries: Vec<Entry<'_>>| {
+            let mut selected = entries
+                .iter()
+                .rev()
+                .filter(|entry| selection.includes(entry));
+            selected.try_for_each(&mut visit).break_value()
+        };
+        if let Some(result) = visit_all(view.memtable.select(&selection)) {
+            return Ok(Some(result));
+        }
+        for run in view.runs_for(selection).rev() {
+            let opened = run.open()?;
+            let first = opened.blocks_upto(selection.start()).saturating_sub(1);
+            for number in (first..opened.blocks_upto((topic, readable.upto))).rev() {
+                let block = run.read_block(&opened, number)?;
+                let entries = entries(&block).map_err(|_| run.damaged("a block is malformed"))?;
+                if let Some(result) = visit_all(entries) {
+                    return Ok(Some(result));
+                }
+            }
+        }
+    }
+    Ok(None)
+}
