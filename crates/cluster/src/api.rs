@@ -6,6 +6,7 @@
 
 mod backlog;
 pub(crate) mod backup_slot;
+pub(crate) mod history;
 pub(crate) mod query_handler;
 mod retained;
 mod sessions;

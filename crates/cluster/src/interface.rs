@@ -3,6 +3,7 @@
 //! Every other module may use these types; they depend on no other module.
 
 pub(crate) mod attachment;
+pub(crate) mod error;
 pub(crate) mod event;
 pub(crate) mod publish;
 pub(crate) mod subscribe;

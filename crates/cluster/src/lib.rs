@@ -12,11 +12,12 @@
 //! | `services`, `operator`, `backup` | gRPC servers for other nodes; operators' queries; backups |
 //! | `api` | the [`Cluster`] handle, which no module below names |
 //! | `sessions`, `share`, `backlog`, `retained`, `direct` | takeovers and wills; share groups; queued messages; retained messages; the direct class |
+//! | `history` | message history: floors, merges, repair and reads |
 //! | `tail` | committed messages on their way out of a partition |
 //! | `membership` | formation, failure detection, placement, readiness, upgrades |
 //! | `stream` | records on their way into a partition |
 //! | `partitions`, `index` | local replicas, leaders and queries; a replica's messages by topic |
-//! | `interface`, `status`, `config`, `error`, `proto` | plain data |
+//! | `interface`, `status`, `config`, `proto` | plain data |
 
 /// For the nodes that tests of whole nodes share.
 #[cfg(test)]
@@ -27,7 +28,7 @@ mod backlog;
 mod backup;
 mod config;
 mod direct;
-mod error;
+mod history;
 mod index;
 mod interface;
 mod membership;
@@ -46,13 +47,15 @@ mod stream;
 mod tail;
 
 pub use api::Cluster;
+pub use api::history::HistoryUsage;
 pub use api::query_handler::{QueryError, QueryHandler};
 pub use backlog::fetch::{Fetch, Fetched};
 pub use backup::{Backup, BackupError, BackupStatus};
 pub use config::timing::Timing;
 pub use config::{Config, ConfigError, RetentionRule};
-pub use error::{Error, Readiness};
+pub use history::read::{HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection};
 pub use interface::attachment::{Attach, Attached, Detach, Handover};
+pub use interface::error::{Error, Readiness};
 pub use interface::event::{Event, Events};
 pub use interface::publish::{
     Committed, Direct, DirectOutcome, Exception, ShareTarget, Submission, Submitted,

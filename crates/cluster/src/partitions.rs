@@ -2,6 +2,7 @@
 //!
 //! The modules above use this to find a replica, to propose to it, and to run a task for as long as it lives.
 
+pub(crate) mod archive;
 pub(crate) mod clock;
 pub(crate) mod groups;
 pub(crate) mod leader_gauges;

@@ -28,6 +28,7 @@ use crate::direct::forwarder::Forwarder;
 use crate::direct::link::Links;
 use crate::direct::link::retained_flush::RetainedFlush;
 use crate::direct::routes::Routes;
+use crate::history::History;
 use crate::membership::identity_file::IdentityFile;
 use crate::membership::{Membership, MembershipParts};
 use crate::partitions::groups::Groups;
@@ -497,6 +498,12 @@ async fn run(
         membership: parts.membership.clone(),
     };
     magpie_task::spawn(retention.run(stop.clone()));
+    magpie_task::spawn(History::run(
+        Arc::clone(&parts.config),
+        parts.groups.clone(),
+        parts.membership.clone(),
+        stop.clone(),
+    ));
     magpie_task::spawn(expiry::run(
         parts.membership.clone(),
         parts.groups.clone(),

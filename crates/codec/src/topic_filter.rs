@@ -81,15 +81,39 @@ impl TopicFilter {
 
     /// Whether messages to `topic` belong to this filter (section 4.7).
     pub fn matches(&self, topic: &TopicName) -> bool {
-        // [MQTT-4.7.3-4], [MQTT-4.7.3-4 v3.1.1]: byte by byte.
-        if self.exact {
-            return self.filter() == topic.as_str();
-        }
-        // [MQTT-4.7.2-1], [MQTT-4.7.2-1 v3.1.1]: a leading wildcard does not match topics that begin with `$`.
-        if topic.is_dollar() && self.filter().starts_with(['+', '#']) {
+        self.matches_text(topic.as_str())
+    }
+
+    /// Whether some topic matches both filters.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let hides =
+            |a: &Self, b: &Self| a.filter().starts_with(['+', '#']) && b.filter().starts_with('$');
+        if hides(self, other) || hides(other, self) {
             return false;
         }
-        let mut topic_levels = topic.levels();
+        let (mut ours, mut theirs) = (self.levels(), other.levels());
+        loop {
+            match (ours.next(), theirs.next()) {
+                (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
+                (Some(a), Some(b)) if a == b || a == "+" || b == "+" => {}
+                _ => return false,
+            }
+        }
+    }
+
+    /// As [`matches`](Self::matches), for the text of a valid Topic Name.
+    #[must_use]
+    pub fn matches_text(&self, topic: &str) -> bool {
+        // [MQTT-4.7.3-4], [MQTT-4.7.3-4 v3.1.1]: byte by byte.
+        if self.exact {
+            return self.filter() == topic;
+        }
+        // [MQTT-4.7.2-1], [MQTT-4.7.2-1 v3.1.1]: a leading wildcard does not match topics that begin with `$`.
+        if topic.starts_with('$') && self.filter().starts_with(['+', '#']) {
+            return false;
+        }
+        let mut topic_levels = topic.split('/');
         for filter_level in self.levels() {
             if filter_level == "#" {
                 // Also when no level is left: `sport/#` matches `sport`.

@@ -59,7 +59,12 @@ impl<M: StateMachine> Compaction<M> {
             .index_before_bytes(self.config.log_hold_bytes_max)
             .unwrap_or(0);
         let checkpointed = self.shared.latest.meta().last_log_id?.index;
+        let archived = match self.shared.with_state(M::is_archived) {
+            true => self.shared.archived.load(Ordering::Relaxed),
+            false => u64::MAX,
+        };
         let upto = wanted
+            .min(archived)
             .min(held.max(beyond_hold))
             .min(checkpointed)
             .min(self.shared.purge_bound())

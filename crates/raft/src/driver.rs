@@ -75,6 +75,8 @@ pub(super) struct AppliedState<M: StateMachine> {
     rows: RwLock<Rows>,
     /// The state machine's [purge bound](StateMachine::purge_bound) as of the last durable checkpoint.
     purge_bound: AtomicU64,
+    /// See [`RaftGroup::set_archived`](crate::RaftGroup::set_archived).
+    pub(super) archived: AtomicU64,
     /// The number of snapshots installed since the group started.
     installs: AtomicU64,
     /// The log indexes that snapshots have skipped. It covers the last snapshot, and earlier ones whose range is not purged yet.
@@ -127,6 +129,7 @@ impl<M: StateMachine> Driver<M> {
                 store,
                 rows: RwLock::new(checkpoint.rows()),
                 purge_bound: AtomicU64::new(machine.purge_bound()),
+                archived: AtomicU64::new(0),
                 installs: AtomicU64::new(0),
                 snapshot_gap: Mutex::default(),
                 state: RwLock::new(State {

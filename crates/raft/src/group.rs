@@ -369,6 +369,14 @@ impl<M: StateMachine> RaftGroup<M> {
         }
     }
 
+    /// Allows purging the log up to `index` while the state [is archived](StateMachine::is_archived).
+    pub fn set_archived(&self, index: u64) {
+        self.inner
+            .shared
+            .archived
+            .store(index, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// How many snapshots this replica has installed since it started.
     #[must_use]
     pub fn installs(&self) -> u64 {

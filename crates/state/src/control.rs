@@ -23,7 +23,8 @@ pub use raise::Raise;
 pub use zones::Zones;
 
 use crate::{
-    ClusterId, DecodeError, Incarnation, NodeId, NodeLife, PartitionId, Row, StateMachine, Version,
+    ClusterId, DecodeError, HistoryChange, HistoryRules, Incarnation, NodeId, NodeLife,
+    PartitionId, Row, StateMachine, Version,
 };
 
 /// How much the table of routes takes: the same on every node, since each decides for itself what is refused. At about 150 bytes a filter
@@ -52,6 +53,7 @@ pub struct ControlState {
     founders: BTreeMap<PartitionId, Vec<NodeId>>,
     routes: RouteTable<NodeId>,
     access: Tables,
+    history: HistoryRules,
     uses_topic_memberships: bool,
     last_backup_ms: Option<u64>,
     /// Keys of rows changed since the last checkpoint.
@@ -73,6 +75,7 @@ impl Default for ControlState {
             founders: BTreeMap::new(),
             routes: RouteTable::with_limits(ROUTE_LIMITS),
             access: Tables::default(),
+            history: HistoryRules::default(),
             uses_topic_memberships: false,
             last_backup_ms: None,
             changed: HashSet::default(),
@@ -81,6 +84,12 @@ impl Default for ControlState {
 }
 
 impl ControlState {
+    /// The history rules.
+    #[must_use]
+    pub const fn history(&self) -> &HistoryRules {
+        &self.history
+    }
+
     /// The cluster, once it is formed.
     #[must_use]
     pub const fn cluster(&self) -> Option<ClusterId> {
@@ -232,6 +241,7 @@ impl StateMachine for ControlState {
                 self.changed.insert(rows::topic_memberships_key());
                 ControlAnswer::Done
             }
+            Ok(ControlCommand::History(change)) => self.change_history(change),
             Ok(ControlCommand::Access(change)) => self.change_access(change),
             Err(error) => ControlAnswer::Unreadable(error),
         }
@@ -476,6 +486,12 @@ impl ControlState {
         self.settings.direct_filters = filters;
         self.changed.insert(rows::settings_key());
         ControlAnswer::Done
+    }
+
+    fn change_history(&mut self, change: HistoryChange) -> ControlAnswer {
+        self.changed.insert(rows::history_key());
+        let changed = self.history.apply(change);
+        changed.map_or_else(ControlAnswer::Refused, |()| ControlAnswer::Done)
     }
 
     fn change_access(&mut self, change: Change) -> ControlAnswer {

@@ -7,6 +7,7 @@
 
 pub mod control;
 mod covering;
+mod history_rules;
 mod ident;
 mod log_message;
 mod machine;
@@ -16,6 +17,7 @@ mod version;
 mod wire;
 
 pub use covering::any_covering;
+pub use history_rules::{HISTORY_RULES_MAX, HistoryChange, HistoryRule, HistoryRules};
 pub use ident::{
     ClientId, ClusterId, Epoch, Incarnation, MembershipId, NodeId, NodeLife, PartitionId, Position,
     ShareGroupId, partition_of, partitions_of,
@@ -23,11 +25,11 @@ pub use ident::{
 pub use log_message::LogMessage;
 pub use machine::{Carry, Row, RowValue, StateMachine};
 pub use record::{
-    Basis, Binding, Cursor, Dedup, Departure, Inflight, Laggard, LostTopic, MembershipChange,
-    MembershipLimits, MembershipOptions, MembershipStart, Publish, PublishHead, PublishKey,
-    RECORDS_PER_BATCH_MAX, Record, SessionProgress, ShareSession, Stage, StoredSubscription,
-    StoredWill, TopicMembership, TopicMembershipRecord, VisibleHistory, encode_publish,
-    published_ms,
+    Archived, Basis, Binding, Cursor, Dedup, Departure, Inflight, Laggard, LostTopic,
+    MembershipChange, MembershipLimits, MembershipOptions, MembershipStart, Publish, PublishHead,
+    PublishKey, RECORDS_PER_BATCH_MAX, Record, SessionProgress, ShareSession, Stage,
+    StoredSubscription, StoredWill, TopicMembership, TopicMembershipRecord, VisibleHistory,
+    encode_publish, published_ms,
 };
 pub use version::Version;
 pub use wire::DecodeError;

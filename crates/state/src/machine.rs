@@ -87,6 +87,11 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         u64::MAX
     }
 
+    /// Whether the node copies the log elsewhere. Entries then stay in the log until it reports them as archived.
+    fn is_archived(&self) -> bool {
+        false
+    }
+
     /// Whether rows wait to be copied out of the log: a checkpoint is due, so that each has to read back a bounded number of bytes only.
     fn wants_checkpoint(&self) -> bool {
         false

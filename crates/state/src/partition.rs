@@ -14,6 +14,7 @@ mod digest;
 mod effects;
 mod events;
 mod fences;
+mod history;
 mod kept;
 mod keys;
 mod limits;
@@ -40,6 +41,7 @@ pub use answer::{AppendAnswer, Attached, Outcome, PartitionAnswer, Superseded};
 pub use append::Append;
 pub use command::{Deal, GroupDeals, OrderedDeals, PartitionCommand, TopicDeals};
 pub use digest::Digest;
+pub use history::{HistoryCommand, HistoryFloor};
 pub use limits::PartitionLimits;
 pub use outbox::OutboxBatch;
 pub use outbox_numbers::OutboxNumbers;
@@ -75,6 +77,7 @@ pub struct PartitionState {
     retained: retained::RetainedMessages,
     outbox: outbox::Outbox,
     kept: kept::Kept,
+    history: history::History,
     topic_memberships: topic_memberships::TopicMemberships,
     /// This partition's id, and the number of partitions.
     configured: Option<(PartitionId, u16)>,
@@ -111,6 +114,7 @@ mod table {
     pub(super) const OUTBOX: u8 = b'o';
     /// The rows of kept messages. Snapshots also carry messages from the log as rows of this table.
     pub(super) const KEPT: u8 = b'm';
+    pub(super) const HISTORY: u8 = b'H';
     pub(super) const TRIMMED: u8 = b't';
     pub(super) const VERSION: u8 = b'v';
     pub(super) const TOPIC_MEMBERSHIP: u8 = b'M';
@@ -458,6 +462,7 @@ impl StateMachine for PartitionState {
                     self.sessions.announce(partition, &messages, late, changed);
                 }
             }
+            PartitionCommand::History(command) => self.history.apply(index, command, changed),
             PartitionCommand::Tell => self.tell(),
             PartitionCommand::Push(step) => self.push(*step),
             PartitionCommand::ExpireRetained { now_ms } => self.retained.expire(now_ms, changed),
@@ -484,6 +489,10 @@ impl StateMachine for PartitionState {
 
     fn purge_bound(&self) -> u64 {
         self.kept.trimmed()
+    }
+
+    fn is_archived(&self) -> bool {
+        self.history.has_rules()
     }
 
     fn wants_checkpoint(&self) -> bool {

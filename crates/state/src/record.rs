@@ -1,5 +1,6 @@
 //! Records: what a node's stream carries into a partition, in order. A log entry holds a batch of them.
 
+mod archived;
 mod key;
 mod lost;
 mod progress;
@@ -13,6 +14,7 @@ mod will;
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
 
+pub use archived::Archived;
 pub use key::PublishKey;
 pub use lost::LostTopic;
 pub(crate) use lost::{put_lost_topics, read_lost_topics};

@@ -195,6 +195,11 @@ impl Membership {
             }
             voters = now.voters.clone();
             learners = wanted.difference(&now.voters).copied().collect();
+        } else if let Some(donors) = self.history_donors(partition, group, &wanted).await {
+            voters.extend(donors);
+            if voters == now.voters && !now.is_joint {
+                return false;
+            }
         } else if !wanted.contains(&self.node()) {
             // The leader itself must leave. It adds the new voters first and then transfers leadership; the next leader removes it.
             if wanted.is_subset(&now.voters) {
@@ -218,6 +223,33 @@ impl Membership {
             Err(_) => tracing::info!(%partition, "membership change timed out"),
         }
         false
+    }
+
+    /// The reachable voters that must leave, while a wanted replica still lacks history. They stay until it is copied; otherwise a few
+    /// moves in a row would drop every copy.
+    async fn history_donors(
+        &self,
+        partition: PartitionId,
+        group: &Partition,
+        wanted: &BTreeSet<NodeId>,
+    ) -> Option<Vec<NodeId>> {
+        let mut donors = self.reachable_others();
+        donors.push(self.node());
+        let voters = group.members().voters;
+        donors.retain(|node| voters.contains(node) && !wanted.contains(node));
+        if donors.is_empty() || group.with_state(|state| state.history_rules().next().is_none()) {
+            return None;
+        }
+        let request = crate::proto::HistoryStatusRequest {
+            partition: partition.0.into(),
+        };
+        for node in wanted {
+            let status = self.asking().node(*node, request, TRANSFER_WITHIN).await;
+            if status.is_none_or(|status| status.usage.iter().any(|rule| rule.holes > 0)) {
+                return Some(donors);
+            }
+        }
+        None
     }
 
     /// Transfers leadership to the preferred node once that has been able to lead for three election timeouts.

@@ -9,6 +9,7 @@ use magpie_state::PartitionId;
 use tokio::time::Instant;
 
 use super::Membership;
+use crate::partitions::archive::Archive;
 use crate::partitions::clock;
 use crate::partitions::groups::{CONTROL, group_of};
 use crate::partitions::replica_task::{self, Partition};
@@ -47,6 +48,8 @@ impl Membership {
 
     async fn start_replica(&self, partition: PartitionId) -> Result<(), Fatal> {
         let inner = &self.inner;
+        let dir = Archive::dir(&inner.config.data_dir, partition);
+        let history = on_disk(move || magpie_history::Store::open(dir)).await?;
         let (observer, hold) = (inner.feed_of)(partition);
         let group = RaftGroup::start(GroupParts {
             group: group_of(partition),
@@ -61,7 +64,7 @@ impl Membership {
         })
         .await?;
         self.watch_failure(group.fatal());
-        inner.groups.insert(partition, group.clone());
+        inner.groups.insert(partition, group.clone(), history);
         self.begin_duty(&group, clock::keep_time(group.clone()));
         self.begin_duty(&group, self.clone().tend(partition, group.clone()));
         tracing::debug!(%partition, "replica started");
@@ -131,6 +134,9 @@ impl Membership {
             };
             retired.remove(&partition);
             if is_removed_from_group {
+                // This comes first: files that outlived the log would miss later erasures.
+                let dir = Archive::dir(&self.inner.config.data_dir, partition);
+                on_disk(move || magpie_history::Store::destroy(&dir)).await?;
                 magpie_raft::erase(&self.inner.log, &self.inner.store, group_of(partition))
                     .await
                     .map_err(|error| Fatal::Disk(error.to_string()))?;
@@ -161,4 +167,12 @@ impl Membership {
         let report = self.inner.peers.report_of(group_of(partition))?;
         (report.asked > since).then(|| self.is_removed_from_group(partition, Some(since)))
     }
+}
+
+async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, magpie_history::Error> + Send + 'static,
+) -> Result<T, Fatal> {
+    let done = magpie_task::spawn_blocking(work).await;
+    let done = done.map_err(|error| Fatal::Disk(error.to_string()))?;
+    done.map_err(|error| Fatal::Disk(error.to_string()))
 }

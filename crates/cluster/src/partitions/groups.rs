@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::index::PartitionIndex;
+use crate::partitions::archive::Archive;
 use crate::partitions::leaders::Leaders;
 use crate::partitions::replica_task::{self, Partition};
 
@@ -51,6 +52,7 @@ struct LocalReplicas {
 struct Replica {
     group: Partition,
     index: Arc<PartitionIndex>,
+    archive: Arc<Archive>,
     /// Whether it has applied everything committed before it started. Until then it may be empty, as it is while it receives a snapshot.
     has_caught_up: bool,
 }
@@ -105,6 +107,13 @@ impl Groups {
         let partitions = self.inner.partitions.read();
         let replica = partitions.get(&partition)?;
         replica.is_current().then(|| Arc::clone(&replica.index))
+    }
+
+    /// The history of a partition, if the local replica is [`current`](Self::current).
+    pub(crate) fn archive(&self, partition: PartitionId) -> Option<Arc<Archive>> {
+        let partitions = self.inner.partitions.read();
+        let replica = partitions.get(&partition)?;
+        replica.is_current().then(|| Arc::clone(&replica.archive))
     }
 
     /// All local partition replicas.
@@ -162,15 +171,22 @@ impl Groups {
             .send_modify(|generation| *generation += 1);
     }
 
-    /// Registers a started replica, and starts its index.
-    pub(crate) fn insert(&self, partition: PartitionId, group: Partition) {
+    /// Registers a started replica, and starts its index and its archive.
+    pub(crate) fn insert(
+        &self,
+        partition: PartitionId,
+        group: Partition,
+        history: magpie_history::Store,
+    ) {
         let index = PartitionIndex::start(group.clone());
+        let archive = Archive::start(group.clone(), history);
         let mut partitions = self.inner.partitions.write();
         partitions.insert(
             partition,
             Replica {
                 group,
                 index,
+                archive,
                 has_caught_up: false,
             },
         );

@@ -54,6 +54,26 @@ pub(crate) trait Query: Send + Sized + 'static {
 }
 
 impl QueryContext<'_> {
+    /// Queries one node once. Returns `None` if the query fails or times out.
+    pub(crate) async fn node<Q: Query>(
+        &self,
+        node: NodeId,
+        query: Q,
+        within: Duration,
+    ) -> Option<Q::Answer> {
+        let asking = async {
+            if node == self.node {
+                return query.answer(self.groups).await;
+            }
+            let mut request = Request::new(query);
+            request.set_timeout(within);
+            Q::send(request, self.channels.forwarding(node))
+                .await
+                .map(Response::into_inner)
+        };
+        tokio::time::timeout(within, asking).await.ok()?.ok()
+    }
+
     /// Queries the leader of a partition once. Returns `None` if no leader is known, the leader changes, or the query fails or times out.
     pub(crate) async fn leader<Q: Query>(
         &self,

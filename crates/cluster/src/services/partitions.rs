@@ -91,6 +91,27 @@ impl proto::partitions_server::Partitions for PartitionService {
         self.answer(request).await
     }
 
+    async fn history_read(
+        &self,
+        request: Request<proto::HistoryReadRequest>,
+    ) -> Result<Response<proto::HistoryReadReply>, Status> {
+        self.answer(request).await
+    }
+
+    async fn history_copy(
+        &self,
+        request: Request<proto::HistoryCopyRequest>,
+    ) -> Result<Response<proto::HistoryCopyReply>, Status> {
+        self.answer(request).await
+    }
+
+    async fn history_status(
+        &self,
+        request: Request<proto::HistoryStatusRequest>,
+    ) -> Result<Response<proto::HistoryStatusReply>, Status> {
+        self.answer(request).await
+    }
+
     async fn weigh(
         &self,
         request: Request<proto::WeighRequest>,

@@ -33,6 +33,9 @@ questions! {
     ReadIndexRequest -> ReadIndexReply: read_index, crate::partitions::read_index::serve;
     RetainedRequest -> RetainedReply: retained, crate::retained::read::serve;
     TopicMembershipsRequest -> TopicMembershipsReply: topic_memberships, crate::sessions::topic_memberships::serve;
+    HistoryReadRequest -> HistoryReadReply: history_read, crate::history::read::serve;
+    HistoryCopyRequest -> HistoryCopyReply: history_copy, crate::history::repair::serve;
+    HistoryStatusRequest -> HistoryStatusReply: history_status, crate::history::serve_status;
     NeededRequest -> NeededReply: needed, crate::backlog::undelivered::serve;
     FetchRequest -> FetchReply: fetch, crate::backlog::fetch::serve;
     WeighRequest -> WeighReply: weigh, crate::backlog::session_size::serve;

@@ -5,6 +5,7 @@
 
 mod backup;
 mod data_path;
+mod history;
 mod node;
 #[path = "../../../../tests/ports.rs"]
 mod ports;

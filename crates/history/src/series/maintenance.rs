@@ -67,6 +67,12 @@ impl Series {
         self.view().runs.iter().for_each(|run| run.close_if_idle());
     }
 
+    /// Whether [`merge`](Self::merge) has work.
+    #[must_use]
+    pub fn can_merge(&self, limits: MergeLimits) -> bool {
+        choose_merge(&Vec::from_iter(self.view().runs().copied()), limits).is_some()
+    }
+
     /// Merges one group of neighbouring runs of similar size, without the entries that `keep` rejects. Returns false if there is none.
     ///
     /// # Errors

@@ -90,6 +90,8 @@ pub enum ControlCommand {
         /// The whole new list of Topic Filters.
         filters: Vec<String>,
     },
+    /// Set or remove a history rule. From version 4 on.
+    History(crate::HistoryChange),
     /// Change users, rules or bans.
     Access(Change),
     /// Make every CONNECT read its user's topic memberships from now on. Since version 4.
@@ -195,6 +197,7 @@ enum Rare {
     RecordBackup {
         started_ms: u64,
     },
+    History(crate::HistoryChange),
     PrepareRaise(Raise),
     CancelRaise,
     Raise {
@@ -259,6 +262,7 @@ impl ControlCommand {
             },
             Self::Founded { partitions } => Rare::Founded { partitions },
             Self::SetDirect { filters } => Rare::SetDirect { filters },
+            Self::History(change) => Rare::History(change),
             Self::Access(change) => Rare::Access(change),
             Self::RecordBackup { started_ms } => Rare::RecordBackup { started_ms },
             Self::PrepareRaise(raise) => Rare::PrepareRaise(raise),
@@ -341,6 +345,7 @@ impl From<Rare> for ControlCommand {
             },
             Rare::Founded { partitions } => Self::Founded { partitions },
             Rare::SetDirect { filters } => Self::SetDirect { filters },
+            Rare::History(change) => Self::History(change),
             Rare::Access(change) => Self::Access(change),
             Rare::RecordBackup { started_ms } => Self::RecordBackup { started_ms },
             Rare::PrepareRaise(raise) => Self::PrepareRaise(raise),

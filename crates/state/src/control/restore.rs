@@ -33,6 +33,7 @@ impl ControlState {
             placement,
             founders,
             routes,
+            history,
             // These are kept.
             settings,
             access: _,
@@ -62,6 +63,8 @@ impl ControlState {
         let partitions = (0..settings.partitions).map(PartitionId);
         *placement = partitions.map(|id| (id, vec![node])).collect();
         founders.clear();
+        // Partitions of other ages may have other rules. Their leaders copy only a revision above 0.
+        history.revision += 1;
         *routes = RouteTable::with_limits(ROUTE_LIMITS);
     }
 }

@@ -20,6 +20,7 @@ mod table {
     pub(super) const LAST_BACKUP: u8 = b'b';
     pub(super) const ROUTE: u8 = b'r';
     pub(super) const TOPIC_MEMBERSHIPS: u8 = b'M';
+    pub(super) const HISTORY: u8 = b'h';
     pub(super) const ACCESS: u8 = b'a';
 }
 
@@ -47,6 +48,10 @@ pub(super) fn topic_memberships_key() -> Vec<u8> {
 
 pub(super) fn last_backup_key() -> Vec<u8> {
     vec![table::LAST_BACKUP]
+}
+
+pub(super) fn history_key() -> Vec<u8> {
+    vec![table::HISTORY]
 }
 
 pub(super) fn member_key(node: NodeId) -> Vec<u8> {
@@ -137,6 +142,7 @@ impl ControlState {
             .chain(self.uses_topic_memberships.then(topic_memberships_key))
             .chain(self.last_backup_ms.map(|_| last_backup_key()))
             .chain(routes.map(|filter| route_key(&filter)))
+            .chain((self.history.revision > 0).then(history_key))
             .chain(self.access.keys().map(|key| access_key(&key)))
     }
 
@@ -163,6 +169,11 @@ impl ControlState {
             table::ROUTE => {
                 self.route_value(&TopicFilter::try_from(std::str::from_utf8(rest).ok()?).ok()?)
             }
+            table::HISTORY => (self.history.revision > 0).then(|| {
+                let mut out = Vec::new();
+                self.history.encode(&mut out);
+                out
+            }),
             table::ACCESS => self.access.value(&Key::decode(rest).ok()?),
             _ => None,
         }
@@ -227,6 +238,11 @@ impl ControlState {
                     let set = self.routes.set_members(&filter, node, members);
                     set.map_err(|_| DecodeError::new("route", "the route table is full"))?;
                 }
+            }
+            table::HISTORY => {
+                let value = &mut Bytes::from(value);
+                self.history = crate::HistoryRules::decode(value)?;
+                crate::wire::finish(value, "history rules")?;
             }
             table::ACCESS => {
                 let loaded = Key::decode(&key).and_then(|key| self.access.load(key, &value));

@@ -121,6 +121,8 @@ pub enum PartitionCommand {
     },
     /// It is time to tell what has [happened](super::PartitionState::has_untold_events). Since version 2.
     Tell,
+    /// Changes the history rules or a floor. Since version 4.
+    History(super::HistoryCommand),
     /// Publishes push events, and moves their [cursor](super::PartitionState::push_cursor). Since version 4.
     Push(Box<PushStep>),
     /// Replicas are compared: each makes a [digest](super::PartitionState::digest) of the rows that fall into one part of so many. Since version 3.
@@ -220,6 +222,7 @@ const COMPARE: u8 = 27;
 const DEAL_IN_ORDER: u8 = 28;
 const EXPIRE_RETAINED: u8 = 29;
 const PUSH: u8 = 40;
+const HISTORY: u8 = 60;
 const CONFIRM_MEMBERSHIPS: u8 = 30;
 
 impl PartitionCommand {
@@ -235,6 +238,7 @@ impl PartitionCommand {
             Self::ExpireRetained { .. } | Self::Push(_) | Self::ConfirmMemberships { .. } => {
                 Version::FOURTH
             }
+            Self::History(_) => Version::FOURTH,
             _ => Version::FIRST,
         }
     }
@@ -323,6 +327,10 @@ impl PartitionCommand {
             Self::MakeEvents { is_on } => {
                 out.put_u8(MAKE_EVENTS);
                 out.put_u8(u8::from(*is_on));
+            }
+            Self::History(command) => {
+                out.put_u8(HISTORY);
+                command.encode(&mut out);
             }
             Self::Tell => out.put_u8(TELL),
             Self::Push(step) => {
@@ -428,6 +436,7 @@ impl PartitionCommand {
                 is_on: read_bool(buf, "events")?,
             },
             TELL => Self::Tell,
+            HISTORY => Self::History(super::HistoryCommand::decode(buf)?),
             PUSH => Self::Push(Box::new(PushStep::decode(buf)?)),
             CONFIRM_MEMBERSHIPS => Self::ConfirmMemberships {
                 upto: read_position(buf)?,

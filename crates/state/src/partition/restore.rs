@@ -131,6 +131,7 @@ impl PartitionState {
             received,
             fences,
             digest,
+            history,
             // These were transformed above.
             share_groups: _,
             outbox: _,
@@ -152,6 +153,7 @@ impl PartitionState {
         // A stale Packet Identifier would make a client's new message pass for a duplicate.
         *received = received::Received::default();
         *fences = fences::Fences::default();
+        history.restore();
         *digest = None;
     }
 }

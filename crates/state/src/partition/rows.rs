@@ -28,6 +28,7 @@ impl PartitionState {
             .chain(self.share_groups.keys())
             .chain(self.skipped.keys())
             .chain(self.retained.keys())
+            .chain(self.history.key())
             .chain(self.outbox.keys())
     }
 
@@ -59,6 +60,7 @@ impl PartitionState {
             table::OUTBOX => self.outbox.value(key),
             table::TOPIC_MEMBERSHIP => self.topic_memberships.value(key),
             table::UNCONFIRMED_USER => self.topic_memberships.unconfirmed_value(key),
+            table::HISTORY => self.history.value(),
             table::TRIMMED => self.kept.trimmed_value(),
             _ => None,
         };
@@ -102,6 +104,7 @@ impl PartitionState {
             table::OUTBOX => self.outbox.load(key, value),
             table::TOPIC_MEMBERSHIP => self.topic_memberships.load(key, value),
             table::UNCONFIRMED_USER => self.topic_memberships.load_unconfirmed(key, value),
+            table::HISTORY => self.history.load(value),
             table::TRIMMED => self.kept.load_trimmed(&value),
             _ => Err(DecodeError::new("table of a row", "unknown")),
         }

@@ -84,21 +84,21 @@ impl PublishHead<'_> {
     }
 }
 
-const QOS_MASK: u8 = 0b0000_0011;
-const RETAIN: u8 = 0b0000_0100;
-const PROPERTIES: u8 = 0b0000_1000;
-const DEDUP: u8 = 0b0001_0000;
+pub(super) const QOS_MASK: u8 = 0b0000_0011;
+pub(super) const RETAIN: u8 = 0b0000_0100;
+pub(super) const PROPERTIES: u8 = 0b0000_1000;
+pub(super) const DEDUP: u8 = 0b0001_0000;
 const RETAIN_ONLY: u8 = 0b0010_0000;
 /// A second byte of flags follows what the others say.
-const MORE: u8 = 0b0100_0000;
+pub(super) const MORE: u8 = 0b0100_0000;
 /// The sender precedes the topic. Since version 4. It does not affect the state, so it is no reason to [read](PublishHead::must_read) a batch.
-const SENDER: u8 = 0b1000_0000;
+pub(super) const SENDER: u8 = 0b1000_0000;
 
-const KEY: u8 = 0b0000_0001;
-const OWNER: u8 = 0b0000_0010;
+pub(super) const KEY: u8 = 0b0000_0001;
+pub(super) const OWNER: u8 = 0b0000_0010;
 
 /// Where the publish time stands in the record's bytes: behind kind, flags and epoch.
-const PUBLISHED_MS_AT: usize = 10;
+pub(super) const PUBLISHED_MS_AT: usize = 10;
 
 impl Publish {
     /// Appends the record's bytes to `out`.

@@ -35,7 +35,8 @@ async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {
     };
     let blank = RaftGroup::start(blank).await.unwrap();
     let replaced = inner.groups.partition(partition).unwrap();
-    inner.groups.insert(partition, blank);
+    let history = magpie_history::Store::open("absent".into()).unwrap();
+    inner.groups.insert(partition, blank, history);
     replaced.stop().await;
     disk
 }

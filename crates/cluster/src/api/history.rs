@@ -1,0 +1,141 @@
+//! The [`Cluster`] methods for message history.
+
+use std::time::Duration;
+
+use futures::future::{BoxFuture, try_join_all};
+use magpie_state::control::{ControlAnswer, ControlCommand};
+use magpie_state::{HistoryChange, HistoryRule, PartitionId, Version};
+
+use super::Cluster;
+use crate::history::read::{self, HISTORY_SELECTIONS_MAX};
+use crate::partitions::query::RetryPause;
+use crate::{Error, HistoryPage, HistorySelection, proto};
+
+/// The timeout of one leader's report.
+const STATUS_WITHIN: Duration = Duration::from_secs(2);
+
+/// A history rule with the size of its history.
+#[derive(Debug, Clone)]
+pub struct HistoryUsage {
+    /// The rule.
+    pub rule: HistoryRule,
+    /// The size of one copy of its history.
+    pub bytes: u64,
+    /// Its history is complete from this time on, in Unix milliseconds, apart from what is older than its retention.
+    pub complete_from_ms: u64,
+}
+
+impl Cluster {
+    /// The history rules as this node knows them.
+    #[must_use]
+    pub fn history_rules(&self) -> Vec<HistoryRule> {
+        self.inner
+            .membership
+            .state(|state| state.history().rules.clone())
+    }
+
+    /// Sets or removes a history rule, and returns when the change is in force in every partition.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with the reason; [`Error::NotProposed`]; [`Error::Unknown`], after which the change may still take effect.
+    pub fn change_history(&self, change: HistoryChange) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            if !self.allows(Version::FOURTH) {
+                let why = "history needs data format 4: run `magpie ctl upgrade` once all nodes have this version";
+                return Err(Error::Refused(why.to_owned()));
+            }
+            let membership = &self.inner.membership;
+            let index = match membership.propose(ControlCommand::History(change)).await? {
+                (_, ControlAnswer::Refused(why)) => return Err(Error::Refused(why)),
+                (index, _) => index,
+            };
+            let in_force = async {
+                membership.wait_applied(index).await;
+                self.history_status(membership.state(|state| state.history().revision))
+                    .await
+            };
+            let done = tokio::time::timeout(self.inner.publish_deadline, in_force).await;
+            done.map_err(|_| Error::Unknown("a partition has not taken the history rules yet"))?
+                .map(drop)
+        })
+    }
+
+    /// The history rules with their sizes, as the partitions' leaders report them.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if a partition does not respond.
+    pub fn history_usage(&self) -> BoxFuture<'_, Result<Vec<HistoryUsage>, Error>> {
+        Box::pin(async move {
+            let rules = self.inner.membership.state(|state| state.history().clone());
+            if rules.rules.is_empty() {
+                return Ok(Vec::new());
+            }
+            let replies = self.history_status(rules.revision).await?;
+            let usage_of = |rule: HistoryRule| {
+                let parts = || {
+                    replies
+                        .iter()
+                        .flat_map(|reply| &reply.usage)
+                        .filter(|it| it.rule == rule.id)
+                };
+                HistoryUsage {
+                    bytes: parts().map(|it| it.bytes).sum(),
+                    complete_from_ms: parts().map(|it| it.floor_ms).max().unwrap_or(0),
+                    rule,
+                }
+            };
+            Ok(rules.rules.into_iter().map(usage_of).collect())
+        })
+    }
+
+    /// Reads one page for each selection. They include every message that was acknowledged before this call.
+    ///
+    /// # Errors
+    /// [`Error::Full`] for too many selections; [`Error::NotProposed`] if the partition has no leader, or no replica has the range.
+    pub fn read_history<'a>(
+        &'a self,
+        partition: PartitionId,
+        selections: &'a [HistorySelection],
+    ) -> BoxFuture<'a, Result<Vec<HistoryPage>, Error>> {
+        Box::pin(async move {
+            if selections.len() > HISTORY_SELECTIONS_MAX {
+                return Err(Error::Full("too many topics in one read of history"));
+            }
+            let index = self.parts().read_indexes[usize::from(partition.0)]
+                .ask()
+                .await;
+            let index = index.ok_or(Error::NotProposed(
+                "history cannot be read: the partition has no leader",
+            ))?;
+            let reading = read::read(&self.inner.membership, partition, index, selections);
+            let pages = tokio::time::timeout(self.inner.publish_deadline, reading).await;
+            pages.map_err(|_| {
+                Error::NotProposed("history cannot be read: no reachable replica has this range")
+            })?
+        })
+    }
+
+    /// The report of each partition's leader, once it has at least this revision of the rules.
+    async fn history_status(&self, revision: u64) -> Result<Vec<proto::HistoryStatusReply>, Error> {
+        let status_of = async |partition: u16| {
+            let request = proto::HistoryStatusRequest {
+                partition: partition.into(),
+            };
+            let mut again = RetryPause::new(&self.inner.leaders);
+            loop {
+                match self
+                    .asking()
+                    .leader(PartitionId(partition), request, STATUS_WITHIN)
+                    .await
+                {
+                    Some(reply) if reply.revision >= revision => return reply,
+                    _ => again.pause().await,
+                }
+            }
+        };
+        let within =
+            |partition| tokio::time::timeout(self.inner.publish_deadline, status_of(partition));
+        let replies = try_join_all((0..self.partitions()).map(within)).await;
+        replies.map_err(|_| Error::NotProposed("a partition does not report on its history"))
+    }
+}

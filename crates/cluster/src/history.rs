@@ -1,0 +1,125 @@
+//! Message history across replicas. [`Archive`](crate::partitions::archive::Archive) writes each replica's files; this module does the rest.
+//!
+//! | module | runs on | job |
+//! |---|---|---|
+//! | `lead` | the leader | copies the rules from the control group, and raises the floors |
+//! | `maintain` | every replica | merges and deletes runs |
+//! | `repair` | every replica | fills holes from other replicas |
+//! | `read` | any complete replica | serves pages and counts |
+
+mod lead;
+mod maintain;
+pub(crate) mod read;
+pub(crate) mod repair;
+
+use std::sync::Arc;
+
+use magpie_history::Span;
+use magpie_state::PartitionId;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use crate::Config;
+use crate::membership::Membership;
+use crate::partitions::archive::Archive;
+use crate::partitions::groups::Groups;
+use crate::partitions::query::partition_id;
+use crate::proto;
+
+/// The background work on history. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct History {
+    config: Arc<Config>,
+    groups: Groups,
+    membership: Membership,
+    /// One merge or copy runs at a time on a node, which bounds their disk space and their effect on the log's writes.
+    rewrites: Arc<Semaphore>,
+}
+
+impl History {
+    /// Runs for each replica on this node, until `stop`.
+    pub(crate) async fn run(
+        config: Arc<Config>,
+        groups: Groups,
+        membership: Membership,
+        stop: CancellationToken,
+    ) {
+        let this = Self {
+            config,
+            groups,
+            membership,
+            rewrites: Arc::new(Semaphore::new(1)),
+        };
+        let lead = |partition, group| this.clone().lead(partition, group);
+        let maintain = |partition, _| this.clone().maintain(partition);
+        tokio::join!(
+            this.groups.tend(&stop, lead),
+            this.groups.tend(&stop, maintain)
+        );
+    }
+
+    /// A partition's share of a budget.
+    fn share_of(&self, bytes: u64) -> u64 {
+        bytes
+            / u64::from(
+                self.membership
+                    .state(|state| state.settings().partitions.max(1)),
+            )
+    }
+}
+
+/// Reports the rules that the local replica has, and what it stores for them.
+pub(crate) async fn serve_status(
+    groups: &Groups,
+    request: proto::HistoryStatusRequest,
+) -> Result<proto::HistoryStatusReply, Status> {
+    let archive = archive_of(groups, request.partition)?;
+    let revision = archive.group.with_state(|state| state.history_revision());
+    follow(&archive, archive.group.applied()).await?;
+    let usage = archive.rules().into_iter().map(|it| {
+        let view = it.series.view();
+        proto::HistoryUsage {
+            rule: it.rule.id,
+            bytes: view.runs().map(|run| run.bytes).sum::<u64>()
+                + it.series.buffered_bytes() as u64,
+            floor_ms: it.floor.time_ms,
+            holes: view.holes(Span::ALL).len() as u64,
+        }
+    });
+    Ok(proto::HistoryStatusReply {
+        revision,
+        usage: usage.collect(),
+    })
+}
+
+fn archive_of(groups: &Groups, partition: u32) -> Result<Arc<Archive>, Status> {
+    let partition: PartitionId = partition_id(partition)?;
+    let archive = groups.archive(partition);
+    archive.ok_or_else(|| {
+        Status::failed_precondition("this node has no current replica of that partition")
+    })
+}
+
+/// Waits until the replica has applied and archived a log index.
+async fn follow(archive: &Archive, index: u64) -> Result<(), Status> {
+    archive
+        .group
+        .wait_applied(index)
+        .await
+        .map_err(unavailable)?;
+    archive.follow(index).await.map_err(unavailable)
+}
+
+fn unavailable(error: impl ToString) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+/// Runs file operations on a blocking thread.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, magpie_history::Error> + Send + 'static,
+) -> Result<T, magpie_history::Error> {
+    let done = magpie_task::spawn_blocking(work).await;
+    // The task fails only when the runtime is shutting down.
+    done.unwrap_or(Err(magpie_history::Error::Closed))
+}

@@ -1,0 +1,108 @@
+//! The upkeep of one replica's history files: it deletes what has expired or belongs to no rule, repairs holes, and merges runs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_history::{Error, MergeLimits, Span};
+use magpie_state::PartitionId;
+use tokio::time::Instant;
+
+use super::{History, blocking};
+use crate::partitions::archive::{Archive, RuleSeries};
+use crate::partitions::leader_gauges::LeaderGauges;
+
+const ROUND_EVERY: Duration = Duration::from_secs(1);
+/// A run that is not read for one or two of these is closed.
+const CLOSE_IDLE_EVERY: Duration = Duration::from_secs(60);
+/// A merged run has at most this part of a rule's period and budget, because runs expire whole.
+const RUN_PARTS: u64 = 8;
+/// Bounds the time of one merge, and of the repair of one damaged file.
+const RUN_BYTES_MAX: u64 = 1 << 30;
+
+/// Every replica reports these, unlike other gauges of a partition.
+const GAUGES: [&str; 3] = [
+    "magpie_history_bytes",
+    "magpie_history_files",
+    "magpie_history_holes",
+];
+
+impl History {
+    pub(super) async fn maintain(self, partition: PartitionId) {
+        let (mut gauges, mut closed_at, mut has_failed) = (None, Instant::now(), false);
+        loop {
+            tokio::time::sleep(ROUND_EVERY).await;
+            // Only a replica that has caught up knows the rules. Before that, it would delete the files of a new one.
+            let Some(archive) = self.groups.archive(partition) else {
+                continue;
+            };
+            if archive.store.ids().is_empty() {
+                gauges = None;
+                continue;
+            }
+            let failure = self.round(partition, &archive).await.err();
+            if let (Some(error), false) = (&failure, has_failed) {
+                tracing::warn!(%partition, %error, "cannot maintain the history files");
+            }
+            has_failed = failure.is_some();
+            let rules = archive.rules();
+            gauges
+                .get_or_insert_with(|| LeaderGauges::new(partition, &GAUGES))
+                .set(measure(&rules));
+            if closed_at.elapsed() >= CLOSE_IDLE_EVERY {
+                closed_at = Instant::now();
+                rules.iter().for_each(|it| it.series.close_idle_runs());
+            }
+        }
+    }
+
+    async fn round(&self, partition: PartitionId, archive: &Arc<Archive>) -> Result<(), Error> {
+        let owned = Arc::clone(archive);
+        blocking(move || collect_garbage(&owned)).await?;
+        for it in archive.rules() {
+            for hole in it.series.view().holes(Span::ALL) {
+                self.repair(partition, archive, &it, hole).await?;
+            }
+            let limits = MergeLimits {
+                // A merge needs the space of its result, and must leave enough for the log.
+                bytes: (self.share_of(it.rule.bytes_max) / RUN_PARTS)
+                    .min(RUN_BYTES_MAX)
+                    .min(self.free_bytes() / 4),
+                period_ms: it.rule.retention_s.saturating_mul(1000 / RUN_PARTS),
+            };
+            while it.series.can_merge(limits) {
+                let (permit, series) = (
+                    Arc::clone(&self.rewrites).acquire_owned().await,
+                    Arc::clone(&it.series),
+                );
+                blocking(move || (series.merge(limits, &|_| true), permit).0).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn free_bytes(&self) -> u64 {
+        let space = rustix::fs::statvfs(&self.config.data_dir);
+        space.map_or(0, |space| space.f_bavail.saturating_mul(space.f_frsize))
+    }
+}
+
+fn collect_garbage(archive: &Archive) -> Result<(), Error> {
+    // In this order, a series that appears in between has a rule.
+    let (ids, rules) = (archive.store.ids(), archive.rules());
+    let mut removed = ids
+        .into_iter()
+        .filter(|id| rules.iter().all(|it| it.rule.id != *id));
+    removed.try_for_each(|id| archive.store.remove(id))?;
+    rules.iter().try_for_each(|it| it.series.collect_garbage())
+}
+
+/// The values of [`GAUGES`].
+fn measure(rules: &[RuleSeries]) -> [u64; 3] {
+    let [mut bytes, mut files, mut holes] = [0; 3];
+    for view in rules.iter().map(|it| it.series.view()) {
+        bytes += view.runs().map(|run| run.bytes).sum::<u64>();
+        files += view.runs().count() as u64;
+        holes += view.holes(Span::ALL).len() as u64;
+    }
+    [bytes, files, holes]
+}

@@ -1,0 +1,334 @@
+//! Reads pages and counts of history from any replica that has the range. A read index comes first, so a read sees every message that was
+//! acknowledged before it began (P9).
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use magpie_codec::{TopicFilter, TopicName};
+use magpie_failpoint::wall_ms;
+use magpie_history::{
+    BlockWriter, Entry, Selection, Span, Topics, View, entries, newest_first, scan,
+};
+use magpie_state::{LogMessage, PartitionId, Position};
+use tonic::Status;
+
+use super::repair::cursor_at;
+use super::{archive_of, blocking, follow, unavailable};
+use crate::Error;
+use crate::membership::Membership;
+use crate::partitions::archive::{RuleSeries, archived_of};
+use crate::partitions::groups::{Groups, group_of};
+use crate::partitions::query::RetryPause;
+use crate::proto;
+
+/// The most messages that one selection returns or counts.
+pub const HISTORY_LIMIT_MAX: u32 = 10_000;
+/// The most selections in one read.
+pub const HISTORY_SELECTIONS_MAX: usize = 1000;
+/// The most bytes of messages in one reply, apart from the last message.
+const REPLY_BYTES_MAX: usize = 2 << 20;
+/// A selection stops after this many entries, even if it hid or skipped them all.
+const VISITS_MAX: u32 = 200_000;
+/// The timeout of one replica's answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+/// Selects messages from the history of one partition.
+#[derive(Debug, Clone)]
+pub struct HistorySelection {
+    /// Their topics.
+    pub filter: TopicFilter,
+    /// They are above this position.
+    pub above: Position,
+    /// They are at or below this position.
+    pub upto: Position,
+    /// They were published at or after this time, in Unix milliseconds.
+    pub from_ms: u64,
+    /// They were published before this time.
+    pub until_ms: u64,
+    /// The newest first, which needs a filter without wildcards. Otherwise by topic, and the oldest of a topic first.
+    pub is_newest_first: bool,
+    /// The [`next`](HistoryPage::next) of the previous page.
+    pub after: Option<(TopicName, Position)>,
+    /// The most messages, up to [`HISTORY_LIMIT_MAX`].
+    pub limit: u32,
+    /// Counts the messages, and returns none.
+    pub only_count: bool,
+}
+
+/// The result of one selection.
+#[derive(Debug, Default)]
+pub struct HistoryPage {
+    /// The messages. A page may be short, or even empty, although more follow.
+    pub messages: Vec<LogMessage>,
+    /// The number of messages that were returned or counted.
+    pub count: u32,
+    /// Where the page ended; `None` if no selected message follows.
+    pub next: Option<(TopicName, Position)>,
+    /// The page considered the log up to this position.
+    pub upto: Position,
+    /// Messages up to this position and this time may be missing, as they have expired or are older than the rules. `None` if no rule
+    /// covers any of the topics.
+    pub floor: Option<(Position, u64)>,
+}
+
+impl HistorySelection {
+    /// The oldest `limit` messages of a filter.
+    #[must_use]
+    pub const fn new(filter: TopicFilter, limit: u32) -> Self {
+        Self {
+            filter,
+            above: Position::START,
+            upto: Position(u64::MAX),
+            from_ms: 0,
+            until_ms: u64::MAX,
+            is_newest_first: false,
+            after: None,
+            limit,
+            only_count: false,
+        }
+    }
+
+    fn encode(&self) -> proto::HistorySelection {
+        proto::HistorySelection {
+            filter: self.filter.filter().to_owned(),
+            above: self.above.0,
+            upto: self.upto.0,
+            from_ms: self.from_ms,
+            until_ms: self.until_ms,
+            is_newest_first: self.is_newest_first,
+            after: self
+                .after
+                .as_ref()
+                .map(|(topic, position)| proto::HistoryCursor {
+                    topic: topic.as_str().to_owned().into(),
+                    position: position.0,
+                }),
+            limit: self.limit,
+            only_count: self.only_count,
+        }
+    }
+}
+
+/// Asks the local replica, then the others, until one has the range. `index` is a read index. The caller sets the deadline.
+pub(crate) async fn read(
+    membership: &Membership,
+    partition: PartitionId,
+    index: u64,
+    selections: &[HistorySelection],
+) -> Result<Vec<HistoryPage>, Error> {
+    let request = proto::HistoryReadRequest {
+        partition: partition.0.into(),
+        index,
+        selections: selections.iter().map(HistorySelection::encode).collect(),
+    };
+    let asking = membership.asking();
+    let mut again = RetryPause::new(asking.leaders);
+    loop {
+        let mut replicas = vec![asking.node];
+        replicas.extend(asking.leaders.leader(group_of(partition)));
+        replicas.extend(
+            membership
+                .state(|state| state.placement().get(&partition).cloned())
+                .unwrap_or_default(),
+        );
+        for (at, node) in replicas.iter().enumerate() {
+            if !replicas[..at].contains(node)
+                && let Some(reply) = asking.node(*node, request.clone(), ANSWER_WITHIN).await
+            {
+                let pages = reply
+                    .pages
+                    .into_iter()
+                    .map(|page| decode(partition, page, Position::end_of(index)));
+                let pages = pages
+                    .collect::<Option<Vec<_>>>()
+                    .filter(|pages| pages.len() == selections.len());
+                return pages.ok_or(Error::NotProposed(
+                    "a replica returned history that cannot be read",
+                ));
+            }
+        }
+        again.pause().await;
+    }
+}
+
+fn decode(partition: PartitionId, page: proto::HistoryPage, upto: Position) -> Option<HistoryPage> {
+    let message = |entry: &Entry<'_>| {
+        archived_of(entry)
+            .decode(partition, Position(entry.position))
+            .ok()
+    };
+    let next = match page.next {
+        Some(next) => Some((
+            TopicName::try_from(std::str::from_utf8(&next.topic).ok()?).ok()?,
+            Position(next.position),
+        )),
+        None => None,
+    };
+    Some(HistoryPage {
+        messages: entries(&page.entries)
+            .ok()?
+            .iter()
+            .map(message)
+            .collect::<Option<_>>()?,
+        count: page.count,
+        next,
+        upto,
+        floor: page.floor.map(|floor| (Position(floor), page.floor_ms)),
+    })
+}
+
+/// Serves a read from the local replica.
+pub(crate) async fn serve(
+    groups: &Groups,
+    request: proto::HistoryReadRequest,
+) -> Result<proto::HistoryReadReply, Status> {
+    if request.selections.len() > HISTORY_SELECTIONS_MAX {
+        return Err(Status::invalid_argument("too many selections"));
+    }
+    let archive = archive_of(groups, request.partition)?;
+    follow(&archive, request.index).await?;
+    let read = move || {
+        let mut reader = Reader {
+            rules: archive.rules(),
+            upto: Position::end_of(request.index).0,
+            now_ms: wall_ms(),
+            bytes_left: REPLY_BYTES_MAX,
+        };
+        request
+            .selections
+            .iter()
+            .map(|selection| reader.page(selection))
+            .collect()
+    };
+    let pages = blocking(read).await.map_err(unavailable)?;
+    Ok(proto::HistoryReadReply { pages })
+}
+
+/// The state of one request.
+struct Reader {
+    rules: Vec<RuleSeries>,
+    upto: u64,
+    now_ms: u64,
+    bytes_left: usize,
+}
+
+impl Reader {
+    fn page(
+        &mut self,
+        wanted: &proto::HistorySelection,
+    ) -> Result<proto::HistoryPage, magpie_history::Error> {
+        let filter = TopicFilter::try_from(wanted.filter.as_str())
+            .ok()
+            .filter(|it| it.is_exact() || !wanted.is_newest_first);
+        let filter = filter.ok_or(magpie_history::Error::Malformed)?;
+        let rules: Vec<_> = self
+            .rules
+            .iter()
+            .filter(|it| it.rule.filter.overlaps(&filter))
+            .collect();
+        let views: Vec<View> = rules.iter().map(|it| it.series.view()).collect();
+        let floor_of = |it: &RuleSeries| Position::end_of(it.floor.index).0;
+        let expired_ms = |it: &RuleSeries| {
+            self.now_ms
+                .saturating_sub(it.rule.retention_s.saturating_mul(1000))
+        };
+        let is_visible = |entry: &Entry<'_>| {
+            let Ok(topic) = std::str::from_utf8(entry.topic) else {
+                return false;
+            };
+            let keeps = |it: &&RuleSeries| {
+                entry.position > floor_of(it)
+                    && entry.time_ms >= expired_ms(it)
+                    && it.rule.filter.matches_text(topic)
+            };
+            (wanted.from_ms..wanted.until_ms).contains(&entry.time_ms)
+                && filter.matches_text(topic)
+                && rules.iter().any(keeps)
+                && !archived_of(entry).has_expired(self.now_ms)
+        };
+        let (mut block, mut count, mut visits) = (BlockWriter::default(), 0, 0);
+        let mut last = wanted.after.clone();
+        let visit = |entry: &Entry<'_>| {
+            visits += 1;
+            if is_visible(entry) {
+                // Only a further message proves that another page follows.
+                let is_full = !wanted.only_count && block.bytes().len() >= self.bytes_left;
+                if count >= wanted.limit.min(HISTORY_LIMIT_MAX) || is_full {
+                    return ControlFlow::Break(
+                        last.take()
+                            .unwrap_or_else(|| before(entry, wanted.is_newest_first)),
+                    );
+                }
+                count += 1;
+                last = Some(cursor_at(entry));
+                if !wanted.only_count {
+                    block.push(entry);
+                }
+            }
+            match visits >= VISITS_MAX {
+                true => ControlFlow::Break(cursor_at(entry)),
+                false => ControlFlow::Continue(()),
+            }
+        };
+        let after = wanted.after.as_ref().map(|it| (&it.topic[..], it.position));
+        let mut span = Span {
+            above: wanted.above,
+            upto: wanted.upto.min(self.upto),
+        };
+        let next = if wanted.is_newest_first {
+            span.upto = span
+                .upto
+                .min(after.map_or(u64::MAX, |(_, position)| position.saturating_sub(1)));
+            newest_first(&views, filter.filter().as_bytes(), span, visit)?
+        } else {
+            let (topics, from_ms) = (topics_of(&filter), wanted.from_ms);
+            scan(
+                &views,
+                Selection {
+                    topics,
+                    span,
+                    from_ms,
+                    after,
+                },
+                visit,
+            )?
+        };
+        // One topic is complete from the lowest floor of its rules on. Several may each have one rule only.
+        let floors = rules
+            .iter()
+            .map(|it| (floor_of(it), it.floor.time_ms.max(expired_ms(it))));
+        let floor = match filter.is_exact() {
+            true => floors.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))),
+            false => floors.reduce(|a, b| (a.0.max(b.0), a.1.max(b.1))),
+        };
+        self.bytes_left = self.bytes_left.saturating_sub(block.bytes().len());
+        Ok(proto::HistoryPage {
+            entries: block.finish().into(),
+            count,
+            next,
+            floor: floor.map(|(position, _)| position),
+            floor_ms: floor.map_or(0, |(_, time_ms)| time_ms),
+        })
+    }
+}
+
+/// The cursor from which a page continues with `entry`.
+fn before(entry: &Entry<'_>, is_newest_first: bool) -> proto::HistoryCursor {
+    let position = entry
+        .position
+        .saturating_add_signed(if is_newest_first { 1 } else { -1 });
+    cursor_at(&Entry { position, ..*entry })
+}
+
+/// The range of topics in which a filter's matches are.
+fn topics_of(filter: &TopicFilter) -> Topics<'_> {
+    let text = filter.filter();
+    match text.split_once(['+', '#']) {
+        None => Topics::Exact(text.as_bytes()),
+        // `sport/#` also matches `sport`.
+        Some((parent, "")) if text.ends_with('#') => {
+            Topics::Prefix(parent.strip_suffix('/').unwrap_or(parent).as_bytes())
+        }
+        Some((prefix, _)) => Topics::Prefix(prefix.as_bytes()),
+    }
+}

@@ -1,0 +1,170 @@
+//! Fills a hole in a replica's history from another replica. One call serves new replicas, snapshots and damaged files.
+//!
+//! A hole counts as lost only when every other member of the Raft group has answered that it lacks all of it. While one is unreachable, the
+//! hole stays, and other replicas serve the reads.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_history::{BlockWriter, Entry, Error, Selection, Span, scan};
+use magpie_state::{NodeId, PartitionId, Position};
+use tonic::Status;
+
+use super::{History, archive_of, blocking, follow, unavailable};
+use crate::partitions::archive::{Archive, RuleSeries};
+use crate::partitions::groups::Groups;
+use crate::proto;
+
+/// The size of one reply, unless a single message is larger.
+const PAGE_BYTES: usize = 1 << 20;
+const PAGE_WITHIN: Duration = Duration::from_secs(10);
+/// A copy leaves this much free space, so that the log keeps accepting messages.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// The result of asking one replica.
+enum Copied {
+    Piece,
+    /// It has no part of the hole.
+    Nothing,
+    Failed,
+}
+
+impl History {
+    /// Copies the oldest available pieces of a hole.
+    pub(super) async fn repair(
+        &self,
+        partition: PartitionId,
+        archive: &Archive,
+        rule: &RuleSeries,
+        span: Span,
+    ) -> Result<(), Error> {
+        let this = self.membership.node();
+        'holes: while let Some(&hole) = rule.series.view().holes(span).first() {
+            let members: Vec<NodeId> = archive.group.members().all().collect();
+            let mut is_lost = members.contains(&this);
+            for donor in members.into_iter().filter(|node| *node != this) {
+                match self.copy(partition, donor, rule, hole).await? {
+                    Copied::Piece => continue 'holes,
+                    Copied::Nothing => {}
+                    Copied::Failed => is_lost = false,
+                }
+            }
+            if !is_lost {
+                break;
+            }
+            let series = Arc::clone(&rule.series);
+            let saved = blocking(move || series.salvage(hole, &|_| true)).await?;
+            metrics::counter!("magpie_history_losses_total").increment(1);
+            let (above, upto) = (Position(hole.above), Position(hole.upto));
+            tracing::error!(%partition, filter = rule.rule.filter.as_str(), %above, %upto, saved, "no replica has an intact copy of this history; the unreadable part is lost");
+        }
+        Ok(())
+    }
+
+    async fn copy(
+        &self,
+        partition: PartitionId,
+        donor: NodeId,
+        rule: &RuleSeries,
+        hole: Span,
+    ) -> Result<Copied, Error> {
+        let _permit = self.rewrites.acquire().await;
+        let mut request = proto::HistoryCopyRequest {
+            partition: partition.0.into(),
+            rule: rule.rule.id,
+            above: hole.above,
+            upto: hole.upto,
+            after: None,
+        };
+        let mut fill = None;
+        loop {
+            let asking = self.membership.asking();
+            let reply = asking.node(donor, request.clone(), PAGE_WITHIN).await;
+            let Some(reply) = reply.filter(|_| self.free_bytes() >= FREE_BYTES_MIN) else {
+                return Ok(Copied::Failed);
+            };
+            let piece = Span {
+                above: reply.above,
+                upto: reply.upto,
+            };
+            if fill.is_some() && (piece.above, piece.upto) != (request.above, request.upto) {
+                return Ok(Copied::Failed);
+            }
+            if piece.above >= piece.upto {
+                return Ok(Copied::Nothing);
+            }
+            (request.above, request.upto, request.after) = (piece.above, piece.upto, reply.next);
+            let (series, is_last) = (Arc::clone(&rule.series), request.after.is_none());
+            fill = blocking(move || {
+                let mut fill = fill.map_or_else(|| series.fill(piece), Ok)?;
+                fill.push(&reply.entries)?;
+                match is_last {
+                    true => fill.finish().map(|()| None),
+                    false => Ok(Some(fill)),
+                }
+            })
+            .await?;
+            if is_last {
+                return Ok(Copied::Piece);
+            }
+        }
+    }
+}
+
+/// Serves one page of the oldest piece that the local replica has of the requested span.
+pub(crate) async fn serve(
+    groups: &Groups,
+    request: proto::HistoryCopyRequest,
+) -> Result<proto::HistoryCopyReply, Status> {
+    let archive = archive_of(groups, request.partition)?;
+    follow(&archive, Position(request.upto).index()).await?;
+    let rule = archive
+        .rules()
+        .into_iter()
+        .find(|it| it.rule.id == request.rule);
+    let view = rule
+        .map(|it| it.series.view())
+        .filter(|view| view.span().above <= request.above);
+    let view =
+        view.ok_or_else(|| Status::failed_precondition("that history has expired or was removed"))?;
+    let span = Span {
+        above: request.above,
+        upto: request.upto,
+    };
+    // A merge may have joined the piece with its neighbours since the first page, but it cannot have shortened it.
+    let Some(piece) = view.first_piece(span) else {
+        return Ok(proto::HistoryCopyReply::default());
+    };
+    let read = move || {
+        let selection = Selection {
+            after: request
+                .after
+                .as_ref()
+                .map(|it| (&it.topic[..], it.position)),
+            ..Selection::of(piece)
+        };
+        let mut block = BlockWriter::default();
+        let next = scan(&[view], selection, |entry| {
+            block.push(entry);
+            match block.bytes().len() >= PAGE_BYTES {
+                true => ControlFlow::Break(cursor_at(entry)),
+                false => ControlFlow::Continue(()),
+            }
+        })?;
+        Ok(proto::HistoryCopyReply {
+            above: piece.above,
+            upto: piece.upto,
+            entries: block.finish().into(),
+            next,
+        })
+    };
+    blocking(read).await.map_err(unavailable)
+}
+
+pub(super) fn cursor_at(entry: &Entry<'_>) -> proto::HistoryCursor {
+    proto::HistoryCursor {
+        topic: entry.topic.to_vec().into(),
+        position: entry.position,
+    }
+}

@@ -1,0 +1,244 @@
+//! Copies the messages that history rules match from a replica's log into its [history files](magpie_history).
+//!
+//! Each replica does so on its own, in the background and whenever a reader needs the newest messages. The log is the journal: it is not
+//! purged beyond the last flush, so a restart reads the rest again. What the log no longer has becomes a hole, which
+//! [`history`](crate::history) fills from another replica.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use magpie_history::{Entry, Error, Series, Span, Store};
+use magpie_state::partition::{HistoryFloor, PartitionCommand, PartitionState, Skip, waiting};
+use magpie_state::{Archived, HistoryRule, PartitionId, Position};
+
+use super::replica_task::Partition;
+
+/// Bytes of the log that are read at once.
+const READ_BYTES: usize = 1 << 20;
+/// Entries that are applied within this time are archived together.
+const LINGER: Duration = Duration::from_millis(200);
+/// The pause while a snapshot takes the log's place.
+const RETRY_AFTER: Duration = Duration::from_millis(10);
+/// The memory for unflushed messages on one node, shared by its partitions.
+const BUFFER_BYTES: usize = 32 << 20;
+/// The least share of one partition.
+const BUFFER_BYTES_MIN: usize = 512 << 10;
+
+/// The history of one replica.
+pub(crate) struct Archive {
+    pub(crate) group: Partition,
+    pub(crate) store: Store,
+    /// Held while appending or flushing. A guard moves into the blocking task, so that a cancelled caller does not release it early.
+    following: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// A history rule as it applies to this replica.
+pub(crate) struct RuleSeries {
+    pub(crate) rule: HistoryRule,
+    pub(crate) floor: HistoryFloor,
+    pub(crate) series: Arc<Series>,
+}
+
+/// An entry of the log, with the ordinals of the records that readers skip.
+type Applied = (u64, Bytes, Vec<u32>);
+
+impl Archive {
+    /// The directory of a partition's history files.
+    pub(crate) fn dir(data_dir: &Path, partition: PartitionId) -> PathBuf {
+        data_dir.join("history").join(partition.to_string())
+    }
+
+    /// Starts archiving, until the replica stops.
+    pub(crate) fn start(group: Partition, store: Store) -> Arc<Self> {
+        let archive = Arc::new(Self {
+            group,
+            store,
+            following: Arc::default(),
+        });
+        magpie_task::spawn(Arc::clone(&archive).run());
+        archive
+    }
+
+    /// The rules that are in force, each with its series.
+    pub(crate) fn rules(&self) -> Vec<RuleSeries> {
+        self.group.with_state(|state| self.rules_in(state))
+    }
+
+    fn rules_in(&self, state: &PartitionState) -> Vec<RuleSeries> {
+        let with_series = |(rule, floor): (&HistoryRule, HistoryFloor)| RuleSeries {
+            rule: rule.clone(),
+            floor,
+            series: self.store.series(rule.id),
+        };
+        state.history_rules().map(with_series).collect()
+    }
+
+    async fn run(self: Arc<Self>) {
+        let mut applied = self.group.watch_applied();
+        let mut has_failed = false;
+        loop {
+            let upto = *applied.borrow_and_update();
+            let failure = self
+                .follow(upto)
+                .await
+                .err()
+                .filter(|_| !self.group.is_stopped());
+            if let (Some(error), false) = (&failure, has_failed) {
+                tracing::error!(group = %self.group.group(), %error, "cannot write history; the log keeps the messages until it can");
+            }
+            has_failed = failure.is_some();
+            let more = async {
+                if !has_failed {
+                    // Fails only if the replica has stopped.
+                    let _ = applied.changed().await;
+                }
+                tokio::time::sleep(LINGER).await;
+            };
+            tokio::select! {
+                biased;
+                () = self.group.stopped() => return self.store.close(),
+                () = more => {}
+            }
+        }
+    }
+
+    /// Archives the log up to an index that is applied.
+    pub(crate) async fn follow(&self, upto: u64) -> Result<(), Error> {
+        loop {
+            let guard = Arc::clone(&self.following).lock_owned().await;
+            let rules = self.rules();
+            for RuleSeries { floor, series, .. } in &rules {
+                series.raise_floor(Position::end_of(floor.index).0);
+            }
+            let Some(buffered) = rules.iter().map(|it| it.series.buffered()).reduce(earliest)
+            else {
+                return Ok(());
+            };
+            let (flushed, archived) = (
+                Position(buffered.above).index(),
+                Position(buffered.upto).index(),
+            );
+            self.group.set_archived(flushed);
+            let work: Box<dyn FnOnce() -> Result<(), Error> + Send> =
+                if self.is_flush_due(&rules, flushed, archived) {
+                    Box::new(move || rules.iter().try_for_each(|it| it.series.flush(&|_| true)))
+                } else if archived >= upto {
+                    return Ok(());
+                } else {
+                    self.read(rules, archived + 1, upto).await?
+                };
+            let done = magpie_task::spawn_blocking(move || (work(), guard).0);
+            done.await.map_err(|_| Error::Closed)??;
+        }
+    }
+
+    /// Whether the buffers are full, or keep the log from being purged.
+    fn is_flush_due(&self, rules: &[RuleSeries], flushed: u64, archived: u64) -> bool {
+        let (trimmed, configured) = self
+            .group
+            .with_state(|state| (state.trimmed(), state.configured()));
+        let partitions = configured.map_or(1, |(_, partitions)| usize::from(partitions));
+        let bytes: usize = rules.iter().map(|it| it.series.buffered_bytes()).sum();
+        (flushed < trimmed && trimmed <= archived)
+            || bytes >= BUFFER_BYTES_MIN.max(BUFFER_BYTES / partitions)
+    }
+
+    /// Reads the log from `next` on, and returns the work of archiving it.
+    async fn read(
+        &self,
+        rules: Vec<RuleSeries>,
+        next: u64,
+        upto: u64,
+    ) -> Result<Box<dyn FnOnce() -> Result<(), Error> + Send>, Error> {
+        if self.group.is_stopped() {
+            return Err(Error::Closed);
+        }
+        let range = self.group.read_log(next..upto + 1, READ_BYTES).await;
+        let range = range.map_err(|source| Error::Io {
+            path: "log".into(),
+            source,
+        })?;
+        let (first, entries) = self.group.with_state(|state| {
+            let counted =
+                range
+                    .commands
+                    .into_iter()
+                    .filter_map(|(index, command)| match state.skip(index) {
+                        Skip::Nothing => Some((index, command, Vec::new())),
+                        Skip::Records(ordinals) => Some((index, command, ordinals.to_vec())),
+                        Skip::Whole => None,
+                    });
+            (
+                range.first.max(state.readable_from()),
+                Vec::from_iter(counted),
+            )
+        });
+        if first > next {
+            let gone = Position::end_of(first - 1).0;
+            return Ok(Box::new(move || {
+                rules
+                    .iter()
+                    .try_for_each(|it| it.series.skip_to(gone, &|_| true))
+            }));
+        }
+        if range.next == next {
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+        Ok(Box::new(move || {
+            append(&rules, &entries, Position::end_of(range.next - 1));
+            Ok(())
+        }))
+    }
+}
+
+fn earliest(a: Span, b: Span) -> Span {
+    Span {
+        above: a.above.min(b.above),
+        upto: a.upto.min(b.upto),
+    }
+}
+
+/// Appends the QoS 1 and 2 messages of log entries to the series whose rules match them.
+fn append(rules: &[RuleSeries], entries: &[Applied], upto: Position) {
+    let mut matched = vec![Vec::new(); rules.len()];
+    for (index, command, skipped) in entries {
+        let Ok(PartitionCommand::Append(batch)) = PartitionCommand::decode(command) else {
+            continue;
+        };
+        for message in waiting(command, &batch, Skip::Records(skipped)) {
+            let record = &command[message.offset as usize..][..message.bytes as usize];
+            let position = Position::at(*index, message.ordinal);
+            for (RuleSeries { rule, .. }, matched) in rules.iter().zip(&mut matched) {
+                if rule.filter.matches(&message.topic) {
+                    matched.extend(Archived::of_record(record).map(|it| entry_of(it, position)));
+                }
+            }
+        }
+    }
+    for (RuleSeries { series, .. }, matched) in rules.iter().zip(matched) {
+        series.append(matched, upto.0);
+    }
+}
+
+const fn entry_of(archived: Archived<'_>, position: Position) -> Entry<'_> {
+    Entry {
+        topic: archived.topic,
+        position: position.0,
+        time_ms: archived.published_ms,
+        sender: archived.sender,
+        flags: archived.flags,
+        body: archived.body,
+    }
+}
+
+pub(crate) const fn archived_of<'a>(entry: &Entry<'a>) -> Archived<'a> {
+    Archived {
+        topic: entry.topic,
+        published_ms: entry.time_ms,
+        sender: entry.sender,
+        flags: entry.flags,
+        body: entry.body,
+    }
+}

@@ -1,0 +1,206 @@
+//! History on whole nodes: every replica has every acknowledged message, also after trims, restarts and damage.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use magpie_cluster::{HistorySelection, Submission};
+use magpie_codec::{Text, TopicFilter, TopicName};
+use magpie_failpoint::wall_ms;
+use magpie_state::{Epoch, HistoryChange, PartitionId, PublishHead, encode_publish};
+use tokio::sync::oneshot;
+
+use crate::node::{Node, PATIENCE, assert_committed, client, head, message, nodes_with, restart};
+
+const PARTITION: PartitionId = PartitionId(0);
+
+/// Nodes that trim their logs, and so flush their history, several times a second.
+async fn nodes(count: usize) -> Vec<Node> {
+    nodes_with(count, |config| {
+        (config.partitions, config.log_retain) = (1, Duration::from_millis(200));
+    })
+    .await
+}
+
+async fn set_rule(node: &Node, filter: &str, retention_s: u64, bytes_max: u64) {
+    let change = HistoryChange::Set {
+        filter: filter.to_owned(),
+        retention_s,
+        bytes_max,
+        now_ms: wall_ms(),
+    };
+    node.cluster.change_history(change).await.unwrap();
+}
+
+async fn publish(node: &Node, topic: &str, payloads: &[String]) {
+    let (publisher, mut records) = (client("publisher"), BytesMut::new());
+    let head = PublishHead {
+        published_ms: wall_ms(),
+        ..head(&publisher, Epoch(1))
+    };
+    for payload in payloads {
+        let mut message = message(topic, payload);
+        message.sender = Some(Text::from_static("ann"));
+        encode_publish(&head, &message, &mut records);
+    }
+    let (done, outcome) = oneshot::channel();
+    let submission = Submission {
+        records: records.freeze(),
+        count: payloads.len().try_into().unwrap(),
+        must_read: false,
+        client: publisher.clone(),
+        done: Box::new(move |outcome| drop(done.send(outcome))),
+    };
+    node.cluster.submit(PARTITION, submission).await.unwrap();
+    assert_committed(&outcome.await.unwrap());
+}
+
+fn numbered(numbers: std::ops::Range<u32>) -> Vec<String> {
+    numbers.map(|number| format!("{number:0200}")).collect()
+}
+
+/// All payloads, read in pages of seven.
+async fn read(node: &Node, filter: &str, is_newest_first: bool) -> Vec<String> {
+    let mut selection = [HistorySelection {
+        is_newest_first,
+        ..HistorySelection::new(TopicFilter::try_from(filter).unwrap(), 7)
+    }];
+    let mut payloads = Vec::new();
+    loop {
+        let page = node
+            .cluster
+            .read_history(PARTITION, &selection)
+            .await
+            .unwrap()
+            .remove(0);
+        for item in page.messages {
+            assert_eq!(item.message.sender.as_deref(), Some("ann"));
+            payloads.push(String::from_utf8(item.message.payload.to_vec()).unwrap());
+        }
+        selection[0].after = page.next;
+        if selection[0].after.is_none() {
+            return payloads;
+        }
+    }
+}
+
+/// The history files that hold messages.
+fn files(node: &Node) -> Vec<PathBuf> {
+    let files = std::fs::read_dir(node.config.data_dir.join("history/0"));
+    let paths = files.into_iter().flatten().map(|file| file.unwrap().path());
+    let holds_messages = |path: &PathBuf| {
+        path.extension().unwrap() == "run" && path.metadata().is_ok_and(|it| it.len() > 200)
+    };
+    paths.filter(holds_messages).collect()
+}
+
+fn has_on_disk(node: &Node, payloads: &[String]) -> bool {
+    let bytes: Vec<u8> = files(node)
+        .iter()
+        .flat_map(|path| std::fs::read(path).unwrap_or_default())
+        .collect();
+    let text = String::from_utf8_lossy(&bytes);
+    payloads.iter().all(|payload| text.contains(payload))
+}
+
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let waiting = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, waiting).await.expect(what);
+}
+
+#[tokio::test]
+async fn an_acknowledged_message_is_in_the_next_page_on_every_node() {
+    let mut nodes = nodes(3).await;
+    publish(&nodes[0], "chat/1", &numbered(900..901)).await;
+    set_rule(&nodes[1], "chat/#", 3600, 1 << 30).await;
+    for round in 0..12 {
+        publish(
+            &nodes[round as usize % 3],
+            "chat/1",
+            &numbered(round * 5..round * 5 + 5),
+        )
+        .await;
+        publish(&nodes[0], "other", &numbered(800..801)).await;
+        let mut newest_first = read(&nodes[(round as usize + 1) % 3], "chat/1", true).await;
+        newest_first.reverse();
+        assert_eq!(newest_first, numbered(0..round * 5 + 5));
+    }
+    publish(&nodes[0], "chat/2", &numbered(60..70)).await;
+    let restarted = restart(nodes.remove(2)).await;
+    nodes.push(restarted);
+    for node in &nodes {
+        assert_eq!(read(node, "#", false).await, numbered(0..70));
+        until("a flush", async || has_on_disk(node, &numbered(0..70))).await;
+    }
+    let counting = [HistorySelection {
+        only_count: true,
+        ..HistorySelection::new(TopicFilter::from_static("chat/2"), 100)
+    }];
+    let page = nodes[0]
+        .cluster
+        .read_history(PARTITION, &counting)
+        .await
+        .unwrap()
+        .remove(0);
+    assert_eq!(
+        (page.count, page.messages.len(), page.next),
+        (10, 0, None::<(TopicName, _)>)
+    );
+
+    let filter = "chat/#".to_owned();
+    nodes[2]
+        .cluster
+        .change_history(HistoryChange::Remove { filter })
+        .await
+        .unwrap();
+    for node in &nodes {
+        assert_eq!(read(node, "#", false).await, [""; 0]);
+        until("the files are deleted", async || files(node).is_empty()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_file_is_replaced_from_another_replica() {
+    let nodes = nodes(3).await;
+    set_rule(&nodes[0], "chat/#", 3600, 1 << 30).await;
+    publish(&nodes[0], "chat/1", &numbered(0..300)).await;
+    until("a flush", async || {
+        has_on_disk(&nodes[1], &numbered(0..300))
+    })
+    .await;
+    let path = files(&nodes[1]).remove(0);
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[1000..3000].fill(b'x');
+    std::fs::write(&path, bytes).unwrap();
+    assert!(!has_on_disk(&nodes[1], &numbered(0..300)));
+    assert_eq!(read(&nodes[1], "chat/1", false).await, numbered(0..300));
+    until("the repair", async || {
+        has_on_disk(&nodes[1], &numbered(0..300))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn history_beyond_its_age_or_budget_leaves_the_disk() {
+    let nodes = nodes(1).await;
+    let node = &nodes[0];
+    set_rule(node, "brief/#", 1, 1 << 30).await;
+    set_rule(node, "small/#", 3600, 30_000).await;
+    publish(node, "brief/1", &numbered(1000..1010)).await;
+    for numbers in [0..100, 100..200] {
+        publish(node, "small/1", &numbered(numbers.clone())).await;
+        until("a flush", async || {
+            has_on_disk(node, &numbered(numbers.clone()))
+        })
+        .await;
+    }
+    until("only the newest run is left", async || {
+        files(node).len() == 1
+    })
+    .await;
+    assert_eq!(read(node, "#", false).await, numbered(100..200));
+}

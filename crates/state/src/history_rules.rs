@@ -1,0 +1,135 @@
+//! History rules: which topics have history, and how much. The control group owns them, and each partition's leader copies them into its
+//! log. Since version 4.
+
+use bytes::{BufMut, Bytes};
+use magpie_codec::TopicFilter;
+use serde::{Deserialize, Serialize};
+
+use crate::DecodeError;
+use crate::wire::{put_count, put_text, read_filter, read_list, read_u64};
+
+/// The most rules in a cluster. Each has its own files in every partition.
+pub const HISTORY_RULES_MAX: usize = 32;
+
+/// All rules, at one revision.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HistoryRules {
+    /// Rises with every change.
+    pub revision: u64,
+    /// The rules, oldest first. They may overlap; a message is kept while any of them keeps it.
+    pub rules: Vec<HistoryRule>,
+}
+
+/// Keeps the QoS 1 and 2 messages that match a filter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HistoryRule {
+    /// The revision that created it. A rule that is removed and set again has a new id, and none of the old history.
+    pub id: u64,
+    /// Not a shared subscription.
+    pub filter: TopicFilter,
+    /// How long a message is kept.
+    pub retention_s: u64,
+    /// The budget of one copy of its history. Each partition has an equal share.
+    pub bytes_max: u64,
+    /// When it was created, in Unix milliseconds.
+    pub created_ms: u64,
+}
+
+/// A change of the rules. Repeating one does no harm.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HistoryChange {
+    /// Creates the rule for a filter, or changes its limits.
+    Set {
+        /// See [`HistoryRule::filter`].
+        filter: String,
+        /// See [`HistoryRule::retention_s`].
+        retention_s: u64,
+        /// See [`HistoryRule::bytes_max`].
+        bytes_max: u64,
+        /// The proposer's wall clock.
+        now_ms: u64,
+    },
+    /// Removes the rule for a filter, and its history.
+    Remove {
+        /// As it was set.
+        filter: String,
+    },
+}
+
+impl HistoryRules {
+    /// Returns the reason if the change is refused.
+    pub(crate) fn apply(&mut self, change: HistoryChange) -> Result<(), String> {
+        let (HistoryChange::Set { filter, .. } | HistoryChange::Remove { filter }) = &change;
+        let known = self
+            .rules
+            .iter()
+            .position(|rule| rule.filter.as_str() == filter);
+        match (change, known) {
+            (HistoryChange::Remove { .. }, None) => return Ok(()),
+            (HistoryChange::Remove { .. }, Some(at)) => drop(self.rules.remove(at)),
+            (
+                HistoryChange::Set {
+                    retention_s,
+                    bytes_max,
+                    ..
+                },
+                Some(at),
+            ) => {
+                (self.rules[at].retention_s, self.rules[at].bytes_max) = (retention_s, bytes_max);
+            }
+            (HistoryChange::Set { .. }, None) if self.rules.len() >= HISTORY_RULES_MAX => {
+                return Err(format!(
+                    "the limit of {HISTORY_RULES_MAX} history rules is reached: remove one, or cover several filters with a wildcard"
+                ));
+            }
+            (
+                HistoryChange::Set {
+                    filter,
+                    retention_s,
+                    bytes_max,
+                    now_ms,
+                },
+                None,
+            ) => {
+                let filter = TopicFilter::try_from(filter)
+                    .ok()
+                    .filter(|it| !it.is_shared());
+                self.rules.push(HistoryRule {
+                    id: self.revision + 1,
+                    filter: filter.ok_or("a history rule needs a topic filter without $share")?,
+                    retention_s,
+                    bytes_max,
+                    created_ms: now_ms,
+                });
+            }
+        }
+        self.revision += 1;
+        Ok(())
+    }
+
+    pub(crate) fn encode(&self, out: &mut impl BufMut) {
+        out.put_u64_le(self.revision);
+        put_count(out, self.rules.len());
+        for rule in &self.rules {
+            out.put_u64_le(rule.id);
+            put_text(out, rule.filter.as_str());
+            out.put_u64_le(rule.retention_s);
+            out.put_u64_le(rule.bytes_max);
+            out.put_u64_le(rule.created_ms);
+        }
+    }
+
+    pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        let revision = read_u64(buf, "revision of the history rules")?;
+        let rules = read_list(buf, "history rules", |buf| {
+            Ok(HistoryRule {
+                id: read_u64(buf, "history rule")?,
+                filter: read_filter(buf, "history rule")?.compact(),
+                retention_s: read_u64(buf, "history rule")?,
+                bytes_max: read_u64(buf, "history rule")?,
+                created_ms: read_u64(buf, "history rule")?,
+            })
+        })?;
+        Ok(Self { revision, rules })
+    }
+}

@@ -1,0 +1,105 @@
+//! A published message as history stores it: without the fields that only the log needs, and without decoding its properties.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use magpie_codec::{Message, QoS, Stamp, Text, TopicName};
+
+use super::publish::{
+    DEDUP, KEY, MORE, OWNER, PROPERTIES, PUBLISHED_MS_AT, QOS_MASK, RETAIN, SENDER,
+    decode_properties, published_ms,
+};
+use crate::wire::{finish, read_bytes};
+use crate::{ClientId, DecodeError, LogMessage, PartitionId, Position};
+
+/// The parts of a publish record. `flags` and `body` are part of the stored format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Archived<'a> {
+    /// The Topic Name.
+    pub topic: &'a [u8],
+    /// The time of publication, in Unix milliseconds.
+    pub published_ms: u64,
+    /// The publisher's user name; empty if it had none.
+    pub sender: &'a [u8],
+    /// The record's flags for the QoS, RETAIN, and the presence of properties.
+    pub flags: u8,
+    /// The end of the record: the properties and the payload.
+    pub body: &'a [u8],
+}
+
+impl<'a> Archived<'a> {
+    /// Splits the bytes of exactly one record. Returns `None` if it is no publish.
+    #[must_use]
+    pub fn of_record(record: &'a [u8]) -> Option<Self> {
+        let published_ms = published_ms(record)?;
+        let (flags, rest) = (record[1], &mut &record[PUBLISHED_MS_AT + 8..]);
+        let text = |rest: &mut &'a [u8]| {
+            let length = u16::from_le_bytes(rest.split_off(..2)?.try_into().ok()?);
+            rest.split_off(..usize::from(length))
+        };
+        let _client = text(rest)?;
+        rest.split_off(..if flags & DEDUP == 0 { 0 } else { 10 })?;
+        let more = if flags & MORE == 0 {
+            0
+        } else {
+            *rest.split_off_first()?
+        };
+        rest.split_off(..if more & KEY == 0 { 0 } else { 24 })?;
+        let owner = if more & OWNER == 0 { &[] } else { text(rest)? };
+        let sender = if flags & SENDER == 0 {
+            owner
+        } else {
+            text(rest)?
+        };
+        Some(Self {
+            topic: text(rest)?,
+            published_ms,
+            sender,
+            flags: flags & (QOS_MASK | RETAIN | PROPERTIES),
+            body: rest,
+        })
+    }
+
+    /// Whether its Message Expiry Interval has passed [MQTT-3.3.2-5].
+    #[must_use]
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        match self.body {
+            [present, a, b, c, d, ..] if self.flags & PROPERTIES != 0 && present & 0b10 != 0 => {
+                let interval_ms = u64::from(u32::from_le_bytes([*a, *b, *c, *d])) * 1000;
+                self.published_ms.saturating_add(interval_ms) <= now_ms
+            }
+            _ => false,
+        }
+    }
+
+    /// The message, in allocations of its own. History does not store the publisher's client id, so that is empty.
+    ///
+    /// # Errors
+    /// Bytes that no version up to this one writes.
+    pub fn decode(
+        &self,
+        partition: PartitionId,
+        position: Position,
+    ) -> Result<LogMessage, DecodeError> {
+        let invalid = || DecodeError::new("message in history", "not valid");
+        let text = |bytes| Text::try_from(Bytes::copy_from_slice(bytes)).map_err(|_| invalid());
+        let body = &mut Bytes::copy_from_slice(self.body);
+        let properties = (self.flags & PROPERTIES != 0).then(|| decode_properties(body));
+        let message = Message {
+            topic: TopicName::try_from(text(self.topic)?).map_err(|_| invalid())?,
+            properties: properties.transpose()?.map(Box::new),
+            payload: read_bytes(body, "payload")?,
+            stamp: Stamp::new(partition.0, position.0, self.published_ms),
+            sender: Some(text(self.sender)?).filter(|sender| !sender.is_empty()),
+        };
+        finish(body, "message in history")?;
+        Ok(LogMessage {
+            position,
+            publisher: ClientId(Text::default()),
+            qos: QoS::from_u8(self.flags & QOS_MASK).ok_or_else(invalid)?,
+            retain: self.flags & RETAIN != 0,
+            published_ms: self.published_ms,
+            message: Arc::new(message),
+        })
+    }
+}
