@@ -86,6 +86,17 @@ fn describe_access() {
         "magpie_access_refused_total",
         "Refusals by this node: of a connection, publish, subscription, will, continued connection (stay) or API request."
     );
+    describe_counter!(
+        "magpie_auth_password_checks_total",
+        "Passwords checked: by the slow hash, or by the cache of verified passwords."
+    );
+    for by in ["hash", "cache"] {
+        counter!("magpie_auth_password_checks_total", "by" => by).increment(0);
+    }
+    describe_gauge!(
+        "magpie_auth_password_cache_entries",
+        "Users whose password is verified, by this node or by one that shares its cache."
+    );
     count(
         "magpie_auth_http_errors_total",
         "Clients refused because the HTTP authenticator did not respond.",

@@ -15,7 +15,9 @@ use crate::http::Hook;
 use crate::jwt::Jwt;
 use crate::passwords::Passwords;
 use crate::web::Web;
-use crate::{AuthConfig, CertificateNames, Error, Extras, Kind, NameSource, Refusal};
+use crate::{
+    AuthConfig, CertificateNames, Error, Extras, Kind, NameSource, PasswordCache, Refusal,
+};
 pub use admission::{AnonymousAccess, Login};
 
 /// A client's credentials, from its CONNECT and its TLS handshake. `Debug` does not show the password.
@@ -187,8 +189,19 @@ impl Authenticator {
     }
 
     /// Rehashes a verified password whose hash was imported from another broker. `None` if that is not possible now.
-    pub async fn renewed(&self, was: &PasswordHash, password: &Bytes) -> Option<PasswordHash> {
-        self.passwords.renewed(was, password).await
+    pub async fn renewed(
+        &self,
+        name: &str,
+        was: &PasswordHash,
+        password: &Bytes,
+    ) -> Option<PasswordHash> {
+        self.passwords.renewed(name, was, password).await
+    }
+
+    /// The passwords that were verified.
+    #[must_use]
+    pub const fn password_cache(&self) -> &Arc<PasswordCache> {
+        &self.passwords.cache
     }
 
     fn by_certificate(&self, request: &Request) -> Decision {

@@ -22,10 +22,13 @@ pub struct AuthConfig {
     /// Queued password checks, and as many token checks; further clients are refused with 0x89. Not a setting: only tests change it.
     #[serde(skip)]
     pub password_queue: usize,
-    /// How long a successful password check is cached, which speeds up mass reconnects. Only a keyed hash is kept, in memory; a changed password
-    /// takes effect at once. 0s disables the cache. Default 10m.
+    /// How long a successful password check is cached after the user's last client has disconnected. Only a keyed hash is kept, in memory; a changed
+    /// password takes effect at once. 0s disables the cache and its sharing. Default 10m.
     #[serde(with = "humantime_serde")]
     pub password_memory: Duration,
+    /// When nodes share that cache, so that clients reconnect quickly after a failover: `tls` (only if TLS between nodes is required), `always` or
+    /// `never`. Default tls.
+    pub password_sharing: PasswordSharing,
     /// Which name in a client certificate (mTLS) is the user name: `cn`, `dns`, `uri` or `email`; the first of its kind. It replaces the user name
     /// in CONNECT, and no password is required. Default off.
     pub certificate_name: Option<NameSource>,
@@ -94,6 +97,18 @@ pub enum Kind {
     Http,
 }
 
+/// When a node sends its verified passwords to the other nodes, and accepts theirs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PasswordSharing {
+    /// Only if it requires TLS between nodes.
+    Tls,
+    /// Also in plain text, on a network that the operator trusts.
+    Always,
+    /// Each node has only its own.
+    Never,
+}
+
 impl Default for AuthConfig {
     fn default() -> Self {
         Self {
@@ -101,6 +116,7 @@ impl Default for AuthConfig {
             password_threads: 0,
             password_queue: 1024,
             password_memory: Duration::from_secs(600),
+            password_sharing: PasswordSharing::Tls,
             certificate_name: None,
             jwt_secret_file: None,
             jwt_public_key_file: None,

@@ -11,6 +11,7 @@ mod extras;
 mod http;
 mod jwt;
 mod own_rules;
+mod password_cache;
 mod passwords;
 mod pool;
 mod proven;
@@ -21,10 +22,11 @@ mod web;
 
 pub use certificate::NameSource;
 pub use chain::{AnonymousAccess, Authenticator, By, Identity, Login, Request};
-pub use config::{AuthConfig, Kind};
+pub use config::{AuthConfig, Kind, PasswordSharing};
 pub use extras::{Extras, FirstSubscription};
 pub use jwt::METHOD as JWT_METHOD;
 pub use magpie_tls::CertificateNames;
+pub use password_cache::PasswordCache;
 pub use refusal::Refusal;
 pub use scram::{METHOD as SCRAM_METHOD, Scram};
 

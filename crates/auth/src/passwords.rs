@@ -1,32 +1,32 @@
 //! Checking passwords of users: costly on purpose.
 
 use std::sync::{Arc, Weak};
+use std::time::Instant;
 
 use bytes::Bytes;
 use magpie_access::{HashMemory, PasswordHash, SALT_BYTES, verify_nobody};
 use parking_lot::Mutex;
 
+use crate::password_cache::{Id, PasswordCache};
 use crate::pool::Pool;
-use crate::proven::Proven;
 use crate::{AuthConfig, Refusal};
 
 /// Passwords are checked in a pool of their own; those that were right are remembered.
 #[derive(Debug)]
 pub(crate) struct Passwords {
     pool: Pool,
-    proven: Proven,
+    pub(crate) cache: Arc<PasswordCache>,
     /// The memory of the check that ended last, for the next one. It is freed when no check runs or waits.
     spare: Mutex<Weak<Mutex<HashMemory>>>,
 }
 
-/// The most passwords that are remembered: 64 bytes each.
-const PROVEN_MAX: usize = 200_000;
+const CHECKS: &str = "magpie_auth_password_checks_total";
 
 impl Passwords {
     pub(crate) fn new(config: &AuthConfig) -> Self {
         Self {
             pool: Pool::new(config),
-            proven: Proven::new(config.password_memory, PROVEN_MAX),
+            cache: Arc::new(PasswordCache::new(config.password_memory)),
             spare: Mutex::default(),
         }
     }
@@ -41,55 +41,63 @@ impl Passwords {
         hash: Option<&PasswordHash>,
         password: &Bytes,
     ) -> Result<bool, Refusal> {
-        let key = hash.map(|hash| {
-            self.proven
-                .key(&[name.as_bytes(), hash.as_str().as_bytes(), password])
-        });
-        if let Some(key) = &key
-            && self.proven.contains(key)
-        {
+        let id = hash.map(|hash| Id::of(name, hash));
+        if is_cached(&self.cache, id, password) {
             return Ok(true);
         }
-        let is_right = self.check(hash.cloned(), password.clone()).await?;
-        if let (true, Some(key)) = (is_right, key) {
-            self.proven.insert(key);
-        }
-        Ok(is_right)
-    }
-
-    /// See [`Authenticator::renewed`](crate::Authenticator::renewed).
-    pub(crate) async fn renewed(
-        &self,
-        was: &PasswordHash,
-        password: &Bytes,
-    ) -> Option<PasswordHash> {
-        let (was, password) = (was.clone(), password.clone());
-        let renewed = self.pool.run(move || {
-            let mut salt = [0; SALT_BYTES];
-            getrandom::fill(&mut salt).ok()?;
-            was.renewed(&password, salt).ok()
-        });
-        renewed.await.ok()?
-    }
-
-    async fn check(&self, hash: Option<PasswordHash>, password: Bytes) -> Result<bool, Refusal> {
         let spare = {
             let mut known = self.spare.lock();
             let spare = known.upgrade().unwrap_or_default();
             *known = Arc::downgrade(&spare);
             spare
         };
+        let (cache, hash, password) = (Arc::clone(&self.cache), hash.cloned(), password.clone());
         let check = move || {
+            // Another client of this user may have been ahead in the queue.
+            if is_cached(&cache, id, &password) {
+                return true;
+            }
+            metrics::counter!(CHECKS, "by" => "hash").increment(1);
             let mut memory = std::mem::take(&mut *spare.lock());
             let is_right = match hash {
                 Some(hash) => hash.verify(&password, &mut memory),
                 None => verify_nobody(&password, &mut memory),
             };
             *spare.lock() = memory;
+            if let (true, Some(id)) = (is_right, id) {
+                cache.insert(id, &password, Instant::now());
+            }
             is_right
         };
         self.pool.run(check).await
     }
+
+    /// See [`Authenticator::renewed`](crate::Authenticator::renewed).
+    pub(crate) async fn renewed(
+        &self,
+        name: &str,
+        was: &PasswordHash,
+        password: &Bytes,
+    ) -> Option<PasswordHash> {
+        let (was, presented) = (was.clone(), password.clone());
+        let renewed = self.pool.run(move || {
+            let mut salt = [0; SALT_BYTES];
+            getrandom::fill(&mut salt).ok()?;
+            was.renewed(&presented, salt).ok()
+        });
+        let renewed = renewed.await.ok()??;
+        self.cache
+            .insert(Id::of(name, &renewed), password, Instant::now());
+        Some(renewed)
+    }
+}
+
+fn is_cached(cache: &PasswordCache, id: Option<Id>, password: &[u8]) -> bool {
+    let is_cached = id.is_some_and(|id| cache.accepts(id, password, Instant::now()));
+    if is_cached {
+        metrics::counter!(CHECKS, "by" => "cache").increment(1);
+    }
+    is_cached
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ pub(crate) type Key = [u8; 32];
 
 /// What was proven, and until when that holds.
 #[derive(Debug)]
-pub(crate) struct Proven<T = ()> {
+pub(crate) struct Proven<T> {
     secret: [u8; 32],
     keep: Duration,
     entries_max: usize,
@@ -67,16 +67,6 @@ impl<T: Clone> Proven<T> {
             });
         }
         entries.insert(key, (until, value));
-    }
-}
-
-impl Proven {
-    pub(crate) fn contains(&self, key: &Key) -> bool {
-        self.get(key).is_some()
-    }
-
-    pub(crate) fn insert(&self, key: Key) {
-        self.put(key, ());
     }
 }
 

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::auth::access::Access;
-use crate::auth::revocation;
+use crate::auth::{password_sharing, revocation};
 use crate::cluster_events;
 use crate::config::CLOSE_TIMEOUT;
 use crate::context::{Error, NodeContext, Totals};
@@ -97,6 +97,7 @@ impl Node {
             policy,
             context.stop.clone(),
         ));
+        task::spawn(password_sharing::run(Arc::clone(&context)));
         task::spawn(sys_topics::run(Arc::clone(&context)));
         task::spawn(progress::run(
             context.cluster.clone(),
@@ -435,6 +436,8 @@ async fn observe(context: Arc<NodeContext>) {
         let handles = context.registry.handles();
         let totals = context.totals(&handles);
         context.access.traces.tidy();
+        let passwords = context.access.authenticator.password_cache().count();
+        metrics::gauge!("magpie_auth_password_cache_entries").set(passwords as f64);
         let metrics = &context.metrics;
         context.cluster.tell_load(load(&totals, metrics));
         metrics.connections.set(totals.connections as f64);

@@ -104,7 +104,9 @@ impl NodeTls {
         warnings.chain(optional).collect()
     }
 
-    pub(super) const fn is_optional(&self) -> bool {
+    /// Whether this node also talks to others in plain text.
+    #[must_use]
+    pub const fn is_optional(&self) -> bool {
         self.files.is_optional
     }
 

@@ -35,7 +35,7 @@ pub(crate) fn upgrade_hash(
     let (access, cluster, name) = (Arc::clone(access), cluster.clone(), name.to_owned());
     task::spawn(async move {
         let _turn = turn;
-        let Some(password) = access.authenticator.renewed(&was, &presented).await else {
+        let Some(password) = access.authenticator.renewed(&name, &was, &presented).await else {
             return;
         };
         let change = Change::RenewPassword {

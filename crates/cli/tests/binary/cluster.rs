@@ -11,6 +11,7 @@ mod losses;
 mod messages;
 mod nodes;
 mod operators;
+mod passwords;
 mod people;
 mod probes;
 mod rights;

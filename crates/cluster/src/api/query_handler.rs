@@ -1,9 +1,11 @@
 //! The callback that answers operator queries on this node. The cluster only transports queries; it does not interpret them.
 
-use std::sync::{Arc, OnceLock};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 /// Maximum number of queries that a node handles concurrently; further ones wait.
@@ -27,16 +29,17 @@ pub enum QueryError {
     Silent,
 }
 
-/// This node's query handler and its concurrency limit.
+/// This node's query handlers and their concurrency limit.
 pub(crate) struct QueryHandlerSlot {
-    pub(crate) answerer: OnceLock<QueryHandler>,
+    /// By the prefix of the kinds that they answer.
+    pub(crate) handlers: Mutex<BTreeMap<&'static str, QueryHandler>>,
     pub(crate) seats: Semaphore,
 }
 
 impl Default for QueryHandlerSlot {
     fn default() -> Self {
         Self {
-            answerer: OnceLock::new(),
+            handlers: Mutex::default(),
             seats: Semaphore::new(ANSWERING_MAX),
         }
     }

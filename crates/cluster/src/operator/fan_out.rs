@@ -1,8 +1,9 @@
 //! Sends operator queries to every node, because each node knows only its own clients.
 //!
-//! This module transports queries and replies, and bounds their size and duration. Only the `admin` crate interprets them; it registers its
-//! handler with [`answer_operators`](Cluster::answer_operators).
+//! This module transports queries and replies, and bounds their size and duration. The crates that interpret them register their
+//! handlers with [`answer_queries`](Cluster::answer_queries).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,9 +38,9 @@ pub struct NodeReply {
 }
 
 impl Cluster {
-    /// Registers the handler for operator queries, including those from this node. Only the first call has an effect.
-    pub fn answer_operators(&self, answerer: QueryHandler) {
-        let _ = self.inner.questions.answerer.set(answerer);
+    /// Registers the handler for the queries whose kind has this prefix and no longer one, including those from this node.
+    pub fn answer_queries(&self, prefix: &'static str, handler: QueryHandler) {
+        self.inner.questions.handlers.lock().insert(prefix, handler);
     }
 
     /// Queries every member that is up, concurrently, and returns this node's reply first. An unresponsive member delays the result by at
@@ -105,6 +106,15 @@ impl Cluster {
         })
     }
 
+    /// Whether this node talks to others only over TLS, so that a query may hold secrets.
+    #[must_use]
+    pub fn requires_tls(&self) -> bool {
+        self.inner
+            .tls
+            .as_ref()
+            .is_some_and(|tls| !tls.is_optional())
+    }
+
     /// A member's name, or its id if it is not a member.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> String {
@@ -129,7 +139,13 @@ impl Cluster {
     pub(crate) async fn answer(&self, kind: String, question: Bytes) -> Result<Bytes, QueryError> {
         let questions = &self.inner.questions;
         let starts = || QueryError::Failed(String::from("the node is starting"));
-        let answerer = questions.answerer.get().ok_or_else(starts)?;
+        let answerer = {
+            let handlers = questions.handlers.lock();
+            let found = handlers
+                .iter()
+                .rfind(|(prefix, _)| kind.starts_with(**prefix));
+            Arc::clone(found.ok_or_else(starts)?.1)
+        };
         let _seat = questions.seats.acquire().await.map_err(|_| starts())?;
         let answer = answerer(kind, question).await?;
         if answer.len() > ANSWER_BYTES_MAX {
