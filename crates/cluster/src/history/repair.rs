@@ -40,12 +40,18 @@ impl History {
         span: Span,
     ) -> Result<(), Error> {
         let this = self.membership.node();
+        let mut last_donor = None;
         'holes: while let Some(&hole) = rule.series.view().holes(span).first() {
-            let members: Vec<NodeId> = archive.group.members().all().collect();
+            let mut members: Vec<NodeId> = archive.group.members().all().collect();
+            // Otherwise an unresponsive member would cost a timeout for every piece.
+            members.sort_by_key(|node| Some(*node) != last_donor);
             let mut is_lost = members.contains(&this);
             for donor in members.into_iter().filter(|node| *node != this) {
                 match self.copy(partition, donor, rule, hole).await? {
-                    Copied::Piece => continue 'holes,
+                    Copied::Piece => {
+                        last_donor = Some(donor);
+                        continue 'holes;
+                    }
                     Copied::Nothing => {}
                     Copied::Failed => is_lost = false,
                 }
