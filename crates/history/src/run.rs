@@ -16,8 +16,8 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
@@ -51,6 +51,7 @@ pub(crate) struct Run {
     pub(crate) path: PathBuf,
     pub(crate) summary: Summary,
     is_damaged: AtomicBool,
+    last_position: OnceLock<u64>,
     /// The open file, and whether it was used since the last [`close_if_idle`](Self::close_if_idle).
     opened: Mutex<Option<(Arc<Opened>, bool)>>,
 }
@@ -101,6 +102,7 @@ impl Run {
             path,
             summary,
             is_damaged: AtomicBool::new(false),
+            last_position: OnceLock::new(),
             opened: Mutex::new(None),
         }
     }
@@ -157,6 +159,15 @@ impl Run {
             opened.blocks[number].part,
             "a block fails its checksum",
         )
+    }
+
+    /// The highest position of an entry, or 0. Only the first call opens the file.
+    pub(crate) fn last_position(&self) -> Result<u64, Error> {
+        if let Some(known) = self.last_position.get() {
+            return Ok(*known);
+        }
+        let last = self.open()?.blocks.iter().map(|it| it.span.upto).max();
+        Ok(*self.last_position.get_or_init(|| last.unwrap_or(0)))
     }
 
     /// Whether it may have an entry of one of these senders.

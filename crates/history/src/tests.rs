@@ -209,6 +209,7 @@ proptest! {
                     floor = end.min(floor + by);
                     replica.series.raise_floor(floor);
                     replica.series.collect_garbage().unwrap();
+                    replica.series.empty_expired_run().unwrap();
                 }
                 Step::Snapshot(more) => {
                     end += more;
@@ -335,6 +336,23 @@ fn an_idle_series_keeps_one_file_and_an_expired_one_none() {
     replica.series.raise_floor(4);
     replica.series.collect_garbage().unwrap();
     assert_eq!(replica.files().len(), 0);
+}
+
+#[test]
+fn expired_entries_leave_a_run_that_ends_above_the_floor() {
+    let mut replica = Replica::new();
+    replica.append_upto(10);
+    replica.series.append([], 20);
+    replica.flush();
+    for (floor, stored) in [(9, 10), (10, 0)] {
+        replica.series.raise_floor(floor);
+        replica.series.empty_expired_run().unwrap();
+        replica.restart();
+        let view = replica.series.view();
+        assert_eq!(view.runs().map(|run| run.messages).sum::<u64>(), stored);
+        assert_eq!(replica.all().unwrap(), messages(floor, 10));
+        assert_eq!(view.span().upto, 20);
+    }
 }
 
 #[test]

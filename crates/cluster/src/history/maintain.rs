@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_history::{Error, MergeLimits, Span};
-use magpie_state::PartitionId;
+use magpie_state::{PartitionId, Position};
 use tokio::time::Instant;
 
 use super::{History, blocking};
@@ -59,7 +59,14 @@ impl History {
         let owned = Arc::clone(archive);
         blocking(move || collect_garbage(&owned)).await?;
         for it in archive.rules() {
-            for hole in it.series.view().holes(Span::ALL) {
+            let series = Arc::clone(&it.series);
+            blocking(move || series.empty_expired_run()).await?;
+            // After a restart, the series may still have the checkpoint's floor, and lack the runs that expired since.
+            let kept = Span {
+                above: Position::end_of(it.floor.index).0,
+                ..Span::ALL
+            };
+            for hole in it.series.view().holes(kept) {
                 self.repair(partition, archive, &it, hole).await?;
             }
             let limits = MergeLimits {

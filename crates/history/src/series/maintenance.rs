@@ -62,6 +62,23 @@ impl Series {
         garbage.iter().try_for_each(|run| run.delete())
     }
 
+    /// Empties the oldest run if the floor has passed all its entries, but not the end of its span. The floor follows another replica's runs,
+    /// so it may never pass that end.
+    ///
+    /// # Errors
+    /// As [`merge`](Self::merge).
+    pub fn empty_expired_run(&self) -> Result<(), Error> {
+        let view = self.view();
+        let straddles =
+            |run: &&Arc<Run>| run.summary.messages > 0 && run.summary.span.contains(view.floor + 1);
+        match view.runs.first().filter(straddles) {
+            Some(run) if run.last_position()? <= view.floor => {
+                self.rewrite(std::slice::from_ref(run), view.floor, &|_| false)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Releases the file descriptors and block indexes of the runs that were not read since the last call.
     pub fn close_idle_runs(&self) {
         self.view().runs.iter().for_each(|run| run.close_if_idle());
