@@ -31,7 +31,7 @@ pub use hash_memory::HashMemory;
 pub use limits::Limits;
 pub use modes::Modes;
 pub use name::{NAME_BYTES_MAX, NameError, check_name};
-pub use own_rules::{OwnRule, OwnRules};
+pub use own_rules::{OwnRule, OwnRules, Period};
 pub use password::{PASSWORD_BYTES_MAX, PasswordError, PasswordHash, SALT_BYTES, verify_nobody};
 pub use pattern::{PATTERN_BYTES_MAX, PATTERN_LEVELS_MAX, Pattern, PatternError};
 pub use policy::{Policy, needs_a_rule};

@@ -18,7 +18,7 @@ pub struct OwnRules {
 pub struct OwnRule {
     /// Allow or deny.
     pub effect: Effect,
-    /// Publish, subscribe or both.
+    /// The action that the rule applies to.
     pub action: Action,
     /// The topics that the rule applies to.
     pub pattern: Pattern,
@@ -27,6 +27,25 @@ pub struct OwnRule {
     pub is_exact: bool,
     /// The QoS levels and RETAIN flags that the rule applies to. The RETAIN flag is ignored for subscriptions.
     pub modes: Modes,
+    /// The messages that an allow of history applies to.
+    pub period: Period,
+}
+
+/// A range of publication times, in Unix milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Period {
+    /// The first time in it.
+    pub from_ms: u64,
+    /// The first time after it.
+    pub until_ms: u64,
+}
+
+impl Period {
+    /// All times.
+    pub const ALWAYS: Self = Self {
+        from_ms: 0,
+        until_ms: u64::MAX,
+    };
 }
 
 /// The operation that an ACL check is for.
@@ -36,6 +55,7 @@ pub(crate) enum Operation {
     Subscribe,
     /// Receiving a message that was sent under an earlier subscription.
     Read,
+    History,
 }
 
 impl Operation {
@@ -43,6 +63,7 @@ impl Operation {
         match self {
             Self::Publish => Action::Publish,
             Self::Subscribe | Self::Read => Action::Subscribe,
+            Self::History => Action::History,
         }
     }
 }
@@ -63,6 +84,8 @@ impl OwnRules {
                     | match operation {
                         Operation::Publish => rule.modes,
                         Operation::Subscribe | Operation::Read => rule.modes.ignoring_retain(),
+                        // History has messages of several QoS levels, so a deny of any of them denies it.
+                        Operation::History => Modes::ALL,
                     };
                 if modes == Modes::ALL {
                     break;
@@ -83,15 +106,16 @@ impl OwnRule {
             pattern,
             is_exact: false,
             modes: Modes::ALL,
+            period: Period::ALWAYS,
         }
     }
 
-    fn matches(&self, subject: &Subject, operation: Operation, filter: &str) -> bool {
-        if !self.action.includes(operation.action()) {
+    pub(crate) fn matches(&self, subject: &Subject, operation: Operation, filter: &str) -> bool {
+        if !self.action.includes(self.effect, operation.action()) {
             return false;
         }
         match (self.effect, self.is_exact) {
-            (Effect::Allow, true) if operation != Operation::Read => {
+            (Effect::Allow, true) if !matches!(operation, Operation::Read | Operation::History) => {
                 self.pattern.as_str() == filter
             }
             (Effect::Allow, _) => self.pattern.covers(filter, subject),

@@ -13,8 +13,8 @@ use magpie_codec::QoS;
 
 use crate::own_rules::Operation;
 use crate::{
-    Action, Ban, BanTarget, Effect, Modes, Network, OwnRule, Rule, RuleId, Snapshot, Subject,
-    Tables, User,
+    Action, Ban, BanTarget, Effect, Modes, Network, OwnRule, OwnRules, Period, Rule, RuleId,
+    Snapshot, Subject, Tables, User,
 };
 use rule_set::RuleSet;
 
@@ -179,6 +179,33 @@ impl Policy {
         allowed - Modes::with_qos(QoS::AtMostOnce) != Modes::NONE
     }
 
+    /// The periods of history that the subject may read of a Topic Name, or of all topics of a Topic Filter. Empty if it may read none.
+    ///
+    /// A cluster without rules allows it, like everything else, to clients without rules of their own.
+    #[must_use]
+    pub fn history_periods(&self, subject: &Subject, filter: &str) -> Vec<Period> {
+        if self.allowed(subject, Operation::History, filter) == Modes::NONE {
+            return Vec::new();
+        }
+        let is_limited = |own: &&Arc<OwnRules>| {
+            !subject.is_superuser
+                && (own.is_exhaustive
+                    || self
+                        .rules
+                        .verdict(subject, Action::History, filter)
+                        .is_none())
+        };
+        let Some(own) = subject.own_rules.as_ref().filter(is_limited) else {
+            return vec![Period::ALWAYS];
+        };
+        // No deny matches, so these are allows.
+        let matching = own
+            .rules
+            .iter()
+            .filter(|rule| rule.matches(subject, Operation::History, filter));
+        matching.map(|rule| rule.period).collect()
+    }
+
     /// The modes of an action that no rule denies, of the cluster or of the subject's own. A permission from elsewhere, such as a topic
     /// membership, holds in these modes.
     #[must_use]
@@ -192,6 +219,7 @@ impl Policy {
         let operation = match action {
             Action::Publish => Operation::Publish,
             Action::Subscribe | Action::All => Operation::Subscribe,
+            Action::History => Operation::History,
         };
         let own = subject.own_rules.as_ref();
         Modes::ALL
@@ -209,8 +237,9 @@ impl Policy {
     /// Whether any rule allows the subject to publish, whatever the topic.
     #[must_use]
     pub fn may_publish_somewhere(&self, subject: &Subject) -> bool {
-        let allows =
-            |rule: &OwnRule| rule.effect == Effect::Allow && rule.action.includes(Action::Publish);
+        let allows = |rule: &OwnRule| {
+            rule.effect == Effect::Allow && rule.action.includes(rule.effect, Action::Publish)
+        };
         let by_cluster = || self.rules.has_allow(subject, Action::Publish);
         subject.is_superuser
             || match &subject.own_rules {
@@ -219,7 +248,7 @@ impl Policy {
             }
     }
 
-    /// The rules of the cluster that decide whether a subject may publish to a topic or subscribe with a filter: those that deny it, or else
+    /// The rules of the cluster that decide whether a subject may perform an action on a topic or filter: those that deny it, or else
     /// those that allow it.
     #[must_use]
     pub fn settling(
@@ -229,8 +258,9 @@ impl Policy {
         filter: &str,
     ) -> Vec<(RuleId, &Rule)> {
         let rules = self.tables.rules.iter().map(|(id, rule)| (*id, rule));
-        let about =
-            rules.filter(|(_, rule)| rule.action.includes(action) && rule.is_about(subject));
+        let about = rules.filter(|(_, rule)| {
+            rule.action.includes(rule.effect, action) && rule.is_about(subject)
+        });
         let (allowing, denying): (Vec<_>, Vec<_>) =
             about.partition(|(_, rule)| rule.effect == Effect::Allow);
         let forbids = |(_, rule): &(RuleId, &Rule)| rule.pattern.overlaps(filter, subject);

@@ -48,6 +48,8 @@ pub enum Action {
     Subscribe,
     /// Publishing and subscribing.
     All,
+    /// Reading message history. Since data format 4.
+    History,
 }
 
 /// Whom a rule is about. As text `everybody`, `anonymous`, `user:NAME`, `client:ID`.
@@ -80,9 +82,15 @@ impl Rule {
 }
 
 impl Action {
-    /// Whether a rule about `self` says something on `asked`, which is not [`Action::All`].
-    pub(crate) fn includes(self, asked: Self) -> bool {
-        self == Self::All || self == asked
+    /// Whether a rule with this action and `effect` applies to `asked`, which is not [`Action::All`].
+    ///
+    /// Only an allow of `history` grants history: otherwise, enabling history would show removed members what they missed. A deny of
+    /// subscribing denies it too.
+    pub(crate) fn includes(self, effect: Effect, asked: Self) -> bool {
+        match (self, asked) {
+            (Self::All | Self::Subscribe, Self::History) => effect == Effect::Deny,
+            _ => self == Self::All || self == asked,
+        }
     }
 }
 
@@ -147,6 +155,7 @@ impl fmt::Display for Action {
             Self::Publish => "publish",
             Self::Subscribe => "subscribe",
             Self::All => "all",
+            Self::History => "history",
         })
     }
 }

@@ -1,11 +1,13 @@
 //! Parses the ACL in a token or in a response of the HTTP authenticator. Both of EMQX's forms are read: a list of rules, and an object with
-//! the topic lists `pub`, `sub` and `all`.
+//! the topic lists `pub`, `sub` and `all`. The action `history` is our addition to both.
 //!
 //! Whatever is not understood makes the whole ACL invalid, because skipping it could drop a deny or widen an allow.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use magpie_access::{Action, Effect, Modes, OwnRule, OwnRules, Pattern, Subject};
+use jiff::Timestamp;
+use magpie_access::{Action, Effect, Modes, OwnRule, OwnRules, Pattern, Period, Subject};
 use magpie_codec::QoS;
 use serde_json::{Map, Value};
 
@@ -13,18 +15,22 @@ use serde_json::{Map, Value};
 const RULES_MAX: usize = 2048;
 
 const TOO_MANY: &str = "the client's ACL has more than 2048 rules";
-const NO_ACL: &str =
-    "the client's ACL is neither a list of rules nor an object with the lists pub, sub and all";
+const NO_ACL: &str = "the client's ACL is neither a list of rules nor an object with the lists pub, sub, all and history";
 const UNKNOWN_FIELD: &str = "a rule in the client's ACL has an unknown field";
 const REPEATED_FIELD: &str = "a rule in the client's ACL has two fields with the same meaning";
 const BAD_PERMISSION: &str = "a rule in the client's ACL has a permission other than allow or deny";
 const BAD_ACTION: &str =
-    "a rule in the client's ACL has an action other than publish, subscribe or all";
+    "a rule in the client's ACL has an action other than publish, subscribe, all or history";
 const BAD_TOPIC: &str = "a rule in the client's ACL has no valid topic filter";
 const BAD_PLACEHOLDER: &str =
     "a rule in the client's ACL has a placeholder other than ${username} or ${clientid}";
 const BAD_QOS: &str = "a rule in the client's ACL has a qos other than 0, 1, 2 or a list of these";
 const BAD_RETAIN: &str = "a rule in the client's ACL has a retain other than true, false or all";
+const BAD_TIME: &str = "a rule in the client's ACL has a from or until that is neither Unix time in seconds nor an RFC 3339 time";
+const BAD_CONDITION: &str = "a rule in the client's ACL has a condition that does not apply to it: from and until need an allow of history, and history takes no qos or retain";
+
+/// A higher number is a time in milliseconds. Read as seconds, it would make `until` unlimited.
+const SECONDS_MAX: u64 = 100_000_000_000;
 
 /// Why an ACL is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -83,12 +89,13 @@ struct Entry<'a> {
     effect: Effect,
     action: Action,
     modes: Modes,
+    period: Period,
     topics: &'a [Value],
 }
 
 impl<'a> Entry<'a> {
     fn from_rule(rule: &'a Value) -> Result<Self, Invalid> {
-        const FIELDS: [&str; 8] = [
+        const FIELDS: [&str; 10] = [
             "permission",
             "effect",
             "action",
@@ -97,6 +104,8 @@ impl<'a> Entry<'a> {
             "topics",
             "qos",
             "retain",
+            "from",
+            "until",
         ];
         let fields = rule.as_object().ok_or_else(|| Invalid::new(NO_ACL, rule))?;
         if let Some(unknown) = fields.keys().find(|name| !FIELDS.contains(&name.as_str())) {
@@ -111,12 +120,31 @@ impl<'a> Entry<'a> {
         let qos = field(fields.get("qos"), qos, BAD_QOS)?;
         let retain = field(fields.get("retain"), retain, BAD_RETAIN)?;
         let action = field(fields.get("action"), |it| action(it.as_str()?), BAD_ACTION)?;
-        Ok(Self {
+        let time = |name| {
+            field(
+                fields.get(name).filter(|it| !it.is_null()),
+                time_ms,
+                BAD_TIME,
+            )
+        };
+        let entry = Self {
             effect: field(permission, effect, BAD_PERMISSION)?.unwrap_or(Effect::Allow),
             action: action.unwrap_or(Action::All),
             modes: qos.unwrap_or(Modes::ALL) & retain.unwrap_or(Modes::ALL),
+            period: Period {
+                from_ms: time("from")?.unwrap_or(Period::ALWAYS.from_ms),
+                until_ms: time("until")?.unwrap_or(Period::ALWAYS.until_ms),
+            },
             topics,
-        })
+        };
+        let is_history = entry.action == Action::History;
+        let takes_period = is_history && entry.effect == Effect::Allow;
+        if (is_history && entry.modes != Modes::ALL)
+            || (!takes_period && entry.period != Period::ALWAYS)
+        {
+            return Err(Invalid::new(BAD_CONDITION, rule));
+        }
+        Ok(entry)
     }
 
     fn from_list((name, topics): (&String, &'a Value)) -> Result<Self, Invalid> {
@@ -125,6 +153,7 @@ impl<'a> Entry<'a> {
             effect: Effect::Allow,
             action: action(name).ok_or_else(invalid)?,
             modes: Modes::ALL,
+            period: Period::ALWAYS,
             topics: match topics {
                 Value::Array(topics) => topics.as_slice(),
                 Value::Null => &[],
@@ -151,6 +180,7 @@ impl<'a> Entry<'a> {
                 .map_err(|error| Invalid::new(BAD_TOPIC, format!("{topic}: {error}")))?,
             is_exact: exact.is_some(),
             modes: self.modes,
+            period: self.period,
         })
     }
 }
@@ -203,6 +233,7 @@ fn action(name: &str) -> Option<Action> {
         "publish" | "pub" => Some(Action::Publish),
         "subscribe" | "sub" => Some(Action::Subscribe),
         "all" => Some(Action::All),
+        "history" => Some(Action::History),
         _ => None,
     }
 }
@@ -230,6 +261,20 @@ fn retain(value: &Value) -> Option<Modes> {
         "all" | "null" => Some(Modes::ALL),
         _ => None,
     }
+}
+
+/// Reads Unix time in seconds, as in the claim `exp`, or an RFC 3339 time.
+fn time_ms(value: &Value) -> Option<u64> {
+    let time = match value {
+        Value::Number(seconds) => {
+            let since_epoch = Duration::try_from_secs_f64(seconds.as_f64()?).ok();
+            let since_epoch = since_epoch.filter(|it| it.as_secs() < SECONDS_MAX)?;
+            // The nearest millisecond, because a fraction such as .123 has no exact binary form.
+            Timestamp::UNIX_EPOCH + since_epoch + Duration::from_micros(500)
+        }
+        _ => value.as_str()?.parse().ok()?,
+    };
+    u64::try_from(time.as_millisecond()).ok()
 }
 
 impl Invalid {

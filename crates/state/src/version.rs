@@ -51,6 +51,7 @@ impl Version {
     /// The control state has API keys.
     /// Partitions publish push events, and repeat `waiting` events after a cooldown. A session stores when its client was last seen.
     /// Users may have topic memberships.
+    /// ACL rules may have the action `history`.
     /// A restored cluster names its predecessors, and marks its Sessions.
     pub const FOURTH: Self = Self(4);
 

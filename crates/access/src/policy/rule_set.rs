@@ -27,12 +27,12 @@ impl RuleSet {
                 Who::User(name) => set.users.entry_ref(&**name).or_default(),
                 Who::Client(id) => set.clients.entry_ref(&**id).or_default(),
             };
-            trie.insert(&rule.pattern, Effects::of(rule.effect, rule.action));
+            trie.insert(&rule.pattern, Effects::of_rule(rule.effect, rule.action));
         }
         set
     }
 
-    /// What the rules say on `action` (publish or subscribe), if anything.
+    /// What the rules say on `action`, which is not `all`, if anything.
     pub(super) fn verdict(
         &self,
         subject: &Subject,

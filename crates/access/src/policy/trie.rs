@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 use crate::pattern::{Level, Template, split};
 use crate::{Action, Effect, Pattern, Subject};
 
-/// What rules say on one point: a set of effects on publishing and subscribing.
+/// What rules say on one point: a set of effects on publishing, subscribing and reading history.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Effects(u8);
 
@@ -211,15 +211,23 @@ impl Walk<'_> {
 
 impl Effects {
     /// The effects of a rule.
+    pub(super) fn of_rule(effect: Effect, action: Action) -> Self {
+        let asked = [Action::Publish, Action::Subscribe, Action::History].into_iter();
+        let included = asked.filter(|asked| action.includes(effect, *asked));
+        included.fold(Self::default(), |all, asked| all | Self::of(effect, asked))
+    }
+
+    /// An effect on an action.
     pub(super) const fn of(effect: Effect, action: Action) -> Self {
         let on = match action {
             Action::Publish => 1,
             Action::Subscribe => 2,
             Action::All => 3,
+            Action::History => 4,
         };
         match effect {
             Effect::Allow => Self(on),
-            Effect::Deny => Self(on << 2),
+            Effect::Deny => Self(on << 3),
         }
     }
 

@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use magpie_access::Scope::{Admin, Read};
-use magpie_access::{Change, Changed, RULES_MAX, Rule, RuleId};
+use magpie_access::{Action, Change, Changed, RULES_MAX, Rule, RuleId};
 use magpie_state::Version;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("addRules", "Add an ACL rule, or a list of them atomically. A list may have 10,000 rules in 2 MiB. A rule that exists already keeps its id.")
             .response(201, "The rules apply on this node, and on the others within a heartbeat.")
             .response(400, "A rule is invalid, and none was added. The error names the rule and the field.")
-            .response(409, "There are too many rules, or a list needs data format 3.")
+            .response(409, "There are too many rules, a list needs data format 3, or the action `history` needs data format 4.")
             .response(500, "The cluster returned no id."),
         Route::delete("/acl/{id}", remove)
             .scopes(&[Admin])
@@ -146,6 +146,7 @@ async fn add(
 }
 
 async fn add_one(state: &SharedState, rule: Rule) -> Result<AclRule, ApiError> {
+    check_format(state, std::slice::from_ref(&rule))?;
     match state
         .change_access(Change::AddRule { rule: rule.clone() })
         .await?
@@ -157,6 +158,7 @@ async fn add_one(state: &SharedState, rule: Rule) -> Result<AclRule, ApiError> {
 
 async fn add_all(state: &SharedState, rules: Vec<Value>) -> Result<Vec<AclRule>, ApiError> {
     let rules = rules_of(rules)?;
+    check_format(state, &rules)?;
     match &rules[..] {
         [] => return Ok(Vec::new()),
         [rule] => return Ok(vec![add_one(state, rule.clone()).await?]),
@@ -178,6 +180,16 @@ async fn add_all(state: &SharedState, rules: Vec<Value>) -> Result<Vec<AclRule>,
         }
         _ => Err(without_id()),
     }
+}
+
+/// Refuses rules that a node of an older release could not read.
+fn check_format(state: &SharedState, rules: &[Rule]) -> Result<(), ApiError> {
+    let has_history = rules.iter().any(|rule| rule.action == Action::History);
+    if has_history && !state.cluster()?.allows(Version::FOURTH) {
+        let error = "the action history needs data format 4: run `magpie ctl upgrade` once all nodes have this release";
+        return Err(ApiError::new(StatusCode::CONFLICT, error).field("action"));
+    }
+    Ok(())
 }
 
 fn without_id() -> ApiError {
@@ -223,8 +235,8 @@ mod schema {
         /// Whether a match allows or denies the action.
         #[schemars(extend("enum" = ["allow", "deny"]))]
         effect: String,
-        /// The action that the rule applies to.
-        #[schemars(extend("enum" = ["publish", "subscribe", "all"]))]
+        /// The action that the rule applies to. `all` means `publish` and `subscribe`; a deny of `subscribe` or `all` also denies `history`.
+        #[schemars(extend("enum" = ["publish", "subscribe", "all", "history"]))]
         action: String,
         /// `everybody`, `anonymous`, `user:NAME` or `client:ID`.
         who: String,

@@ -1,4 +1,4 @@
-//! `/explain`: whether a user may publish to a topic or subscribe to a filter, and which ACL rules or memberships decide it.
+//! `/explain`: whether a user may publish, subscribe or read history, and which ACL rules or memberships decide it.
 
 use axum::Json;
 use axum::extract::State;
@@ -7,7 +7,7 @@ use magpie_access::{Action, Effect, Policy, Subject, check_name, needs_a_rule};
 use magpie_broker::Login;
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_failpoint::wall_ms;
-use magpie_state::{TopicMembership, any_covering};
+use magpie_state::{TopicMembership, VisibleHistory, any_covering};
 use serde::{Deserialize, Serialize};
 
 use super::acl;
@@ -24,7 +24,7 @@ pub(super) fn routes() -> Vec<Route> {
             .with_query()
             .doc(
                 "explainAccess",
-                "Check whether a user may publish or subscribe, and by which rules or memberships. A user who is banned or cannot connect to this node may not. Rules \
+                "Check whether a user may publish, subscribe or read history, and by which rules or memberships. A user who is banned or cannot connect to this node may not. Rules \
                  that come from a token or from the HTTP authenticator are not considered.",
             )
             .response(200, "The decision."),
@@ -37,7 +37,7 @@ pub(super) fn routes() -> Vec<Route> {
 struct Params {
     /// The action to check.
     action: CheckedAction,
-    /// The topic to publish to, or the topic filter to subscribe to.
+    /// The topic to publish to, or the topic filter to subscribe to or to read.
     topic: String,
     /// The user name. By default, an anonymous client.
     user: Option<String>,
@@ -51,6 +51,7 @@ struct Params {
 enum CheckedAction {
     Publish,
     Subscribe,
+    History,
 }
 
 /// An access decision with its reason.
@@ -89,7 +90,11 @@ async fn explain(
             |it| it.filter.as_str(),
             &params.topic,
             |it: &TopicMembership| {
-                let grants = action == Action::Subscribe || it.options.may_publish;
+                let grants = match action {
+                    Action::Publish => it.options.may_publish,
+                    Action::Subscribe | Action::All => true,
+                    Action::History => it.options.history != VisibleHistory::None,
+                };
                 answer
                     .memberships
                     .extend(grants.then(|| Membership::new(cluster, it)));
@@ -141,6 +146,9 @@ impl Params {
             }
             CheckedAction::Subscribe => {
                 TopicFilter::try_from(topic).map(|it| (Action::Subscribe, it.filter().to_owned()))
+            }
+            CheckedAction::History => {
+                TopicFilter::try_from(topic).map(|it| (Action::History, it.filter().to_owned()))
             }
         };
         request.map_err(|error| ApiError::bad_request(&error).field("topic"))

@@ -97,7 +97,7 @@ pub struct Membership {
     pub since: Vec<String>,
 }
 
-/// How much of a group's history a member may read: the messages since it `joined`, `all`, or `none`. This release only stores it.
+/// How much of a group's history a member may read: the messages since it `joined`, `all`, or `none`.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 #[serde(rename_all = "lowercase")]

@@ -12,7 +12,7 @@ import { count, some } from './words.js';
 /** Rules that are read at once when one is searched for. */
 const READ = 5000;
 const EFFECTS = [['allow', 'allow'], ['deny', 'deny']];
-const ACTIONS = [['all', 'publish and subscribe'], ['publish', 'publish'], ['subscribe', 'subscribe']];
+const ACTIONS = [['all', 'publish and subscribe'], ['publish', 'publish'], ['subscribe', 'subscribe'], ['history', 'read history']];
 const WHO = [['everybody', 'all clients'], ['anonymous', 'anonymous clients'], ['user', 'one user'], ['client', 'one client id']];
 const LOSES = { connection: 'is disconnected and cannot reconnect', subscription: 'is disconnected because a subscription is no longer allowed', publishing: 'can no longer publish' };
 

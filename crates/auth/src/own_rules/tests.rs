@@ -152,3 +152,71 @@ fn an_invalid_acl_is_refused_with_the_reason() {
     assert!(client("ann", &json!(vec![json!({"topic": "a"}); RULES_MAX])).is_ok());
     assert!(TOO_MANY.contains(&RULES_MAX.to_string()));
 }
+
+fn history(acl: &Value, topic: &str) -> Vec<(u64, u64)> {
+    let periods = Policy::default().history_periods(&client("ann", acl).unwrap(), topic);
+    periods.iter().map(|it| (it.from_ms, it.until_ms)).collect()
+}
+
+#[test]
+fn history_needs_its_own_allow_and_no_deny_of_subscribing() {
+    let always = [(0, u64::MAX)];
+    assert_eq!(history(&json!([{"topic": "#"}]), "a"), []);
+    assert_eq!(history(&json!({"sub": ["#"], "all": ["#"]}), "a"), []);
+    assert_eq!(history(&json!({"history": ["a/%u"]}), "a/ann"), always);
+    for (action, is_denied) in [
+        ("history", true),
+        ("sub", true),
+        ("all", true),
+        ("pub", false),
+    ] {
+        let deny = json!({"permission": "deny", "action": action, "topic": "a/x"});
+        let acl = json!([{"action": "history", "topic": "a/#"}, deny]);
+        for filter in ["a/x", "a/+"] {
+            assert_eq!(history(&acl, filter).is_empty(), is_denied, "{action}");
+        }
+        assert_eq!(history(&acl, "a/y"), always);
+    }
+    let reader = client("ann", &json!({"history": ["a"]})).unwrap();
+    assert_eq!(
+        (publishes(&reader, ["a"]), subscribes(&reader, ["a"])),
+        ([false], [false])
+    );
+}
+
+#[test]
+fn each_allow_of_history_adds_its_period() {
+    let acl = json!([
+        {"action": "history", "topic": "a", "from": 10, "until": 1_700_000_000.123},
+        {"action": "history", "topic": "+", "from": "2030-01-01T02:00:00+02:00", "until": null},
+    ]);
+    let later = (1_893_456_000_000, u64::MAX);
+    assert_eq!(history(&acl, "a"), [(10_000, 1_700_000_000_123), later]);
+    assert_eq!(history(&acl, "b"), [later]);
+}
+
+#[test]
+fn a_period_that_would_be_ignored_or_misread_is_refused() {
+    for (rule, why) in [
+        (
+            json!({"action": "history", "until": 1_700_000_000_123_u64}),
+            BAD_TIME,
+        ),
+        (json!({"action": "history", "from": -1}), BAD_TIME),
+        (json!({"action": "history", "from": "yesterday"}), BAD_TIME),
+        (json!({"action": "history", "qos": 1}), BAD_CONDITION),
+        (
+            json!({"action": "history", "permission": "deny", "from": 1}),
+            BAD_CONDITION,
+        ),
+        (json!({"action": "subscribe", "until": 1}), BAD_CONDITION),
+    ] {
+        let mut rule = rule;
+        rule["topic"] = json!("a");
+        assert_eq!(
+            client("ann", &json!([rule])).unwrap_err().why,
+            why,
+            "{rule}"
+        );
+    }
+}

@@ -35,7 +35,7 @@ enum Command {
         /// Whether a match allows or denies the action
         #[arg(required_unless_present = "file")]
         effect: Option<Effect>,
-        /// The action that the rule applies to
+        /// The action that the rule applies to; `all` means publish and subscribe
         #[arg(required_unless_present = "file")]
         action: Option<Action>,
         /// Topic Filter; `%u` in it stands for the user name, `%c` for the client id
@@ -83,6 +83,7 @@ enum Action {
     Publish,
     Subscribe,
     All,
+    History,
 }
 
 /// The clients that a rule applies to; by default, everybody.

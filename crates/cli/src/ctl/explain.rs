@@ -1,4 +1,4 @@
-//! `ctl explain`: why a user may or may not publish or subscribe.
+//! `ctl explain`: why a user may or may not publish, subscribe or read history.
 
 use clap::{Args, ValueEnum};
 use magpie_admin::api::explain::Explanation;
@@ -25,6 +25,7 @@ pub(super) struct ExplainArgs {
 enum Action {
     Publish,
     Subscribe,
+    History,
 }
 
 impl ExplainArgs {
@@ -32,6 +33,7 @@ impl ExplainArgs {
         let action = match self.action {
             Action::Publish => "publish",
             Action::Subscribe => "subscribe",
+            Action::History => "history",
         };
         let mut path = format!("/explain?action={action}&topic={}", segment(&self.topic));
         if self.user != "-" {

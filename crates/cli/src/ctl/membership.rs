@@ -31,7 +31,7 @@ enum Command {
         /// QoS of the subscription
         #[arg(short, long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=2))]
         qos: u8,
-        /// How much history the user may read; this release only stores it
+        /// How much history the user may read
         #[arg(long, default_value = "joined", value_parser = ["joined", "all", "none"])]
         history: String,
     },

@@ -137,6 +137,7 @@ async fn show(
     Body(RuleChange { add, remove }): Body<RuleChange>,
 ) -> Result<Json<AclPreview>, ApiError> {
     let add = super::rules_of(add)?;
+    super::check_format(&state, &add)?;
     let changes = PreviewQuery { add, remove };
     if !scope.is_all() {
         return changes.answer(&state).await.map(Json);

@@ -85,7 +85,7 @@ fn from_line(line: &str) -> anyhow::Result<Rule> {
     }
     let [effect @ ("allow" | "deny"), action, who, pattern] = words[..] else {
         bail!(
-            "a rule is `allow|deny publish|subscribe|all WHO PATTERN`, where WHO is everybody, anonymous, user:NAME or client:ID; \
+            "a rule is `allow|deny publish|subscribe|all|history WHO PATTERN`, where WHO is everybody, anonymous, user:NAME or client:ID; \
              for a name or a pattern with spaces, {USE_JSON}"
         );
     };
