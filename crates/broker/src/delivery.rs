@@ -5,6 +5,7 @@
 //! acknowledged. Nothing here knows a socket, or acknowledges a publisher.
 
 pub(crate) mod fan_out;
+pub mod history;
 pub(crate) mod inbox_reads;
 pub(crate) mod positions;
 pub(crate) mod progress;

@@ -30,6 +30,7 @@ mod watched_filters;
 
 pub use config::{Config, ConnectionConfig, SysTopicsConfig};
 pub use context::{Error, Totals};
+pub use delivery::history;
 pub use delivery::subscribers::SubscriptionInfo;
 pub use handle::ClientInfo;
 pub use limits::publish_rate::RatePolicy;

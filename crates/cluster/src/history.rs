@@ -11,6 +11,7 @@ mod lead;
 mod maintain;
 pub(crate) mod read;
 pub(crate) mod repair;
+pub(crate) mod window;
 
 use std::sync::Arc;
 

@@ -47,13 +47,14 @@ mod stream;
 mod tail;
 
 pub use api::Cluster;
-pub use api::history::HistoryUsage;
+pub use api::history::{ForeignId, HistoryUsage};
 pub use api::query_handler::{QueryError, QueryHandler};
 pub use backlog::fetch::{Fetch, Fetched};
 pub use backup::{Backup, BackupError, BackupStatus};
 pub use config::timing::Timing;
 pub use config::{Config, ConfigError, RetentionRule};
 pub use history::read::{HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection};
+pub use history::window::HistoryWindow;
 pub use interface::attachment::{Attach, Attached, Detach, Handover};
 pub use interface::error::{Error, Readiness};
 pub use interface::event::{Event, Events};

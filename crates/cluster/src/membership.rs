@@ -122,6 +122,7 @@ struct LocalMember {
     policy_confirmation: access::Confirmation,
     /// A copy of the flag in the control state, which every CONNECT checks.
     uses_topic_memberships: watch::Sender<bool>,
+    has_history_rules: AtomicBool,
     readiness: watch::Sender<Readiness>,
     /// When this incarnation's announcement was committed.
     announced: watch::Sender<Option<Instant>>,
@@ -180,6 +181,7 @@ impl Membership {
                 policy: watch::Sender::default(),
                 policy_confirmation: access::Confirmation::default(),
                 uses_topic_memberships: watch::Sender::new(false),
+                has_history_rules: AtomicBool::new(false),
                 readiness: watch::Sender::new(Readiness::NotReady(String::from("starting"))),
                 announced: watch::Sender::new(None),
                 is_policy_current: AtomicBool::new(false),

@@ -103,6 +103,14 @@ impl MessageId {
         Self(place << MARK_BITS | (mark.0.get() - 1) as u128)
     }
 
+    /// The partition, the position and the mark that [`new`](Self::new) was given.
+    #[must_use]
+    pub const fn parts(self) -> (u16, u64, ClusterMark) {
+        let place = self.0 >> MARK_BITS;
+        let mark = ClusterMark::new(self.0 << (u128::BITS - MARK_BITS));
+        (place as u16, (place >> PARTITION_BITS) as u64, mark)
+    }
+
     /// Its text, on the stack.
     #[must_use]
     pub fn text(self) -> IdText {
@@ -172,6 +180,7 @@ mod tests {
         fn texts_sort_as_places_do(a: u64, b: u64, partition: u16, published_ms in 0..1_u64 << 48) {
             let text = |position| MessageId::new(partition, position, MARK).to_string();
             prop_assert_eq!(text(a).cmp(&text(b)), a.cmp(&b));
+            prop_assert_eq!(MessageId::new(partition, a, MARK).parts(), (partition, a, MARK));
             if let Some(stamp) = Stamp::new(partition, a, published_ms) {
                 prop_assert_eq!(stamp.published_ms(), published_ms);
                 prop_assert_eq!(stamp.id(MARK).to_string(), text(a));

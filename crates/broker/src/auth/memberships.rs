@@ -1,9 +1,9 @@
 //! A user's topic memberships as a source of permission, beside the ACL. A deny rule wins over them.
 
 use magpie_access::{Action, Modes, Policy, Subject};
-use magpie_cluster::{Cluster, Error};
+use magpie_cluster::{Cluster, Error, HistoryWindow};
 use magpie_codec::{QoS, Text, TopicFilter};
-use magpie_state::{Basis, Position, any_covering};
+use magpie_state::{Basis, PartitionId, Position, VisibleHistory, any_covering};
 
 /// The topic memberships of one user at one moment. The user's connections on a node share it after a change.
 #[derive(Debug)]
@@ -20,6 +20,9 @@ struct Grant {
     filter: TopicFilter,
     qos: QoS,
     may_publish: bool,
+    history: VisibleHistory,
+    /// The positions at the join; empty unless history is visible from there.
+    since: Box<[(PartitionId, Position)]>,
 }
 
 impl UserMemberships {
@@ -30,6 +33,11 @@ impl UserMemberships {
             filter: it.filter.compact(),
             qos: it.options.qos,
             may_publish: it.options.may_publish,
+            history: it.options.history,
+            since: match it.options.history {
+                VisibleHistory::Joined => it.start.since,
+                VisibleHistory::None | VisibleHistory::All => Box::default(),
+            },
         });
         Ok(Self {
             revision,
@@ -60,6 +68,34 @@ impl UserMemberships {
 
     pub(crate) fn may_publish_somewhere(&self) -> bool {
         self.all.iter().any(|it| it.may_publish)
+    }
+
+    /// The history of `filter` in a partition that the memberships let the subject read; `None` if they grant none.
+    pub(crate) fn history_window(
+        &self,
+        policy: &Policy,
+        subject: &Subject,
+        filter: &str,
+        partition: PartitionId,
+    ) -> Option<HistoryWindow> {
+        let mut earliest = None;
+        let note = |it: &Grant| {
+            let joined = it.since.iter().find(|(of, _)| *of == partition);
+            let start = match it.history {
+                VisibleHistory::None => None,
+                VisibleHistory::Joined => Some(joined.map_or(Position(u64::MAX), |it| it.1)),
+                VisibleHistory::All => Some(Position::START),
+            };
+            earliest = start.into_iter().chain(earliest).min();
+            false
+        };
+        any_covering(&self.all, |it| it.filter.as_str(), filter, note);
+        let above = earliest?;
+        let is_denied = policy.undenied(subject, Action::History, filter) == Modes::NONE;
+        (!is_denied).then_some(HistoryWindow {
+            above,
+            ..HistoryWindow::ALL
+        })
     }
 
     /// The modes in which a membership lets the subject publish to a topic, or subscribe to a filter. None covers a shared subscription.

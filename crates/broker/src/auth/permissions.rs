@@ -9,10 +9,10 @@ use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 use magpie_access::{Action, Modes, Policy};
 use magpie_auth::Identity;
-use magpie_cluster::Watch;
+use magpie_cluster::{HistoryWindow, Watch};
 use magpie_codec::{QoS, TopicFilter, TopicName, Will};
 use magpie_failpoint::wall_clock;
-use magpie_state::{Basis, StoredSubscription};
+use magpie_state::{Basis, PartitionId, StoredSubscription};
 
 use crate::auth::access::Access;
 use crate::auth::memberships::{UserMemberships, basis_of};
@@ -135,6 +135,30 @@ impl Permissions {
         self.follow(access);
         self.is_open && !magpie_access::needs_a_rule(filter.filter())
             || self.basis(filter, qos).is_some()
+    }
+
+    /// The windows of a partition's history in which the client may read a topic, or all topics of a filter. Empty if it may read none,
+    /// whatever the partition.
+    ///
+    /// The result holds until the ACL, the memberships or the identity change. Compare it with a new one before sending what was read.
+    pub(crate) fn history_windows(
+        &mut self,
+        access: &Access,
+        filter: &str,
+        partition: PartitionId,
+    ) -> Vec<HistoryWindow> {
+        self.follow(access);
+        let (policy, subject) = (&self.policy, &self.identity.subject);
+        let periods = policy.history_periods(subject, filter).into_iter();
+        let by_acl = periods.map(|period| HistoryWindow {
+            from_ms: period.from_ms,
+            until_ms: period.until_ms,
+            ..HistoryWindow::ALL
+        });
+        let memberships = self.memberships.as_ref();
+        let joined =
+            memberships.and_then(|it| it.history_window(policy, subject, filter, partition));
+        by_acl.chain(joined).collect()
     }
 
     /// The basis with which to insert a subscription that was authorized earlier; `None` if a membership that allowed it has ended since.

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
+use magpie_codec::MessageId;
 use magpie_state::control::{ControlAnswer, ControlCommand};
-use magpie_state::{HistoryChange, HistoryRule, PartitionId, Version};
+use magpie_state::{HistoryChange, HistoryRule, PartitionId, Position, Version};
 
 use super::Cluster;
 use crate::history::read::{self, HISTORY_SELECTIONS_MAX};
@@ -25,7 +26,46 @@ pub struct HistoryUsage {
     pub complete_from_ms: u64,
 }
 
+/// Why a message id names no position in the history that is being read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ForeignId {
+    /// It has another cluster's mark, or a partition that this cluster does not have.
+    #[error("the message id belongs to another cluster: start without an id, or from a time")]
+    Cluster,
+    /// Its message is in another partition.
+    #[error(
+        "the message id belongs to another topic: use an id of this topic, or start from a time"
+    )]
+    Partition,
+}
+
 impl Cluster {
+    /// Whether this node knows any history rule. Costs one atomic load.
+    #[must_use]
+    pub fn has_history_rules(&self) -> bool {
+        self.inner.membership.has_history_rules()
+    }
+
+    /// The place in the log that a message id names. `partition` is where the caller reads; `None` accepts an id of any partition. The
+    /// message need not exist.
+    ///
+    /// # Errors
+    /// The id is from another cluster or partition.
+    pub fn position_of(
+        &self,
+        id: MessageId,
+        partition: Option<PartitionId>,
+    ) -> Result<(PartitionId, Position), ForeignId> {
+        let (own, position, mark) = id.parts();
+        if mark != self.mark() || own >= self.partitions() {
+            return Err(ForeignId::Cluster);
+        }
+        if partition.is_some_and(|it| it.0 != own) {
+            return Err(ForeignId::Partition);
+        }
+        Ok((PartitionId(own), Position(position)))
+    }
+
     /// The history rules as this node knows them.
     #[must_use]
     pub fn history_rules(&self) -> Vec<HistoryRule> {

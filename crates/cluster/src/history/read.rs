@@ -13,6 +13,7 @@ use magpie_state::{LogMessage, PartitionId, Position};
 use tonic::Status;
 
 use super::repair::cursor_at;
+use super::window::HistoryWindow;
 use super::{archive_of, blocking, follow, unavailable};
 use crate::Error;
 use crate::membership::Membership;
@@ -53,6 +54,8 @@ pub struct HistorySelection {
     pub limit: u32,
     /// Counts the messages, and returns none.
     pub only_count: bool,
+    /// The reader's permission: each message is in one of these windows.
+    pub windows: Vec<HistoryWindow>,
 }
 
 /// The result of one selection.
@@ -74,7 +77,7 @@ pub struct HistoryPage {
 impl HistorySelection {
     /// The oldest `limit` messages of a filter.
     #[must_use]
-    pub const fn new(filter: TopicFilter, limit: u32) -> Self {
+    pub fn new(filter: TopicFilter, limit: u32) -> Self {
         Self {
             filter,
             above: Position::START,
@@ -85,6 +88,7 @@ impl HistorySelection {
             after: None,
             limit,
             only_count: false,
+            windows: vec![HistoryWindow::ALL],
         }
     }
 
@@ -105,6 +109,7 @@ impl HistorySelection {
                 }),
             limit: self.limit,
             only_count: self.only_count,
+            windows: self.windows.iter().map(HistoryWindow::encode).collect(),
         }
     }
 }
@@ -232,6 +237,15 @@ impl Reader {
             self.now_ms
                 .saturating_sub(it.rule.retention_s.saturating_mul(1000))
         };
+        // One topic is complete from the lowest floor of its rules on. Several may each have one rule only.
+        let floors = rules
+            .iter()
+            .map(|it| (floor_of(it), it.floor.time_ms.max(expired_ms(it))));
+        let mut floor = match filter.is_exact() {
+            true => floors.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))),
+            false => floors.reduce(|a, b| (a.0.max(b.0), a.1.max(b.1))),
+        };
+        let windows: Vec<_> = wanted.windows.iter().map(HistoryWindow::decode).collect();
         let is_visible = |entry: &Entry<'_>| {
             let Ok(topic) = std::str::from_utf8(entry.topic) else {
                 return false;
@@ -242,6 +256,9 @@ impl Reader {
                     && it.rule.filter.matches_text(topic)
             };
             (wanted.from_ms..wanted.until_ms).contains(&entry.time_ms)
+                && windows
+                    .iter()
+                    .any(|it| it.contains(Position(entry.position), entry.time_ms))
                 && filter.matches_text(topic)
                 && rules.iter().any(keeps)
                 && !archived_of(entry).has_expired(self.now_ms)
@@ -264,6 +281,9 @@ impl Reader {
                 if !wanted.only_count {
                     block.push(entry);
                 }
+            } else if let Some((position, _)) = floor.as_mut().filter(|it| entry.time_ms < it.1) {
+                // The replicated floor lags behind the retention period.
+                *position = entry.position.max(*position);
             }
             match visits >= VISITS_MAX {
                 true => ControlFlow::Break(cursor_at(entry)),
@@ -272,7 +292,9 @@ impl Reader {
         };
         let after = wanted.after.as_ref().map(|it| (&it.topic[..], it.position));
         let mut span = Span {
-            above: wanted.above,
+            above: wanted
+                .above
+                .max(HistoryWindow::around(&windows).start_in(&views)),
             upto: wanted.upto.min(self.upto),
         };
         let next = if wanted.is_newest_first {
@@ -292,14 +314,6 @@ impl Reader {
                 },
                 visit,
             )?
-        };
-        // One topic is complete from the lowest floor of its rules on. Several may each have one rule only.
-        let floors = rules
-            .iter()
-            .map(|it| (floor_of(it), it.floor.time_ms.max(expired_ms(it))));
-        let floor = match filter.is_exact() {
-            true => floors.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))),
-            false => floors.reduce(|a, b| (a.0.max(b.0), a.1.max(b.1))),
         };
         self.bytes_left = self.bytes_left.saturating_sub(block.bytes().len());
         Ok(proto::HistoryPage {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use magpie_raft::{Failure, GroupParts, RaftGroup};
 use magpie_state::NodeId;
@@ -17,6 +18,11 @@ impl Membership {
     /// Whether the applied control state makes every CONNECT read its user's topic memberships.
     pub(crate) fn uses_topic_memberships(&self) -> &watch::Sender<bool> {
         &self.inner.uses_topic_memberships
+    }
+
+    /// Whether the applied control state has a history rule.
+    pub(crate) fn has_history_rules(&self) -> bool {
+        self.inner.has_history_rules.load(Ordering::Relaxed)
     }
 
     /// Starts the control group, once the cluster is known.
@@ -113,6 +119,8 @@ impl Membership {
         let is_used = self.state(ControlState::uses_topic_memberships);
         let flag = &inner.uses_topic_memberships;
         flag.send_if_modified(|known| std::mem::replace(known, is_used) != is_used);
+        let has_rules = self.state(|state| !state.history().rules.is_empty());
+        inner.has_history_rules.store(has_rules, Ordering::Relaxed);
         self.check_own_incarnation();
     }
 
