@@ -8,12 +8,13 @@ use std::{env, fs};
 
 /// Each section of the configuration, the struct that declares it, and the file or directory in which to look for that struct. In the order of the
 /// reference. The section "" is the top level, whose keys are also flags.
-const SECTIONS: [(&str, &str, &str); 9] = [
+const SECTIONS: [(&str, &str, &str); 10] = [
     ("", "Settings", "src/config/settings.rs"),
     ("", "ListenerConfig", "../transport/src"),
     ("auth", "AuthConfig", "../auth/src"),
     ("session", "SessionConfig", "../broker/src"),
     ("mailbox", "MailboxConfig", "../broker/src"),
+    ("history", "HistoryConfig", "../broker/src"),
     ("sys_topics", "SysTopicsConfig", "../broker/src"),
     ("websocket", "WebSocketConfig", "../transport/src"),
     (

@@ -48,7 +48,7 @@ pub enum Scope {
     Read,
     /// Publishing.
     Publish,
-    /// Publishing, and managing users' devices, subscriptions and memberships.
+    /// Publishing, reading history, and managing users' devices, subscriptions and memberships.
     Backend,
     /// Everything.
     Admin,

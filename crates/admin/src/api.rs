@@ -17,6 +17,7 @@ pub mod explain;
 pub(crate) mod history;
 pub mod kick;
 pub mod memberships;
+mod messages;
 pub mod nodes;
 pub(crate) mod online;
 mod page;
@@ -36,6 +37,8 @@ pub mod users;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use magpie_access::Scope;
+
+pub use magpie_broker::history::{Page as HistoryPage, PageMessage as HistoryMessage};
 
 pub use crate::error::ErrorBody;
 pub use crate::extract::LIST_BYTES_MAX;
@@ -76,6 +79,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
             "Messages",
             join(&[
                 publish::routes,
+                messages::routes,
                 retained::routes,
                 topics::routes,
                 receivers::routes,

@@ -59,16 +59,19 @@ pub enum What {
     Stay,
     /// Calling the API.
     Api,
+    /// Reading the history of a topic.
+    History,
 }
 
 impl What {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Connect,
         Self::Publish,
         Self::Subscribe,
         Self::Will,
         Self::Stay,
         Self::Api,
+        Self::History,
     ];
 
     /// The name in log lines and metrics.
@@ -80,6 +83,7 @@ impl What {
             Self::Will => "will",
             Self::Stay => "stay",
             Self::Api => "api",
+            Self::History => "history",
         }
     }
 }

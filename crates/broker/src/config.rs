@@ -1,6 +1,7 @@
 //! The configuration of this crate: a section per subject.
 
 mod connection;
+mod history;
 mod sys_topics;
 
 use magpie_config::Problem;
@@ -10,6 +11,7 @@ use crate::limits::session::SessionConfig;
 use crate::mailbox::MailboxConfig;
 pub(crate) use connection::CLOSE_TIMEOUT;
 pub use connection::ConnectionConfig;
+pub use history::HistoryConfig;
 pub use sys_topics::SysTopicsConfig;
 
 /// The settings for clients and their connections.
@@ -23,6 +25,8 @@ pub struct Config {
     pub session: SessionConfig,
     /// Limits on the messages queued in memory for each client.
     pub mailbox: MailboxConfig,
+    /// Limits on reading message history.
+    pub history: HistoryConfig,
     /// Client authentication.
     pub auth: magpie_auth::AuthConfig,
     /// The `$SYS/` topics.
@@ -39,6 +43,7 @@ impl Config {
         self.listener.check(&mut problems);
         self.session.check(&mut problems);
         problems.extend(self.auth.problems());
+        self.history.check(&mut problems);
         self.sys_topics.check(&mut problems);
         self.websocket.check(&mut problems);
         problems

@@ -12,6 +12,7 @@ mod buffer_pool;
 mod close;
 mod deliver;
 mod events;
+mod history;
 mod memberships;
 mod notices;
 mod outputs;
@@ -52,6 +53,7 @@ use crate::sessions::persistent::PersistentSession;
 use crate::subscribe::Subscribing;
 use crate::task;
 use auth::AuthExchange;
+use history::HistoryRequests;
 use pacing::{AckWindow, WriteAhead};
 use subscription_change::BackendChanges;
 use timer::Timer;
@@ -146,6 +148,8 @@ struct Driver {
     unanswered: u32,
     /// Present while another task waits for this connection.
     waiters: Option<Box<Waiters>>,
+    /// Present from a request to `$history/` until the connection is idle.
+    history: Option<Box<HistoryRequests>>,
     /// The Keep Alive of the CONNECT.
     keep_alive_s: u16,
     received: Tally,
@@ -222,6 +226,7 @@ impl Driver {
             subscribing: Subscribing::default(),
             unanswered: 0,
             waiters: None,
+            history: None,
             keep_alive_s: 0,
             received: Tally::default(),
             sent: Tally::default(),
@@ -243,6 +248,7 @@ impl Driver {
             self.resume_shares();
             has_progress |= self.hand_over_deliveries(now);
             self.start_reads();
+            has_progress |= self.poll_history(cx);
             self.end_burst();
             has_progress |= self.poll_submitting(cx);
             has_progress |= self.end_for_rate(now);
@@ -368,6 +374,7 @@ impl Driver {
     fn has_spare_memory(&self) -> bool {
         self.taken.events.capacity() > 0
             || self.inbox.has_capacity()
+            || self.history.is_some()
             || self
                 .publisher
                 .as_ref()
@@ -382,6 +389,7 @@ impl Driver {
         }
         self.idle_check_at = None;
         self.taken.events.shrink_to(0);
+        self.history.take_if(|it| it.is_unused(now));
         self.session.compact(SLICE_BYTES_MIN);
         if let Some(permissions) = &mut self.permissions {
             permissions.shrink();

@@ -15,6 +15,7 @@ use tracing::warn;
 
 use crate::auth::access::Access;
 use crate::config::Config;
+use crate::delivery::history;
 use crate::delivery::progress::ProgressTracker;
 use crate::delivery::share_groups::ShareGroups;
 use crate::delivery::subscribers::Subscribers;
@@ -51,6 +52,7 @@ pub(crate) struct NodeContext {
     pub(crate) tracker: Arc<ProgressTracker>,
     pub(crate) last_seen: LastSeen,
     pub(crate) shares: Arc<ShareGroups>,
+    pub(crate) history: history::Reader,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) dropped_publishes: DroppedPublishes,
     pub(crate) rates: ConnectRates,
@@ -97,6 +99,7 @@ impl NodeContext {
             tracker: Arc::new(ProgressTracker::new(cluster.partitions())),
             last_seen: LastSeen::default(),
             shares: ShareGroups::start(&cluster, &subscribers, &metrics, &stop),
+            history: history::Reader::new(cluster.clone(), config.history.concurrent_reads),
             metrics,
             dropped_publishes: DroppedPublishes::register(),
             rates: ConnectRates::new(

@@ -28,7 +28,7 @@ mod subscribe;
 mod task;
 mod watched_filters;
 
-pub use config::{Config, ConnectionConfig, SysTopicsConfig};
+pub use config::{Config, ConnectionConfig, HistoryConfig, SysTopicsConfig};
 pub use context::{Error, Totals};
 pub use delivery::history;
 pub use delivery::subscribers::SubscriptionInfo;

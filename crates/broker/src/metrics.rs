@@ -119,6 +119,11 @@ impl Metrics {
         for reason in REFUSALS {
             count_refused(reason, 0);
         }
+        for via in ["http", "mqtt"] {
+            for outcome in ["ok", "rate_limited", "unavailable"] {
+                count_history_request(via, outcome, 0);
+            }
+        }
         let refused = |reason| counter!("magpie_connections_refused_total", "reason" => reason);
         Self {
             connections: gauge!("magpie_connections"),
@@ -283,7 +288,19 @@ fn cause_name(cause: CloseCause) -> &'static str {
     }
 }
 
+pub(crate) fn count_history_request(via: &'static str, outcome: &'static str, count: u64) {
+    counter!("magpie_history_requests_total", "via" => via, "outcome" => outcome).increment(count);
+}
+
 fn describe() {
+    describe_counter!(
+        "magpie_history_requests_total",
+        "Requests for message history over HTTP or MQTT, by outcome: ok or the error code."
+    );
+    describe_gauge!(
+        "magpie_history_reads",
+        "Reads for pages and lists of history that are running or waiting; history.concurrent_reads run at a time."
+    );
     describe_gauge!("magpie_connections", "Open client connections.");
     describe_counter!("magpie_connects_total", "Accepted network connections.");
     describe_counter!(

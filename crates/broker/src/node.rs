@@ -414,6 +414,12 @@ impl Node {
         self.context.shares.stalled_members()
     }
 
+    /// The reader of message history.
+    #[must_use]
+    pub fn history(&self) -> &crate::delivery::history::Reader {
+        &self.context.history
+    }
+
     /// The configuration in use.
     #[must_use]
     pub fn config(&self) -> &Config {

@@ -21,7 +21,7 @@ use crate::reason::carried_by;
 use crate::ticket::Subject;
 use crate::violation::Violation;
 use crate::{
-    Answer, CloseCause, Delivery, Eviction, Limits, Output, Session, SubscriptionChange,
+    Answer, Barrier, CloseCause, Delivery, Eviction, Limits, Output, Session, SubscriptionChange,
     SubscriptionState, Ticket, will,
 };
 
@@ -223,6 +223,31 @@ impl Connection {
         if let State::Established(established) = &mut self.state {
             established.set_subscription(filter, state);
         }
+    }
+
+    /// Sets whether `$history/` is reserved for requests. A SUBSCRIBE to it is then granted without creating a subscription: answers need none,
+    /// and no other message must pass for one.
+    pub fn reserve_history(&mut self, is_reserved: bool) {
+        if let State::Established(established) = &mut self.state {
+            established.reserves_history = is_reserved;
+        }
+    }
+
+    /// The place behind the packets that were handled so far.
+    pub fn barrier(&self) -> Barrier {
+        match &self.state {
+            State::Established(established) => Barrier {
+                publishes: established.publishes.next_number(),
+                subscribes: established.subscribes.next_number(),
+            },
+            _ => Barrier::default(),
+        }
+    }
+
+    /// Whether the client is connected, and all its packets before `barrier` are acknowledged.
+    pub fn has_acknowledged(&self, barrier: Barrier) -> bool {
+        matches!(&self.state, State::Established(it)
+            if it.publishes.has_reached(barrier.publishes) && it.subscribes.has_reached(barrier.subscribes))
     }
 
     /// Lets the client have `count` more subscriptions than the limits allow, because the node makes that many for it.

@@ -73,7 +73,7 @@ pub(crate) struct Established {
     aliases_out: OutboundAliases,
 
     /// The client's QoS 1 and 2 PUBLISHes that were not answered with PUBACK or PUBREC yet.
-    publishes: InOrder<OpenPublish, Result<Accepted, ReasonCode>>,
+    pub(crate) publishes: InOrder<OpenPublish, Result<Accepted, ReasonCode>>,
     /// The ids of those in `publishes` that are QoS 2 and wait for the node.
     publishing: PacketIds,
     /// How many PUBLISHes the client has sent beyond what we let it forget: never above our Receive Maximum (v5).
@@ -81,13 +81,15 @@ pub(crate) struct Established {
     /// Oldest first.
     releases: VecDeque<OpenRelease>,
     next_release: u32,
-    subscribes: InOrder<OpenSubscribe, Vec<ReasonCode>>,
+    pub(crate) subscribes: InOrder<OpenSubscribe, Vec<ReasonCode>>,
     /// What will be of the filters in `subscribes` when all are answered with success.
     asked: HashMap<TopicFilter, Asked>,
     /// What the session may grow by when `subscribes` are answered.
     asked_new: usize,
     /// How many subscriptions do not count against the limit.
     pub(crate) exempt_subscriptions: u32,
+    /// See [`Connection::reserve_history`](crate::Connection::reserve_history).
+    pub(crate) reserves_history: bool,
     /// Deliveries that wait for the window, oldest first, with their DUP flag: those of an earlier connection, and
     /// further copies of a message. One that the client acknowledges meanwhile is skipped.
     resends: VecDeque<(PacketId, bool)>,
@@ -131,6 +133,7 @@ impl Established {
             asked: HashMap::new(),
             asked_new: 0,
             exempt_subscriptions: 0,
+            reserves_history: false,
             resends: VecDeque::new(),
             handshakes: None,
             exchange,

@@ -75,7 +75,12 @@ impl<Q, A> InOrder<Q, A> {
         self.entries.shrink_to(0);
     }
 
-    fn next_number(&self) -> u32 {
+    /// Whether all entries before `number` were taken.
+    pub(crate) const fn has_reached(&self, number: u32) -> bool {
+        self.first.wrapping_sub(number) <= u32::MAX / 2
+    }
+
+    pub(crate) fn next_number(&self) -> u32 {
         // Truncation wraps, as the numbers do.
         self.first.wrapping_add(self.entries.len() as u32)
     }

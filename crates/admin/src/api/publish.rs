@@ -315,6 +315,10 @@ impl NewMessage {
         if RESERVED.iter().any(|it| topic.as_str().starts_with(it)) {
             return Err(ApiError::bad_request(&"only nodes publish to that topic").field("topic"));
         }
+        if node.history().reserves(topic.as_str()) {
+            let error = "$history/ is for requests of MQTT clients: read history with GET /api/v1/messages/{topic}";
+            return Err(ApiError::bad_request(&error).field("topic"));
+        }
         if topic.as_str().split('/').count() > usize::from(limits.topic_levels) {
             let error = format!("the topic has more than {} levels", limits.topic_levels);
             return Err(ApiError::bad_request(&error).field("topic"));

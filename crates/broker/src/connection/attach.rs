@@ -44,7 +44,10 @@ impl Driver {
         };
         let access = &self.node.access;
         let will = wanted.will.as_ref();
-        let denied = will.filter(|will| !permissions.authorize_will(access, will));
+        let denied = will.filter(|will| {
+            !permissions.authorize_will(access, will)
+                || self.node.history.reserves(will.topic.as_str())
+        });
         // The attach decides, once it has read the user's memberships.
         let will_needs_membership = denied.is_some_and(|will| !will.topic.is_dollar())
             && permissions.identity().subject.username.is_some()

@@ -83,7 +83,9 @@ impl Driver {
                     message,
                 };
                 self.hint_at_foreign_prefix(What::Publish, outgoing.message.topic.as_str());
-                if self.may_publish(&outgoing, now) {
+                if self.node.history.reserves(outgoing.message.topic.as_str()) {
+                    self.request_history(&outgoing, now);
+                } else if self.may_publish(&outgoing, now) {
                     self.publish_in_turn(outgoing);
                 }
             }
@@ -153,6 +155,7 @@ impl Driver {
                 will_discarded,
                 session_expiry_s,
             } => {
+                self.history = None;
                 for outgoing in self.subscribing.take_held() {
                     self.publish(outgoing);
                 }
@@ -189,7 +192,7 @@ impl Driver {
         }
     }
 
-    fn send_message(&mut self, header: &PublishHeader, message: &Message) {
+    pub(super) fn send_message(&mut self, header: &PublishHeader, message: &Message) {
         let traces = &self.node.access.traces;
         if traces.is_on() {
             let head = Head {

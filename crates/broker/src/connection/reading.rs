@@ -236,6 +236,9 @@ impl Driver {
                 return self.received.count(publish.qos, publish.payload.len());
             }
             Packet::Connect(connect) => self.note_connect(connect),
+            Packet::Subscribe(_) => self
+                .session
+                .reserve_history(self.node.cluster.has_history_rules()),
             _ => {}
         }
         let traces = &self.node.access.traces;

@@ -1,4 +1,143 @@
-//! Reads message history for clients and for the HTTP API.
+//! Reads message history for clients and for the HTTP API. Both get the same pages, in the same JSON.
+//!
+//! | module | job |
+//! |---|---|
+//! | `page` | reads one page of a topic |
+//! | `list` | reads the newest message and a count for many topics |
+//! | `message` | a message as JSON |
+//! | `request` | parses a request to `$history/`, and fits its answer into a packet |
+//!
+//! `connection::history` queues and authorizes the requests of a connection.
+
+mod list;
+mod message;
+mod page;
+pub(crate) mod request;
+
+use std::time::Duration;
+
+use magpie_cluster::{Cluster, HistoryPage, HistorySelection, HistoryWindow};
+use magpie_codec::{MessageId, TopicName};
+use magpie_state::{PartitionId, Position, Version};
+use metrics::{Gauge, gauge};
+use serde::Serialize;
+use tokio::sync::Semaphore;
+
+pub use message::PageMessage;
+pub use page::{LIMIT_DEFAULT, LIMIT_MAX, Page, PageQuery};
+
+/// The longest wait for one of the node's concurrent reads.
+const SLOT_WITHIN: Duration = Duration::from_secs(5);
+
+/// Reads history, with a limit on the concurrent reads of a node.
+pub struct Reader {
+    cluster: Cluster,
+    slots: Semaphore,
+    /// The reads that hold a slot or wait for one.
+    reads: Gauge,
+}
+
+/// Why a request has no result.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Failure {
+    /// What is wrong, and what to do.
+    pub error: String,
+    /// The kind of failure, for programs.
+    pub code: Code,
+    /// The field of the request that is wrong.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub field: Option<&'static str>,
+}
+
+/// The kinds of [`Failure`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(into = "&str")]
+pub enum Code {
+    /// The request is invalid.
+    BadRequest,
+    /// The client may not read the topic's history.
+    NotAuthorized,
+    /// No history rule covers the topic.
+    NoHistory,
+    /// The client sends too many requests.
+    RateLimited,
+    /// The request, or the shortest answer to it, exceeds a size limit.
+    TooLarge,
+    /// A retry may succeed.
+    Unavailable,
+}
+
+impl Reader {
+    pub(crate) fn new(cluster: Cluster, concurrent_reads: usize) -> Self {
+        Self {
+            cluster,
+            slots: Semaphore::new(concurrent_reads.min(Semaphore::MAX_PERMITS)),
+            reads: gauge!("magpie_history_reads"),
+        }
+    }
+
+    /// Whether `topic` is reserved for requests, which it is only while a history rule exists. Most topics cost one comparison.
+    #[inline]
+    #[must_use]
+    pub fn reserves(&self, topic: &str) -> bool {
+        topic.starts_with('$')
+            && magpie_session::history_topic(topic).is_some()
+            && self.cluster.has_history_rules()
+    }
+
+    /// Selects everything of a topic that is in `windows`.
+    fn select(
+        &self,
+        topic: &TopicName,
+        windows: Vec<HistoryWindow>,
+        limit: u32,
+    ) -> Result<HistorySelection, Failure> {
+        if windows.is_empty() {
+            let error = "no ACL rule or membership allows reading the history of this topic";
+            return Err(Failure::new(Code::NotAuthorized, error));
+        }
+        // No rule can cover `$share/`, and a replica would take such a topic for a shared subscription to another one.
+        if !self.cluster.allows(Version::FOURTH) || topic.as_str().starts_with("$share/") {
+            return Err(Failure::no_history());
+        }
+        Ok(HistorySelection {
+            windows,
+            ..HistorySelection::new(topic.clone().into(), limit)
+        })
+    }
+
+    async fn read(
+        &self,
+        partition: PartitionId,
+        selections: &[HistorySelection],
+    ) -> Result<Vec<HistoryPage>, Failure> {
+        let _counted = Counted::new(&self.reads);
+        let Ok(Ok(_slot)) = tokio::time::timeout(SLOT_WITHIN, self.slots.acquire()).await else {
+            let error = "this node is busy with other reads of history (history.concurrent_reads): retry later";
+            return Err(Failure::new(Code::Unavailable, error));
+        };
+        let pages = self.cluster.read_history(partition, selections).await;
+        pages.map_err(|error| Failure::new(Code::Unavailable, error.to_string()))
+    }
+
+    /// The position of the id in a request's `field`.
+    fn position(
+        &self,
+        id: &str,
+        partition: PartitionId,
+        field: &'static str,
+    ) -> Result<Position, Failure> {
+        let id = id.parse::<MessageId>();
+        let id = id.map_err(|error| Failure::invalid(field, error.to_string()))?;
+        let place = self.cluster.position_of(id, Some(partition));
+        let (_, position) = place.map_err(|error| Failure::invalid(field, error.to_string()))?;
+        Ok(position)
+    }
+
+    fn id(&self, partition: PartitionId, position: Position) -> String {
+        MessageId::new(partition.0, position.0, self.cluster.mark()).to_string()
+    }
+}
 
 /// Parses Unix time in milliseconds, or an RFC 3339 time with any offset.
 #[must_use]
@@ -7,4 +146,61 @@ pub fn parse_time_ms(text: &str) -> Option<u64> {
         let time: jiff::Timestamp = text.parse().ok()?;
         Some(u64::try_from(time.as_millisecond()).unwrap_or(0))
     })
+}
+
+/// Counts a finished request. `via` is `http` or `mqtt`.
+pub(crate) fn count_request<T>(via: &'static str, result: &Result<T, Failure>) {
+    let outcome = result.as_ref().map_or_else(|it| it.code.into(), |_| "ok");
+    crate::metrics::count_history_request(via, outcome, 1);
+}
+
+impl Failure {
+    pub(crate) fn new(code: Code, error: impl Into<String>) -> Self {
+        Self {
+            error: error.into(),
+            code,
+            field: None,
+        }
+    }
+
+    fn invalid(field: &'static str, error: impl Into<String>) -> Self {
+        Self {
+            field: Some(field),
+            ..Self::new(Code::BadRequest, error)
+        }
+    }
+
+    fn no_history() -> Self {
+        let error = "no history rule covers this topic; `magpie ctl history set` adds one";
+        Self::new(Code::NoHistory, error)
+    }
+}
+
+impl From<Code> for &'static str {
+    fn from(code: Code) -> Self {
+        match code {
+            Code::BadRequest => "bad_request",
+            Code::NotAuthorized => "not_authorized",
+            Code::NoHistory => "no_history",
+            Code::RateLimited => "rate_limited",
+            Code::TooLarge => "too_large",
+            Code::Unavailable => "unavailable",
+        }
+    }
+}
+
+/// Raises a gauge until it is dropped, which also happens when its read is cancelled.
+struct Counted<'a>(&'a Gauge);
+
+impl<'a> Counted<'a> {
+    fn new(gauge: &'a Gauge) -> Self {
+        gauge.increment(1);
+        Self(gauge)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.decrement(1);
+    }
 }

@@ -148,6 +148,7 @@ impl NodeConfig {
                 session: settings.session.clone(),
                 auth: settings.auth.clone(),
                 mailbox: settings.mailbox.clone(),
+                history: settings.history.clone(),
                 sys_topics: settings.sys_topics.clone(),
                 websocket: settings.websocket.clone(),
             },

@@ -57,7 +57,7 @@ const COMMON: [(&str, &str); 10] = [
 ];
 
 /// Each section, in the order of the page, with its heading.
-const SECTIONS: [(&str, &str); 8] = [
+const SECTIONS: [(&str, &str); 9] = [
     (
         "",
         "## Node and listeners\n\nThese keys are at the top level of the file. Each is also a flag.\n",
@@ -71,6 +71,7 @@ const SECTIONS: [(&str, &str); 8] = [
         "mailbox",
         "## `[mailbox]`: the delivery queue of a connection\n",
     ),
+    ("history", "## `[history]`: reading message history\n"),
     (
         "sys_topics",
         "## `[sys_topics]`: statistics in `$SYS` topics\n",

@@ -14,7 +14,7 @@ use crate::reason::carried_by;
 use crate::session::SubscriptionState;
 use crate::ticket::Subject;
 use crate::violation::Violation;
-use crate::{CloseCause, Output, Subscription, Ticket};
+use crate::{CloseCause, Output, Subscription, Ticket, history_topic};
 
 /// User property of a SUBSCRIBE that has its share groups keep the messages of each topic in order.
 const IN_ORDER: (&str, &str) = ("magpie-order", "topic");
@@ -105,6 +105,8 @@ impl Established {
                 Err(ReasonCode::PacketIdentifierInUse)
             } else if requests.len() >= self.filters_max() {
                 Err(ReasonCode::QuotaExceeded)
+            } else if self.reserves_history && history_topic(filter.as_str()).is_some() {
+                Err(ReasonCode::granted(QoS::AtMostOnce))
             } else {
                 self.ask_for(filter, options, packet.subscription_id)
             };

@@ -57,6 +57,8 @@ const EXPECTED: [(&str, &[&str]); 6] = [
     (
         "backend admin",
         &[
+            "GET /messages/{topic}",
+            "GET /messages/{topic}/{id}",
             "DELETE /clients/{id}",
             "DELETE /sessions/{id}",
             "PUT /users/{name}/subscriptions/{filter}",

@@ -1,0 +1,50 @@
+//! Settings for reading message history.
+
+use bytesize::ByteSize;
+use magpie_config::Problem;
+use serde::{Deserialize, Serialize};
+
+/// Limits on reading message history.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct HistoryConfig {
+    /// Requests to `$history/` per second and connection; 0 means no limit. Ten topics of a list count as one request. Further requests are
+    /// answered with `rate_limited`. Default 100.
+    pub requests_per_second: u32,
+    /// The most unanswered requests to `$history/` per connection. Further requests are answered with `rate_limited`. Default 32.
+    pub pending_requests: usize,
+    /// A page over MQTT ends at this size, unless its first message is larger. The client's Maximum Packet Size may lower it. Default 256KiB.
+    pub answer_size: ByteSize,
+    /// The most concurrent reads of pages and lists on this node, over MQTT and HTTP. Each can hold about 2 MiB of messages. A request that waits
+    /// 5 s for its turn fails as unavailable. Default 32.
+    pub concurrent_reads: usize,
+}
+
+impl Default for HistoryConfig {
+    fn default() -> Self {
+        Self {
+            requests_per_second: 100,
+            pending_requests: 32,
+            answer_size: ByteSize::kib(256),
+            concurrent_reads: 32,
+        }
+    }
+}
+
+impl HistoryConfig {
+    pub(crate) fn answer_bytes(&self) -> usize {
+        usize::try_from(self.answer_size.as_u64()).unwrap_or(usize::MAX)
+    }
+
+    pub(crate) fn check(&self, problems: &mut Vec<Problem>) {
+        for (key, value) in [
+            ("history.pending_requests", self.pending_requests),
+            ("history.answer_size", self.answer_bytes()),
+            ("history.concurrent_reads", self.concurrent_reads),
+        ] {
+            if value == 0 {
+                problems.push(Problem::new(key, "must be at least 1"));
+            }
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Answers the client's requests to `$history/`, on this connection only. Neither a request nor its answer is stored or routed.
+//!
+//! Requests run one at a time and in order, beside the connection's other work. Each waits until the packets before it are acknowledged, so it
+//! sees the client's own messages, and a page that follows a SUBSCRIBE leaves no gap before the live messages.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use magpie_audit::What;
+use magpie_cluster::HistoryWindow;
+use magpie_codec::{
+    Message, MessageProperties, PublishHeader, ReasonCode, TopicName, VARIABLE_INT_MAX,
+    publish_bytes,
+};
+use magpie_session::{Answer, Barrier, history_topic};
+
+use super::Driver;
+use crate::delivery::history::request::{Envelope, Request, id_of};
+use crate::delivery::history::{Code, Failure, count_request};
+use crate::limits::token_bucket::TokenBucket;
+use crate::metrics::DropCause;
+use crate::publish::Outgoing;
+
+/// A payload can lengthen a packet's Remaining Length by this many bytes.
+const LENGTH_BYTES_MAX: usize = 3;
+
+/// The unanswered requests of a connection.
+pub(super) struct HistoryRequests {
+    rate: TokenBucket,
+    queue: VecDeque<Arc<Queued>>,
+    /// The read of the first request.
+    running: Option<Running>,
+}
+
+struct Queued {
+    request: Request,
+    reply: Reply,
+    after: Barrier,
+}
+
+/// An answer without its content.
+struct Reply {
+    message: Message,
+    envelope: Envelope,
+}
+
+struct Running {
+    /// The permissions under which the read started.
+    windows: Vec<Vec<HistoryWindow>>,
+    answer: BoxFuture<'static, Result<Vec<u8>, Failure>>,
+}
+
+impl HistoryRequests {
+    /// Whether dropping this loses nothing.
+    pub(super) fn is_unused(&self, now: Instant) -> bool {
+        self.queue.is_empty() && self.rate.full_at() <= now
+    }
+}
+
+impl Driver {
+    /// Acknowledges a request and queues it. One that is invalid or exceeds a limit is answered at once.
+    #[cold]
+    pub(super) fn request_history(&mut self, outgoing: &Outgoing, now: Instant) {
+        if let Some(ticket) = outgoing.ticket {
+            let accepted = Answer::Published(Ok(ReasonCode::Success));
+            self.session.handle_answer(ticket, accepted, now);
+        }
+        let reply = self.reply_to(&outgoing.message);
+        match self.admit_request(&outgoing.message, now) {
+            Ok(request) => {
+                let after = self.session.barrier();
+                if let Some(history) = &mut self.history {
+                    history.queue.push_back(Arc::new(Queued {
+                        request,
+                        reply,
+                        after,
+                    }));
+                }
+            }
+            Err(failure) => self.send_answer(&reply, Err(failure)),
+        }
+    }
+
+    fn admit_request(&mut self, message: &Message, now: Instant) -> Result<Request, Failure> {
+        let config = &self.node.config.history;
+        let history = self.history.get_or_insert_with(|| {
+            Box::new(HistoryRequests {
+                rate: TokenBucket::new(config.requests_per_second.into(), now),
+                queue: VecDeque::new(),
+                running: None,
+            })
+        });
+        if history.queue.len() >= config.pending_requests {
+            let error = format!(
+                "{} requests are unanswered: wait for their answers",
+                history.queue.len()
+            );
+            return Err(Failure::new(Code::RateLimited, error));
+        }
+        if !history.rate.try_take(1, now) {
+            let error = format!(
+                "more than {} requests per second: retry later",
+                config.requests_per_second
+            );
+            return Err(Failure::new(Code::RateLimited, error));
+        }
+        let topic = history_topic(message.topic.as_str()).unwrap_or_default();
+        let request = Request::parse(topic, &message.payload)?;
+        // A list may overdraw the bucket, which delays the next request.
+        history.rate.take(request.cost() - 1, now);
+        Ok(request)
+    }
+
+    /// The answer goes to the request's own topic. A Response Topic is ignored, because other clients could subscribe to it.
+    fn reply_to(&self, request: &Message) -> Reply {
+        let correlation = request
+            .properties
+            .as_ref()
+            .and_then(|it| it.correlation_data.as_ref());
+        let message = Message {
+            topic: request.topic.compact(),
+            payload: Bytes::new(),
+            properties: correlation.map(|data| {
+                Box::new(MessageProperties {
+                    correlation_data: Some(Bytes::copy_from_slice(data)),
+                    ..MessageProperties::default()
+                })
+            }),
+            stamp: None,
+            sender: None,
+        };
+        let head_bytes = publish_bytes(self.session.version(), &PublishHeader::default(), &message);
+        let packet_bytes_max = self.session.packet_bytes_max().unwrap_or(VARIABLE_INT_MAX) as usize;
+        let envelope = Envelope {
+            id: id_of(&request.payload),
+            bytes_max: head_bytes.map_or(0, |it| {
+                packet_bytes_max.saturating_sub(it + LENGTH_BYTES_MAX)
+            }),
+        };
+        Reply { message, envelope }
+    }
+
+    /// Starts or advances the first request, and returns whether that made progress.
+    pub(super) fn poll_history(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(history) = &mut self.history else {
+            return false;
+        };
+        let Some(first) = history.queue.front().cloned() else {
+            return false;
+        };
+        let Some(running) = &mut history.running else {
+            // A client that does not read its answers gets no further ones.
+            let may_start = self.session.has_acknowledged(first.after) && self.can_write();
+            if may_start {
+                self.start_request(first);
+            }
+            return may_start;
+        };
+        let Poll::Ready(answer) = running.answer.as_mut().poll(cx) else {
+            return false;
+        };
+        let windows = history.running.take().map(|it| it.windows);
+        // If the permissions changed during the read, the request runs again under the new ones.
+        if windows == Some(self.request_windows(&first.request)) {
+            if let Some(history) = &mut self.history {
+                history.queue.pop_front();
+            }
+            self.send_answer(&first.reply, answer);
+        }
+        true
+    }
+
+    fn start_request(&mut self, queued: Arc<Queued>) {
+        let windows = self.request_windows(&queued.request);
+        if let Some((denied, _)) = queued
+            .request
+            .topics()
+            .zip(&windows)
+            .find(|(_, it)| it.is_empty())
+        {
+            let (why, topic) = ("no rule allows it", Some(denied.as_str()));
+            self.node
+                .access
+                .refused(What::History, why, &self.handle, topic);
+        }
+        let (node, permitted) = (Arc::clone(&self.node), windows.clone());
+        let answer = Box::pin(async move {
+            let (envelope, bytes) = (&queued.reply.envelope, node.config.history.answer_bytes());
+            queued
+                .request
+                .answer(&node.history, permitted, envelope, bytes)
+                .await
+        });
+        if let Some(history) = &mut self.history {
+            history.running = Some(Running { windows, answer });
+        }
+    }
+
+    /// The client's current permission for each topic of a request.
+    fn request_windows(&mut self, request: &Request) -> Vec<Vec<HistoryWindow>> {
+        let (node, permissions) = (&self.node, &mut self.permissions);
+        let windows_of = |topic: &TopicName| {
+            let partition = node.cluster.partition_of(topic);
+            let permissions = permissions.as_mut();
+            permissions.map_or_else(Vec::new, |it| {
+                it.history_windows(&node.access, topic.as_str(), partition)
+            })
+        };
+        request.topics().map(windows_of).collect()
+    }
+
+    fn send_answer(&mut self, reply: &Reply, answer: Result<Vec<u8>, Failure>) {
+        count_request("mqtt", &answer);
+        let payload = answer.unwrap_or_else(|failure| reply.envelope.failure(failure));
+        // [MQTT-3.1.2-24]
+        if payload.len() > reply.envelope.bytes_max {
+            return self.node.metrics.dropped.count(DropCause::TooLarge, 1);
+        }
+        let message = Message {
+            payload: payload.into(),
+            ..reply.message.clone()
+        };
+        self.send_message(&PublishHeader::default(), &message);
+    }
+}

@@ -1,0 +1,129 @@
+//! One page of a topic's history: backwards from the newest message or an id, or forwards from an id or a time.
+
+use magpie_cluster::HistoryWindow;
+use magpie_codec::TopicName;
+use magpie_state::Position;
+use serde::{Deserialize, Serialize};
+
+use super::{Failure, PageMessage, Reader, count_request, parse_time_ms};
+
+/// The messages of a page unless the request has a limit.
+pub const LIMIT_DEFAULT: u32 = 50;
+/// The most messages of a page. A higher limit is lowered to this.
+pub const LIMIT_MAX: u32 = 1000;
+
+/// The parameters of a page, as the caller gave them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PageQuery {
+    /// The most messages.
+    pub limit: Option<u32>,
+    /// Only messages older than this id.
+    pub before: Option<String>,
+    /// Only messages newer than this id, oldest first.
+    pub after: Option<String>,
+    /// Only messages published at or after this [time](parse_time_ms), oldest first.
+    pub from: Option<String>,
+}
+
+/// A page of a topic's history.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page {
+    /// The messages. There may be fewer than the limit, or none, although more follow.
+    pub messages: Vec<PageMessage>,
+    /// The `before` of the next page, or its `after` when reading forwards; `None` on the last page.
+    pub next: Option<String>,
+    /// History is complete from this time on, in Unix milliseconds.
+    pub complete_from_ms: u64,
+    /// The starting point is older than what is kept, so messages may be missing.
+    pub gap: bool,
+}
+
+impl Reader {
+    /// Reads a page for the HTTP API, which may read everything. It includes every message that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// The query is invalid, no rule covers the topic, or its partition is unavailable.
+    pub async fn page(&self, topic: &TopicName, query: &PageQuery) -> Result<Page, Failure> {
+        let page = self
+            .page_within(topic, query, vec![HistoryWindow::ALL])
+            .await;
+        count_request("http", &page);
+        page
+    }
+
+    /// Reads the message with this id for the HTTP API; `None` if the topic's history does not have it.
+    ///
+    /// # Errors
+    /// As [`page`](Self::page).
+    pub async fn message(
+        &self,
+        topic: &TopicName,
+        id: &str,
+    ) -> Result<Option<PageMessage>, Failure> {
+        let found = async {
+            let partition = self.cluster.partition_of(topic);
+            let mut selection = self.select(topic, vec![HistoryWindow::ALL], 1)?;
+            selection.upto = self.position(id, partition, "id")?;
+            selection.above = Position(selection.upto.0.saturating_sub(1));
+            let page = self
+                .read(partition, &[selection])
+                .await?
+                .pop()
+                .unwrap_or_default();
+            page.floor.ok_or_else(Failure::no_history)?;
+            Ok(page
+                .messages
+                .first()
+                .map(|it| PageMessage::new(id.to_owned(), it)))
+        };
+        let found = found.await;
+        count_request("http", &found);
+        found
+    }
+
+    pub(super) async fn page_within(
+        &self,
+        topic: &TopicName,
+        query: &PageQuery,
+        windows: Vec<HistoryWindow>,
+    ) -> Result<Page, Failure> {
+        let partition = self.cluster.partition_of(topic);
+        let permitted = HistoryWindow::around(&windows);
+        let limit = query.limit.unwrap_or(LIMIT_DEFAULT).clamp(1, LIMIT_MAX);
+        let mut selection = self.select(topic, windows, limit)?;
+        if let Some(id) = &query.before {
+            selection.upto = Position(self.position(id, partition, "before")?.0.saturating_sub(1));
+        }
+        if let Some(id) = &query.after {
+            selection.above = self.position(id, partition, "after")?;
+        }
+        if let Some(time) = &query.from {
+            let error =
+                "not a time: use Unix milliseconds or RFC 3339, such as 2027-01-31T12:00:00Z";
+            selection.from_ms =
+                parse_time_ms(time).ok_or_else(|| Failure::invalid("from", error))?;
+        }
+        selection.is_newest_first = query.after.is_none() && query.from.is_none();
+        let pages = self.read(partition, std::slice::from_ref(&selection)).await;
+        let page = pages?.pop().unwrap_or_default();
+        let (floor, complete_from_ms) = page.floor.ok_or_else(Failure::no_history)?;
+        let gap = match selection.is_newest_first {
+            true => selection.upto < floor,
+            // The client does not miss messages that it may not read.
+            false => {
+                selection.above.max(permitted.above) < floor
+                    && selection.from_ms.max(permitted.from_ms) < complete_from_ms
+            }
+        };
+        let messages = page
+            .messages
+            .iter()
+            .map(|it| PageMessage::new(self.id(partition, it.position), it));
+        Ok(Page {
+            messages: messages.collect(),
+            next: page.next.map(|(_, position)| self.id(partition, position)),
+            complete_from_ms,
+            gap,
+        })
+    }
+}
