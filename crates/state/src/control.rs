@@ -24,7 +24,7 @@ pub use zones::Zones;
 
 use crate::{
     ClusterId, DecodeError, HistoryChange, HistoryRules, Incarnation, NodeId, NodeLife,
-    PartitionId, Row, StateMachine, Version,
+    PartitionId, Row, Sinks, StateMachine, Version,
 };
 
 /// How much the table of routes takes: the same on every node, since each decides for itself what is refused. At about 150 bytes a filter
@@ -54,6 +54,7 @@ pub struct ControlState {
     routes: RouteTable<NodeId>,
     access: Tables,
     history: HistoryRules,
+    sinks: Sinks,
     uses_topic_memberships: bool,
     last_backup_ms: Option<u64>,
     /// Keys of rows changed since the last checkpoint.
@@ -76,6 +77,7 @@ impl Default for ControlState {
             routes: RouteTable::with_limits(ROUTE_LIMITS),
             access: Tables::default(),
             history: HistoryRules::default(),
+            sinks: Sinks::default(),
             uses_topic_memberships: false,
             last_backup_ms: None,
             changed: HashSet::default(),
@@ -88,6 +90,12 @@ impl ControlState {
     #[must_use]
     pub const fn history(&self) -> &HistoryRules {
         &self.history
+    }
+
+    /// The sinks, with their secrets.
+    #[must_use]
+    pub const fn sinks(&self) -> &Sinks {
+        &self.sinks
     }
 
     /// The cluster, once it is formed.
@@ -242,6 +250,7 @@ impl StateMachine for ControlState {
                 ControlAnswer::Done
             }
             Ok(ControlCommand::History(change)) => self.change_history(change),
+            Ok(ControlCommand::Sinks(change)) => self.change_sinks(change),
             Ok(ControlCommand::Access(change)) => self.change_access(change),
             Err(error) => ControlAnswer::Unreadable(error),
         }
@@ -491,6 +500,12 @@ impl ControlState {
     fn change_history(&mut self, change: HistoryChange) -> ControlAnswer {
         self.changed.insert(rows::history_key());
         let changed = self.history.apply(change);
+        changed.map_or_else(ControlAnswer::Refused, |()| ControlAnswer::Done)
+    }
+
+    fn change_sinks(&mut self, change: crate::SinkChange) -> ControlAnswer {
+        self.changed.insert(rows::sinks_key());
+        let changed = self.sinks.apply(change);
         changed.map_or_else(ControlAnswer::Refused, |()| ControlAnswer::Done)
     }
 

@@ -13,6 +13,7 @@ mod log_message;
 mod machine;
 pub mod partition;
 mod record;
+mod sinks;
 mod version;
 mod wire;
 
@@ -30,6 +31,10 @@ pub use record::{
     PublishKey, RECORDS_PER_BATCH_MAX, Record, SessionProgress, ShareSession, Stage,
     StoredSubscription, StoredWill, TopicMembership, TopicMembershipRecord, VisibleHistory,
     encode_publish, published_ms,
+};
+pub use sinks::{
+    SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, SINKS_MAX, Sink, SinkChange,
+    SinkDestination, SinkPause, SinkStart, Sinks,
 };
 pub use version::Version;
 pub use wire::DecodeError;

@@ -25,8 +25,10 @@ mod received;
 mod restore;
 mod retained;
 mod rows;
+mod series;
 mod sessions;
 mod share_groups;
+mod sinks;
 mod skipped;
 mod stored_session;
 mod streams;
@@ -48,8 +50,10 @@ pub use outbox_numbers::OutboxNumbers;
 pub use push::{OpenRound, PushCursor, PushStep};
 pub use restore::Restore;
 pub use retained::Retained;
+pub use series::SeriesSpec;
 pub use sessions::{Awaited, Loss, NewestMessage, Recipient, TICK_MS_MAX};
 pub use share_groups::{Dealt, ShareGroup, ShareMember, ShareMemberId};
+pub use sinks::{SinkCommand, SinkCursor, SinkProgress, SinkRule, SinkRules, SinkStep, SinkWindow};
 pub use skipped::Skip;
 pub use stored_session::{SessionSummary, StoredSession};
 pub use streams::ANSWERS_KEPT;
@@ -78,6 +82,7 @@ pub struct PartitionState {
     outbox: outbox::Outbox,
     kept: kept::Kept,
     history: history::History,
+    sinks: sinks::Sinks,
     topic_memberships: topic_memberships::TopicMemberships,
     /// This partition's id, and the number of partitions.
     configured: Option<(PartitionId, u16)>,
@@ -115,6 +120,7 @@ mod table {
     /// The rows of kept messages. Snapshots also carry messages from the log as rows of this table.
     pub(super) const KEPT: u8 = b'm';
     pub(super) const HISTORY: u8 = b'H';
+    pub(super) const SINKS: u8 = b'S';
     pub(super) const TRIMMED: u8 = b't';
     pub(super) const VERSION: u8 = b'v';
     pub(super) const TOPIC_MEMBERSHIP: u8 = b'M';
@@ -391,10 +397,10 @@ impl StateMachine for PartitionState {
     type Answer = PartitionAnswer;
     type Carry = Carried;
 
-    fn apply(&mut self, index: u64, command: &Bytes) -> PartitionAnswer {
+    fn apply(&mut self, index: u64, entry: &Bytes) -> PartitionAnswer {
         self.prepare_sessions();
         let makes_events = self.events.is_on();
-        let command = match PartitionCommand::decode(command) {
+        let command = match PartitionCommand::decode(entry) {
             Ok(command) => command,
             Err(error) => return PartitionAnswer::Unreadable(error),
         };
@@ -404,6 +410,7 @@ impl StateMachine for PartitionState {
             PartitionCommand::Append(append) => {
                 return match self.append(index, &append) {
                     Ok(answer) => {
+                        self.count_missed(index, entry, &append);
                         self.send_effects();
                         PartitionAnswer::Append(answer)
                     }
@@ -463,6 +470,7 @@ impl StateMachine for PartitionState {
                 }
             }
             PartitionCommand::History(command) => self.history.apply(index, command, changed),
+            PartitionCommand::Sinks(command) => self.change_sinks(index, *command),
             PartitionCommand::Tell => self.tell(),
             PartitionCommand::Push(step) => self.push(*step),
             PartitionCommand::ExpireRetained { now_ms } => self.retained.expire(now_ms, changed),
@@ -492,7 +500,7 @@ impl StateMachine for PartitionState {
     }
 
     fn is_archived(&self) -> bool {
-        self.history.has_rules()
+        self.has_series()
     }
 
     fn wants_checkpoint(&self) -> bool {

@@ -52,6 +52,7 @@ impl Version {
     /// Partitions publish push events, and repeat `waiting` events after a cooldown. A session stores when its client was last seen.
     /// Users may have topic memberships.
     /// ACL rules may have the action `history`.
+    /// The control state has sinks, and partitions have their cursors.
     /// A restored cluster names its predecessors, and marks its Sessions.
     pub const FOURTH: Self = Self(4);
 

@@ -92,6 +92,8 @@ pub enum ControlCommand {
     },
     /// Set or remove a history rule. From version 4 on.
     History(crate::HistoryChange),
+    /// Change the sinks. Since version 4.
+    Sinks(crate::SinkChange),
     /// Change users, rules or bans.
     Access(Change),
     /// Make every CONNECT read its user's topic memberships from now on. Since version 4.
@@ -197,6 +199,7 @@ enum Rare {
     RecordBackup {
         started_ms: u64,
     },
+    Sinks(crate::SinkChange),
     History(crate::HistoryChange),
     PrepareRaise(Raise),
     CancelRaise,
@@ -263,6 +266,7 @@ impl ControlCommand {
             Self::Founded { partitions } => Rare::Founded { partitions },
             Self::SetDirect { filters } => Rare::SetDirect { filters },
             Self::History(change) => Rare::History(change),
+            Self::Sinks(change) => Rare::Sinks(change),
             Self::Access(change) => Rare::Access(change),
             Self::RecordBackup { started_ms } => Rare::RecordBackup { started_ms },
             Self::PrepareRaise(raise) => Rare::PrepareRaise(raise),
@@ -346,6 +350,7 @@ impl From<Rare> for ControlCommand {
             Rare::Founded { partitions } => Self::Founded { partitions },
             Rare::SetDirect { filters } => Self::SetDirect { filters },
             Rare::History(change) => Self::History(change),
+            Rare::Sinks(change) => Self::Sinks(change),
             Rare::Access(change) => Self::Access(change),
             Rare::RecordBackup { started_ms } => Self::RecordBackup { started_ms },
             Rare::PrepareRaise(raise) => Self::PrepareRaise(raise),

@@ -34,6 +34,7 @@ impl ControlState {
             founders,
             routes,
             history,
+            sinks,
             // These are kept.
             settings,
             access: _,
@@ -65,6 +66,7 @@ impl ControlState {
         founders.clear();
         // Partitions of other ages may have other rules. Their leaders copy only a revision above 0.
         history.revision += 1;
+        sinks.restore();
         *routes = RouteTable::with_limits(ROUTE_LIMITS);
     }
 }

@@ -21,6 +21,7 @@ mod table {
     pub(super) const ROUTE: u8 = b'r';
     pub(super) const TOPIC_MEMBERSHIPS: u8 = b'M';
     pub(super) const HISTORY: u8 = b'h';
+    pub(super) const SINKS: u8 = b'S';
     pub(super) const ACCESS: u8 = b'a';
 }
 
@@ -52,6 +53,10 @@ pub(super) fn last_backup_key() -> Vec<u8> {
 
 pub(super) fn history_key() -> Vec<u8> {
     vec![table::HISTORY]
+}
+
+pub(super) fn sinks_key() -> Vec<u8> {
+    vec![table::SINKS]
 }
 
 pub(super) fn member_key(node: NodeId) -> Vec<u8> {
@@ -143,6 +148,7 @@ impl ControlState {
             .chain(self.last_backup_ms.map(|_| last_backup_key()))
             .chain(routes.map(|filter| route_key(&filter)))
             .chain((self.history.revision > 0).then(history_key))
+            .chain((self.sinks.revision > 0).then(sinks_key))
             .chain(self.access.keys().map(|key| access_key(&key)))
     }
 
@@ -174,6 +180,9 @@ impl ControlState {
                 self.history.encode(&mut out);
                 out
             }),
+            table::SINKS => serde_json::to_vec(&self.sinks)
+                .ok()
+                .filter(|_| self.sinks.revision > 0),
             table::ACCESS => self.access.value(&Key::decode(rest).ok()?),
             _ => None,
         }
@@ -244,6 +253,7 @@ impl ControlState {
                 self.history = crate::HistoryRules::decode(value)?;
                 crate::wire::finish(value, "history rules")?;
             }
+            table::SINKS => self.sinks = from_json(&value, "sinks")?,
             table::ACCESS => {
                 let loaded = Key::decode(&key).and_then(|key| self.access.load(key, &value));
                 loaded.map_err(|_| DecodeError::new("access", "not valid in this version"))?;

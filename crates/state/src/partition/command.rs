@@ -123,6 +123,8 @@ pub enum PartitionCommand {
     Tell,
     /// Changes the history rules or a floor. Since version 4.
     History(super::HistoryCommand),
+    /// Changes the sinks, or moves the cursor of one. Since version 4.
+    Sinks(Box<super::SinkCommand>),
     /// Publishes push events, and moves their [cursor](super::PartitionState::push_cursor). Since version 4.
     Push(Box<PushStep>),
     /// Replicas are compared: each makes a [digest](super::PartitionState::digest) of the rows that fall into one part of so many. Since version 3.
@@ -223,6 +225,7 @@ const DEAL_IN_ORDER: u8 = 28;
 const EXPIRE_RETAINED: u8 = 29;
 const PUSH: u8 = 40;
 const HISTORY: u8 = 60;
+const SINKS: u8 = 65;
 const CONFIRM_MEMBERSHIPS: u8 = 30;
 
 impl PartitionCommand {
@@ -238,7 +241,7 @@ impl PartitionCommand {
             Self::ExpireRetained { .. } | Self::Push(_) | Self::ConfirmMemberships { .. } => {
                 Version::FOURTH
             }
-            Self::History(_) => Version::FOURTH,
+            Self::History(_) | Self::Sinks(_) => Version::FOURTH,
             _ => Version::FIRST,
         }
     }
@@ -330,6 +333,10 @@ impl PartitionCommand {
             }
             Self::History(command) => {
                 out.put_u8(HISTORY);
+                command.encode(&mut out);
+            }
+            Self::Sinks(command) => {
+                out.put_u8(SINKS);
                 command.encode(&mut out);
             }
             Self::Tell => out.put_u8(TELL),
@@ -437,6 +444,7 @@ impl PartitionCommand {
             },
             TELL => Self::Tell,
             HISTORY => Self::History(super::HistoryCommand::decode(buf)?),
+            SINKS => Self::Sinks(Box::new(super::SinkCommand::decode(buf)?)),
             PUSH => Self::Push(Box::new(PushStep::decode(buf)?)),
             CONFIRM_MEMBERSHIPS => Self::ConfirmMemberships {
                 upto: read_position(buf)?,

@@ -132,6 +132,7 @@ impl PartitionState {
             fences,
             digest,
             history,
+            sinks,
             // These were transformed above.
             share_groups: _,
             outbox: _,
@@ -154,6 +155,7 @@ impl PartitionState {
         *received = received::Received::default();
         *fences = fences::Fences::default();
         history.restore();
+        sinks.restore();
         *digest = None;
     }
 }

@@ -29,6 +29,7 @@ impl PartitionState {
             .chain(self.skipped.keys())
             .chain(self.retained.keys())
             .chain(self.history.key())
+            .chain(self.sinks.key())
             .chain(self.outbox.keys())
     }
 
@@ -61,6 +62,7 @@ impl PartitionState {
             table::TOPIC_MEMBERSHIP => self.topic_memberships.value(key),
             table::UNCONFIRMED_USER => self.topic_memberships.unconfirmed_value(key),
             table::HISTORY => self.history.value(),
+            table::SINKS => self.sinks.value(),
             table::TRIMMED => self.kept.trimmed_value(),
             _ => None,
         };
@@ -105,6 +107,7 @@ impl PartitionState {
             table::TOPIC_MEMBERSHIP => self.topic_memberships.load(key, value),
             table::UNCONFIRMED_USER => self.topic_memberships.load_unconfirmed(key, value),
             table::HISTORY => self.history.load(value),
+            table::SINKS => self.sinks.load(value),
             table::TRIMMED => self.kept.load_trimmed(&value),
             _ => Err(DecodeError::new("table of a row", "unknown")),
         }

@@ -1,0 +1,50 @@
+//! The series of messages that each replica copies from its log into files: one for each history rule, and one for each sink's backlog.
+
+use std::ops::Range;
+
+use magpie_codec::{TopicFilter, TopicName};
+
+use super::PartitionState;
+
+/// Describes the messages of one series.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SeriesSpec {
+    /// The id of a history rule, or the [series id](super::SinkProgress::series_id) of a sink.
+    pub id: u64,
+    /// The messages of the entries above this log index are needed.
+    pub floor: u64,
+    /// A message belongs to it if one of these matches.
+    pub filters: Vec<TopicFilter>,
+    /// The log indexes whose messages it leaves out.
+    pub gaps: Vec<Range<u64>>,
+}
+
+impl SeriesSpec {
+    /// Whether it takes a message in the log entry `index`.
+    #[must_use]
+    pub fn takes(&self, index: u64, topic: &TopicName) -> bool {
+        self.filters.iter().any(|filter| filter.matches(topic))
+            && !self.gaps.iter().any(|gap| gap.contains(&index))
+    }
+}
+
+impl PartitionState {
+    /// The series of all history rules and sinks.
+    #[must_use]
+    pub fn series(&self) -> Vec<SeriesSpec> {
+        let of_rules = self.history_rules().map(|(rule, floor)| SeriesSpec {
+            id: rule.id,
+            floor: floor.index,
+            filters: vec![rule.filter.clone()],
+            gaps: Vec::new(),
+        });
+        let of_sinks = self.sinks().iter().map(super::SinkProgress::series);
+        of_rules.chain(of_sinks).collect()
+    }
+
+    /// Whether there is a history rule or a sink.
+    #[must_use]
+    pub fn has_series(&self) -> bool {
+        self.history.has_rules() || !self.sinks().is_empty()
+    }
+}

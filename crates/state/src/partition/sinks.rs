@@ -1,0 +1,278 @@
+//! What each sink collects in a partition, and how far it has delivered that. The backlog is a [series](super::SeriesSpec) in each
+//! replica's files. Since version 4.
+//!
+//! ```text
+//!    history      start       done          window.upto                 applied
+//!   ◄────────────────│ delivered │◄── window ──►│◄─ backlog ─►│ gap │◄─────►│
+//! ```
+
+mod encoding;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
+
+use super::{Append, PartitionState, SeriesSpec, table, waiting};
+use crate::{ClientId, Epoch, Position, Publish, Record};
+
+/// The most gaps of one backlog. A replica archives a gap within moments, so forgetting an old one changes nothing.
+const GAPS_MAX: usize = 16;
+/// The end of the gap of a sink that is suspended.
+const OPEN: u64 = u64::MAX;
+
+/// The part of the control group's [sinks](crate::Sinks) that partitions copy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SinkRules {
+    /// See [`Sinks::revision`](crate::Sinks::revision).
+    pub revision: u64,
+    /// One for each sink.
+    pub rules: Vec<SinkRule>,
+}
+
+/// Decides which messages a sink collects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SinkRule {
+    /// See [`Sink::id`](crate::Sink::id).
+    pub id: u64,
+    /// They never change.
+    pub filters: Vec<TopicFilter>,
+    /// Whether it begins with history.
+    pub reads_history: bool,
+    /// See [`Sink::is_suspended`](crate::Sink::is_suspended).
+    pub is_suspended: bool,
+}
+
+/// How far a sink has delivered a partition's messages.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SinkCursor {
+    /// The messages of the entries up to this log index are done.
+    pub done: u64,
+    /// The entries that follow `done`, if only some of their messages are done.
+    pub window: Option<SinkWindow>,
+}
+
+/// A range of the log that is delivered by topic and then by position, which is the order of the files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SinkWindow {
+    /// Its last log index.
+    pub upto: u64,
+    /// The topic of the last message that is done.
+    pub topic: TopicName,
+    /// The position of that message.
+    pub position: Position,
+}
+
+/// One sink in one partition.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SinkProgress {
+    /// See [`Sink::id`](crate::Sink::id).
+    pub id: u64,
+    /// The backlog begins behind this log index. Earlier messages come from history.
+    pub start: u64,
+    /// It never goes back.
+    pub cursor: SinkCursor,
+    /// The number of messages that the receiver has accepted, without the duplicates after a change of leader.
+    pub delivered: u64,
+    /// The number of messages that the receiver has rejected.
+    pub dead_letters: u64,
+    /// The number of matching messages that were published while it was suspended.
+    pub missed: u64,
+    filters: Vec<TopicFilter>,
+    /// The log indexes during which it was suspended, ascending.
+    gaps: Vec<Range<u64>>,
+}
+
+/// A change that a partition's leader proposes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SinkCommand {
+    /// Replaces the rules, unless the partition has newer ones. They apply behind this entry.
+    Rules(SinkRules),
+    /// Moves a cursor.
+    Step(SinkStep),
+}
+
+/// Moves a cursor, and publishes a dead letter. It has no effect unless the cursor is still at `from`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SinkStep {
+    /// The sink's id.
+    pub sink: u64,
+    /// The cursor from which the leader has continued.
+    pub from: SinkCursor,
+    /// The new cursor.
+    pub to: SinkCursor,
+    /// The number of messages in between that the receiver has accepted.
+    pub delivered: u64,
+    /// The number that it has rejected.
+    pub rejected: u64,
+    /// A message to publish with QoS 1.
+    pub dead_letter: Option<Arc<Message>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Sinks {
+    revision: u64,
+    sinks: Vec<SinkProgress>,
+}
+
+impl PartitionState {
+    /// The sinks that are in force here.
+    #[must_use]
+    pub fn sinks(&self) -> &[SinkProgress] {
+        &self.sinks.sinks
+    }
+
+    /// Looks up a sink by its id.
+    #[must_use]
+    pub fn sink(&self, id: u64) -> Option<&SinkProgress> {
+        self.sinks().iter().find(|sink| sink.id == id)
+    }
+
+    /// The [revision](SinkRules::revision) of the sinks that are in force here.
+    #[must_use]
+    pub const fn sinks_revision(&self) -> u64 {
+        self.sinks.revision
+    }
+
+    pub(super) fn change_sinks(&mut self, index: u64, command: SinkCommand) {
+        self.changed.insert(vec![table::SINKS]);
+        match command {
+            SinkCommand::Rules(rules) => self.sinks.adopt(index, rules),
+            SinkCommand::Step(step) => {
+                if let Some(message) = self.sinks.step(step) {
+                    let mut record = BytesMut::new();
+                    dead_letter_record(message).encode(&mut record);
+                    self.send(&record);
+                }
+            }
+        }
+    }
+
+    /// Counts the messages of an applied batch that suspended sinks miss.
+    pub(super) fn count_missed(&mut self, index: u64, command: &Bytes, append: &Append) {
+        if !self.sinks().iter().any(SinkProgress::is_suspended) {
+            return;
+        }
+        let messages = waiting(command, append, self.skipped.at(index));
+        for sink in self.sinks.sinks.iter_mut().filter(|it| it.is_suspended()) {
+            let is_match = |topic| sink.filters.iter().any(|filter| filter.matches(topic));
+            let missed = messages.iter().filter(|it| is_match(&it.topic)).count();
+            sink.missed += missed as u64;
+        }
+        self.changed.insert(vec![table::SINKS]);
+    }
+}
+
+impl Sinks {
+    fn adopt(&mut self, index: u64, SinkRules { revision, rules }: SinkRules) {
+        if revision <= self.revision {
+            return;
+        }
+        let progress_of = |rule: SinkRule| {
+            let known = self.sinks.iter().find(|sink| sink.id == rule.id);
+            let mut sink = known.cloned().unwrap_or_else(|| SinkProgress {
+                id: rule.id,
+                start: index,
+                cursor: SinkCursor::after(if rule.reads_history { 0 } else { index }),
+                filters: rule.filters,
+                ..SinkProgress::default()
+            });
+            sink.set_suspended(index, rule.is_suspended);
+            sink
+        };
+        let sinks = rules.into_iter().map(progress_of).collect();
+        *self = Self { revision, sinks };
+    }
+
+    /// Returns the dead letter, if the step has one and takes effect.
+    fn step(&mut self, step: SinkStep) -> Option<Arc<Message>> {
+        let is_current = |it: &&mut SinkProgress| it.id == step.sink && it.cursor == step.from;
+        let sink = self.sinks.iter_mut().find(is_current)?;
+        sink.gaps.retain(|gap| gap.end > step.to.done);
+        sink.cursor = step.to;
+        sink.delivered += step.delivered;
+        sink.dead_letters += step.rejected;
+        step.dead_letter
+    }
+
+    /// Makes the partition take the restored control group's sinks, even if those are older.
+    pub(super) const fn restore(&mut self) {
+        self.revision = 0;
+    }
+
+    /// The sinks of a partition that takes over some of this one's topics. Only one such partition keeps the counters, so that the sums stay.
+    #[allow(dead_code, reason = "for the split of partitions")]
+    pub(super) fn inherit(&self, keeps_counters: bool) -> Self {
+        let mut sinks = self.sinks.clone();
+        for sink in sinks.iter_mut().filter(|_| !keeps_counters) {
+            (sink.delivered, sink.dead_letters, sink.missed) = (0, 0, 0);
+        }
+        Self { sinks, ..*self }
+    }
+}
+
+impl SinkProgress {
+    /// The id of the series with its backlog, which no history rule has.
+    #[must_use]
+    pub const fn series_id(&self) -> u64 {
+        1 << 63 | self.id
+    }
+
+    /// Whether it has yet to deliver history.
+    #[must_use]
+    pub const fn is_reading_history(&self) -> bool {
+        self.cursor.done < self.start
+    }
+
+    pub(super) fn series(&self) -> SeriesSpec {
+        SeriesSpec {
+            id: self.series_id(),
+            floor: self.cursor.done.max(self.start),
+            filters: self.filters.clone(),
+            gaps: self.gaps.clone(),
+        }
+    }
+
+    fn is_suspended(&self) -> bool {
+        self.gaps.last().is_some_and(|gap| gap.end == OPEN)
+    }
+
+    fn set_suspended(&mut self, index: u64, is_suspended: bool) {
+        match (
+            self.gaps.last_mut().filter(|gap| gap.end == OPEN),
+            is_suspended,
+        ) {
+            (Some(open), false) => open.end = index,
+            (None, true) => self.gaps.push(index..OPEN),
+            _ => {}
+        }
+        if self.gaps.len() > GAPS_MAX {
+            self.gaps.remove(0);
+        }
+    }
+}
+
+impl SinkCursor {
+    /// The cursor behind all messages up to a log index.
+    #[must_use]
+    pub const fn after(done: u64) -> Self {
+        Self { done, window: None }
+    }
+}
+
+fn dead_letter_record(message: Arc<Message>) -> Record {
+    Record::Publish(Publish {
+        client: ClientId(Text::from_static("")),
+        epoch: Epoch::default(),
+        qos: QoS::AtLeastOnce,
+        retain: false,
+        retain_only: false,
+        // The leader that sends the outbox sets the time.
+        published_ms: 0,
+        dedup: None,
+        key: None,
+        owner: None,
+        message,
+    })
+}

@@ -1,0 +1,237 @@
+//! The definitions of sinks, which the control group owns. Each partition's leader copies the [part](SinkRules) that decides what a sink
+//! collects into its log; destinations and their secrets stay here. Since version 4.
+
+use std::fmt;
+
+use magpie_codec::TopicFilter;
+use serde::{Deserialize, Serialize};
+
+use crate::partition::{SinkRule, SinkRules};
+
+/// The most sinks in a cluster. Each has its own files in every partition, and its own connections on every node.
+pub const SINKS_MAX: usize = 16;
+/// The most filters of one sink.
+pub const SINK_FILTERS_MAX: usize = 32;
+/// The default budget of a backlog.
+pub const SINK_BYTES_DEFAULT: u64 = 1 << 30;
+/// The least budget of a backlog.
+pub const SINK_BYTES_MIN: u64 = 64 << 10;
+
+/// All sinks, at one revision.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sinks {
+    /// Rises with every change.
+    pub revision: u64,
+    /// The sinks, oldest first.
+    pub sinks: Vec<Sink>,
+}
+
+/// Sends the QoS 1 and 2 messages that match its filters to a destination.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sink {
+    /// The revision that created it. A sink that is removed and added again has a new id, and none of the old backlog.
+    pub id: u64,
+    /// The revision of the operator's last change.
+    pub revision: u64,
+    /// Unique in the cluster.
+    pub name: String,
+    /// Topic filters without `$share`.
+    pub filters: Vec<String>,
+    /// The receiver.
+    pub destination: SinkDestination,
+    /// The budget of one copy of its backlog, over all partitions.
+    pub bytes_max: u64,
+    /// The topic for messages that the receiver rejects.
+    pub dead_letter_topic: String,
+    /// Its first message.
+    pub start: SinkStart,
+    /// When it was created, in Unix milliseconds.
+    pub created_ms: u64,
+    /// A paused sink collects messages, but sends none.
+    pub pause: Option<SinkPause>,
+    /// A suspended sink has exceeded its budget. It sends its backlog, but collects no new messages.
+    pub is_suspended: bool,
+}
+
+/// The description of a receiver, which this crate does not interpret. It contains secrets, so `Debug` hides it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SinkDestination(pub Vec<u8>);
+
+/// Where a sink begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SinkStart {
+    /// With the messages that are published after it was added.
+    Now,
+    /// With the messages that history has.
+    History {
+        /// The earliest time of publication, in Unix milliseconds.
+        from_ms: u64,
+    },
+}
+
+/// Why a sink is paused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SinkPause {
+    /// An operator paused it.
+    Operator,
+    /// The cluster was restored. It may be a copy that must not write to the receiver.
+    Restored,
+    /// The receiver refuses it, for this reason.
+    Failed(String),
+}
+
+/// A change of the sinks. Repeating one does no harm.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SinkChange {
+    /// Creates a sink. Its id and revision are assigned.
+    Add(Box<Sink>),
+    /// Replaces the values that are given.
+    Update {
+        /// The sink's id.
+        id: u64,
+        /// See [`Sink::destination`].
+        destination: Option<SinkDestination>,
+        /// See [`Sink::bytes_max`].
+        bytes_max: Option<u64>,
+    },
+    /// Pauses the sink with this id.
+    Pause(u64),
+    /// Ends the pause and the suspension of the sink with this id.
+    Resume(u64),
+    /// Removes the sink with this id, and its backlog.
+    Remove(u64),
+    /// Pauses a sink that its receiver refuses.
+    Fail {
+        /// The [revision](Sink::revision) of the sink that failed. The command has no effect if an operator has changed it since.
+        revision: u64,
+        /// For the operator.
+        reason: String,
+    },
+    /// Suspends a sink that has exceeded its budget.
+    Suspend {
+        /// As for [`Fail`](Self::Fail).
+        revision: u64,
+    },
+}
+
+impl Sinks {
+    /// Looks up a sink by its name.
+    #[must_use]
+    pub fn named(&self, name: &str) -> Option<&Sink> {
+        self.sinks.iter().find(|sink| sink.name == name)
+    }
+
+    /// Looks up a sink by its id.
+    #[must_use]
+    pub fn with_id(&self, id: u64) -> Option<&Sink> {
+        self.sinks.iter().find(|sink| sink.id == id)
+    }
+
+    /// The part that partitions copy.
+    #[must_use]
+    pub fn rules(&self) -> SinkRules {
+        let rule_of = |sink: &Sink| SinkRule {
+            id: sink.id,
+            filters: sink.topic_filters().collect(),
+            reads_history: sink.start != SinkStart::Now,
+            is_suspended: sink.is_suspended,
+        };
+        SinkRules {
+            revision: self.revision,
+            rules: self.sinks.iter().map(rule_of).collect(),
+        }
+    }
+
+    /// Returns the reason if the change is refused.
+    pub(crate) fn apply(&mut self, change: SinkChange) -> Result<(), String> {
+        let next = self.revision + 1;
+        match change {
+            SinkChange::Add(sink) => self.add(*sink, next)?,
+            SinkChange::Update {
+                id,
+                destination,
+                bytes_max,
+            } => {
+                let sink = self.revise(id, next)?;
+                sink.bytes_max = bytes_max.unwrap_or(sink.bytes_max);
+                if let Some(destination) = destination {
+                    sink.destination = destination;
+                }
+            }
+            SinkChange::Pause(id) => self.revise(id, next)?.pause = Some(SinkPause::Operator),
+            SinkChange::Resume(id) => {
+                let sink = self.revise(id, next)?;
+                (sink.pause, sink.is_suspended) = (None, false);
+            }
+            SinkChange::Remove(id) => self.sinks.retain(|sink| sink.id != id),
+            SinkChange::Fail { revision, reason } => {
+                if let Some(sink) = self.at_revision(revision) {
+                    sink.pause.get_or_insert(SinkPause::Failed(reason));
+                }
+            }
+            SinkChange::Suspend { revision } => {
+                if let Some(sink) = self.at_revision(revision) {
+                    sink.is_suspended = true;
+                }
+            }
+        }
+        self.revision = next;
+        Ok(())
+    }
+
+    fn add(&mut self, sink: Sink, id: u64) -> Result<(), String> {
+        let with_id = |id| Sink {
+            id,
+            revision: id,
+            ..sink.clone()
+        };
+        match self.named(&sink.name) {
+            Some(known) if *known == with_id(known.id) => {}
+            Some(_) => return Err(format!("a sink named {} exists already", sink.name)),
+            None if self.sinks.len() >= SINKS_MAX => {
+                return Err(format!(
+                    "the limit of {SINKS_MAX} sinks is reached: remove one, or give one sink several filters"
+                ));
+            }
+            None => self.sinks.push(with_id(id)),
+        }
+        Ok(())
+    }
+
+    fn revise(&mut self, id: u64, revision: u64) -> Result<&mut Sink, String> {
+        let sink = self.sinks.iter_mut().find(|sink| sink.id == id);
+        let sink = sink.ok_or("the sink was removed meanwhile")?;
+        sink.revision = revision;
+        Ok(sink)
+    }
+
+    /// A revision belongs to at most one sink.
+    fn at_revision(&mut self, revision: u64) -> Option<&mut Sink> {
+        self.sinks.iter_mut().find(|sink| sink.revision == revision)
+    }
+
+    pub(crate) fn restore(&mut self) {
+        // Partitions of other ages may have other sinks. Their leaders copy only a revision above 0.
+        self.revision += 1;
+        for sink in &mut self.sinks {
+            sink.pause = Some(SinkPause::Restored);
+        }
+    }
+}
+
+impl Sink {
+    /// The parsed [`filters`](Self::filters).
+    pub fn topic_filters(&self) -> impl Iterator<Item = TopicFilter> {
+        let filters = self.filters.iter();
+        filters.filter_map(|it| TopicFilter::try_from(it.as_str()).ok())
+    }
+}
+
+impl fmt::Debug for SinkDestination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SinkDestination").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;
