@@ -70,7 +70,7 @@ impl History {
     }
 }
 
-/// Reports the rules that the local replica has, and what it stores for them.
+/// Reports the rules that the local replica has, and what it stores for them and for sinks.
 pub(crate) async fn serve_status(
     groups: &Groups,
     request: proto::HistoryStatusRequest,
@@ -78,13 +78,15 @@ pub(crate) async fn serve_status(
     let archive = archive_of(groups, request.partition)?;
     let revision = archive.group.with_state(|state| state.history_revision());
     follow(&archive, archive.group.applied()).await?;
-    let usage = archive.rules().into_iter().map(|it| {
+    let rules = archive.rules();
+    let usage = archive.all().into_iter().map(|it| {
+        let rule = rules.iter().find(|rule| rule.rule.id == it.spec.id);
         let view = it.series.view();
         proto::HistoryUsage {
-            rule: it.rule.id,
+            rule: it.spec.id,
             bytes: view.runs().map(|run| run.bytes).sum::<u64>()
                 + it.series.buffered_bytes() as u64,
-            floor_ms: it.floor.time_ms,
+            floor_ms: rule.map_or(0, |rule| rule.floor.time_ms),
             holes: view.holes(Span::ALL).len() as u64,
         }
     });

@@ -8,7 +8,7 @@ use magpie_state::{PartitionId, Position};
 use tokio::time::Instant;
 
 use super::{History, blocking};
-use crate::partitions::archive::{Archive, RuleSeries};
+use crate::partitions::archive::{AnySeries, Archive};
 use crate::partitions::leader_gauges::LeaderGauges;
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
@@ -18,6 +18,11 @@ const CLOSE_IDLE_EVERY: Duration = Duration::from_secs(60);
 const RUN_PARTS: u64 = 8;
 /// Bounds the time of one merge, and of the repair of one damaged file.
 const RUN_BYTES_MAX: u64 = 1 << 30;
+/// The backlog of a sink is read once, so only its small runs are merged.
+const BACKLOG_LIMITS: MergeLimits = MergeLimits {
+    bytes: 4 << 20,
+    period_ms: u64::MAX,
+};
 
 /// Every replica reports these, unlike other gauges of a partition.
 const GAUGES: [&str; 3] = [
@@ -44,7 +49,7 @@ impl History {
                 tracing::warn!(%partition, %error, "cannot maintain the history files");
             }
             has_failed = failure.is_some();
-            let rules = archive.rules();
+            let rules = archive.all();
             gauges
                 .get_or_insert_with(|| LeaderGauges::new(partition, &GAUGES))
                 .set(measure(&rules));
@@ -58,24 +63,25 @@ impl History {
     async fn round(&self, partition: PartitionId, archive: &Arc<Archive>) -> Result<(), Error> {
         let owned = Arc::clone(archive);
         blocking(move || collect_garbage(&owned)).await?;
-        for it in archive.rules() {
+        let rules = archive.rules();
+        for it in archive.all() {
             let series = Arc::clone(&it.series);
             blocking(move || series.empty_expired_run()).await?;
             // After a restart, the series may still have the checkpoint's floor, and lack the runs that expired since.
             let kept = Span {
-                above: Position::end_of(it.floor.index).0,
+                above: Position::end_of(it.spec.floor).0,
                 ..Span::ALL
             };
             for hole in it.series.view().holes(kept) {
                 self.repair(partition, archive, &it, hole).await?;
             }
-            let limits = MergeLimits {
-                // A merge needs the space of its result, and must leave enough for the log.
-                bytes: (self.share_of(it.rule.bytes_max) / RUN_PARTS)
-                    .min(RUN_BYTES_MAX)
-                    .min(self.free_bytes() / 4),
+            let rule = rules.iter().find(|rule| rule.rule.id == it.spec.id);
+            let mut limits = rule.map_or(BACKLOG_LIMITS, |it| MergeLimits {
+                bytes: (self.share_of(it.rule.bytes_max) / RUN_PARTS).min(RUN_BYTES_MAX),
                 period_ms: it.rule.retention_s.saturating_mul(1000 / RUN_PARTS),
-            };
+            });
+            // A merge needs the space of its result, and must leave enough for the log.
+            limits.bytes = limits.bytes.min(self.free_bytes() / 4);
             while it.series.can_merge(limits) {
                 let (permit, series) = (
                     Arc::clone(&self.rewrites).acquire_owned().await,
@@ -95,16 +101,16 @@ impl History {
 
 fn collect_garbage(archive: &Archive) -> Result<(), Error> {
     // In this order, a series that appears in between has a rule.
-    let (ids, rules) = (archive.store.ids(), archive.rules());
+    let (ids, rules) = (archive.store.ids(), archive.all());
     let mut removed = ids
         .into_iter()
-        .filter(|id| rules.iter().all(|it| it.rule.id != *id));
+        .filter(|id| rules.iter().all(|it| it.spec.id != *id));
     removed.try_for_each(|id| archive.store.remove(id))?;
     rules.iter().try_for_each(|it| it.series.collect_garbage())
 }
 
 /// The values of [`GAUGES`].
-fn measure(rules: &[RuleSeries]) -> [u64; 3] {
+fn measure(rules: &[AnySeries]) -> [u64; 3] {
     let [mut bytes, mut files, mut holes] = [0; 3];
     for view in rules.iter().map(|it| it.series.view()) {
         bytes += view.runs().map(|run| run.bytes).sum::<u64>();

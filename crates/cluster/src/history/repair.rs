@@ -12,7 +12,7 @@ use magpie_state::{NodeId, PartitionId, Position};
 use tonic::Status;
 
 use super::{History, archive_of, blocking, follow, unavailable};
-use crate::partitions::archive::{Archive, RuleSeries};
+use crate::partitions::archive::{AnySeries, Archive};
 use crate::partitions::groups::Groups;
 use crate::proto;
 
@@ -36,7 +36,7 @@ impl History {
         &self,
         partition: PartitionId,
         archive: &Archive,
-        rule: &RuleSeries,
+        rule: &AnySeries,
         span: Span,
     ) -> Result<(), Error> {
         let this = self.membership.node();
@@ -63,7 +63,7 @@ impl History {
             let saved = blocking(move || series.salvage(hole, &|_| true)).await?;
             metrics::counter!("magpie_history_losses_total").increment(1);
             let (above, upto) = (Position(hole.above), Position(hole.upto));
-            tracing::error!(%partition, filter = rule.rule.filter.as_str(), %above, %upto, saved, "no replica has an intact copy of this history; the unreadable part is lost");
+            tracing::error!(%partition, filters = ?rule.spec.filters, %above, %upto, saved, "no replica has an intact copy of this history or sink backlog; the unreadable part is lost");
         }
         Ok(())
     }
@@ -72,13 +72,13 @@ impl History {
         &self,
         partition: PartitionId,
         donor: NodeId,
-        rule: &RuleSeries,
+        rule: &AnySeries,
         hole: Span,
     ) -> Result<Copied, Error> {
         let _permit = self.rewrites.acquire().await;
         let mut request = proto::HistoryCopyRequest {
             partition: partition.0.into(),
-            rule: rule.rule.id,
+            rule: rule.spec.id,
             above: hole.above,
             upto: hole.upto,
             after: None,
@@ -126,9 +126,9 @@ pub(crate) async fn serve(
     let archive = archive_of(groups, request.partition)?;
     follow(&archive, Position(request.upto).index()).await?;
     let rule = archive
-        .rules()
+        .all()
         .into_iter()
-        .find(|it| it.rule.id == request.rule);
+        .find(|it| it.spec.id == request.rule);
     let view = rule
         .map(|it| it.series.view())
         .filter(|view| view.span().above <= request.above);

@@ -237,7 +237,7 @@ impl Membership {
         donors.push(self.node());
         let voters = group.members().voters;
         donors.retain(|node| voters.contains(node) && !wanted.contains(node));
-        if donors.is_empty() || group.with_state(|state| state.history_rules().next().is_none()) {
+        if donors.is_empty() || group.with_state(|state| !state.has_series()) {
             return None;
         }
         let request = crate::proto::HistoryStatusRequest {

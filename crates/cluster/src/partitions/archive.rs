@@ -1,4 +1,4 @@
-//! Copies the messages that history rules match from a replica's log into its [history files](magpie_history).
+//! Copies the messages that history rules and sinks match from a replica's log into its [history files](magpie_history).
 //!
 //! Each replica does so on its own, in the background and whenever a reader needs the newest messages. The log is the journal: it is not
 //! purged beyond the last flush, so a restart reads the rest again. What the log no longer has becomes a hole, which
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magpie_history::{Entry, Error, Series, Span, Store};
-use magpie_state::partition::{HistoryFloor, PartitionCommand, PartitionState, Skip, waiting};
+use magpie_state::partition::{HistoryFloor, PartitionCommand, SeriesSpec, Skip, waiting};
 use magpie_state::{Archived, HistoryRule, PartitionId, Position};
 
 use super::replica_task::Partition;
@@ -41,6 +41,12 @@ pub(crate) struct RuleSeries {
     pub(crate) series: Arc<Series>,
 }
 
+/// The series of a history rule, or the backlog of a sink.
+pub(crate) struct AnySeries {
+    pub(crate) spec: SeriesSpec,
+    pub(crate) series: Arc<Series>,
+}
+
 /// An entry of the log, with the ordinals of the records that readers skip.
 type Applied = (u64, Bytes, Vec<u32>);
 
@@ -63,16 +69,23 @@ impl Archive {
 
     /// The rules that are in force, each with its series.
     pub(crate) fn rules(&self) -> Vec<RuleSeries> {
-        self.group.with_state(|state| self.rules_in(state))
-    }
-
-    fn rules_in(&self, state: &PartitionState) -> Vec<RuleSeries> {
         let with_series = |(rule, floor): (&HistoryRule, HistoryFloor)| RuleSeries {
             rule: rule.clone(),
             floor,
             series: self.store.series(rule.id),
         };
-        state.history_rules().map(with_series).collect()
+        self.group
+            .with_state(|state| state.history_rules().map(with_series).collect())
+    }
+
+    /// The series of all history rules and sinks that are in force.
+    pub(crate) fn all(&self) -> Vec<AnySeries> {
+        let with_series = |spec: SeriesSpec| AnySeries {
+            series: self.store.series(spec.id),
+            spec,
+        };
+        self.group
+            .with_state(|state| state.series().into_iter().map(with_series).collect())
     }
 
     async fn run(self: Arc<Self>) {
@@ -108,9 +121,9 @@ impl Archive {
     pub(crate) async fn follow(&self, upto: u64) -> Result<(), Error> {
         loop {
             let guard = Arc::clone(&self.following).lock_owned().await;
-            let rules = self.rules();
-            for RuleSeries { floor, series, .. } in &rules {
-                series.raise_floor(Position::end_of(floor.index).0);
+            let rules = self.all();
+            for AnySeries { spec, series } in &rules {
+                series.raise_floor(Position::end_of(spec.floor).0);
             }
             let Some(buffered) = rules.iter().map(|it| it.series.buffered()).reduce(earliest)
             else {
@@ -135,7 +148,7 @@ impl Archive {
     }
 
     /// Whether the buffers are full, or keep the log from being purged.
-    fn is_flush_due(&self, rules: &[RuleSeries], flushed: u64, archived: u64) -> bool {
+    fn is_flush_due(&self, rules: &[AnySeries], flushed: u64, archived: u64) -> bool {
         let (trimmed, configured) = self
             .group
             .with_state(|state| (state.trimmed(), state.configured()));
@@ -148,7 +161,7 @@ impl Archive {
     /// Reads the log from `next` on, and returns the work of archiving it.
     async fn read(
         &self,
-        rules: Vec<RuleSeries>,
+        rules: Vec<AnySeries>,
         next: u64,
         upto: u64,
     ) -> Result<Box<dyn FnOnce() -> Result<(), Error> + Send>, Error> {
@@ -201,7 +214,7 @@ fn earliest(a: Span, b: Span) -> Span {
 }
 
 /// Appends the QoS 1 and 2 messages of log entries to the series whose rules match them.
-fn append(rules: &[RuleSeries], entries: &[Applied], upto: Position) {
+fn append(rules: &[AnySeries], entries: &[Applied], upto: Position) {
     let mut matched = vec![Vec::new(); rules.len()];
     for (index, command, skipped) in entries {
         let Ok(PartitionCommand::Append(batch)) = PartitionCommand::decode(command) else {
@@ -210,14 +223,14 @@ fn append(rules: &[RuleSeries], entries: &[Applied], upto: Position) {
         for message in waiting(command, &batch, Skip::Records(skipped)) {
             let record = &command[message.offset as usize..][..message.bytes as usize];
             let position = Position::at(*index, message.ordinal);
-            for (RuleSeries { rule, .. }, matched) in rules.iter().zip(&mut matched) {
-                if rule.filter.matches(&message.topic) {
+            for (AnySeries { spec, .. }, matched) in rules.iter().zip(&mut matched) {
+                if spec.takes(*index, &message.topic) {
                     matched.extend(Archived::of_record(record).map(|it| entry_of(it, position)));
                 }
             }
         }
     }
-    for (RuleSeries { series, .. }, matched) in rules.iter().zip(matched) {
+    for (AnySeries { series, .. }, matched) in rules.iter().zip(matched) {
         series.append(matched, upto.0);
     }
 }
