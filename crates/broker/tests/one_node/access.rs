@@ -40,7 +40,7 @@ impl TestNode {
     }
 
     /// A rule for everybody; gives its number.
-    async fn add_rule(&self, effect: Effect, action: Action, pattern: &str) -> RuleId {
+    pub(crate) async fn add_rule(&self, effect: Effect, action: Action, pattern: &str) -> RuleId {
         let rule = Rule {
             effect,
             action,

@@ -8,6 +8,7 @@ mod backend_subscriptions;
 mod changed_subscriptions;
 mod client;
 mod conformance;
+mod history;
 mod limits;
 mod node;
 mod order;

@@ -15,7 +15,7 @@ use crate::client::{Greeting, TestClient, message};
 use crate::node::TestNode;
 
 /// The user `ann`, with these further claims.
-fn ann(claims: &str) -> Greeting {
+pub(crate) fn ann(claims: &str) -> Greeting {
     let claims = format!(r#"{{"sub":"ann","exp":{},{claims}}}"#, now_s() + 600);
     Greeting::user("ann", &token(&claims))
 }
@@ -225,7 +225,7 @@ async fn placeholders_in_subscriptions_are_filled_in() {
 }
 
 /// An HTTP authenticator that allows every client, with the ACL that the client sends as its password.
-async fn echoing_authenticator() -> SocketAddr {
+pub(crate) async fn echoing_authenticator() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {

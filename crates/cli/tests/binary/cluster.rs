@@ -6,6 +6,7 @@ mod enforced;
 mod faults;
 mod foreseen;
 mod groups;
+mod history_pages;
 mod load;
 mod losses;
 mod messages;

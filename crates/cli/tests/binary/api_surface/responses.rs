@@ -22,6 +22,7 @@ fn responses_match_the_openapi_document() {
     users(&mut api, &cluster);
     access_control(&mut api);
     messages(&mut api);
+    history_pages(&mut api);
     trace(&mut api);
     clients(&mut api);
     invalid_requests(&mut api);
@@ -232,6 +233,28 @@ fn messages(api: &mut Api) {
     api.call("GET /retained/kept%2Fa", &NO_BODY, 200);
     api.delete("/retained/kept%2Fa", 204);
     api.call("GET /retained/kept%2Fa", &NO_BODY, 404);
+}
+
+fn history_pages(api: &mut Api) {
+    api.call("GET /messages/paged", &NO_BODY, 404);
+    api.call("PUT /history-rules/paged", &json!({ "for_s": 3600 }), 200);
+    let message = json!({
+        "topic": "paged", "payload_base64": "/w==", "expiry_s": 600, "content_type": "a", "response_topic": "b", "correlation_data": "c",
+        "user_properties": { "a": "b" },
+    });
+    let id = api.call("POST /publish", &message, 200)["id"].take();
+    api.call(
+        "POST /publish",
+        &json!({ "topic": "paged", "payload": "x", "sender": "ann" }),
+        200,
+    );
+    api.list("GET /messages/paged?limit=1", "messages");
+    api.call(
+        &format!("GET /messages/paged/{}", id.as_str().unwrap()),
+        &NO_BODY,
+        200,
+    );
+    api.delete("/history-rules/paged", 204);
 }
 
 fn trace(api: &mut Api) {

@@ -23,7 +23,7 @@ const SMALL_LIMITS: &[(&str, &str)] = &[
 ];
 
 /// The status and the body of the response.
-async fn api(node: &Node, method: &str, path: &str, body: &Value) -> (u16, Value) {
+pub(super) async fn api(node: &Node, method: &str, path: &str, body: &Value) -> (u16, Value) {
     let body = if body.is_null() {
         String::new()
     } else {
@@ -38,7 +38,7 @@ async fn api(node: &Node, method: &str, path: &str, body: &Value) -> (u16, Value
 }
 
 /// Runs `ctl`, and repeats it while a busy machine leaves the change unconfirmed.
-fn change(node: &Node, arguments: &[&str]) -> Value {
+pub(super) fn change(node: &Node, arguments: &[&str]) -> Value {
     let started = Instant::now();
     loop {
         match node.ctl(arguments, "") {
@@ -52,14 +52,14 @@ fn change(node: &Node, arguments: &[&str]) -> Value {
 }
 
 /// Adds the user ann and the superuser root, and makes the ACL deny all but `open/#`.
-async fn close_cluster(nodes: &[Node]) {
+pub(super) async fn close_cluster(nodes: &[Node]) {
     ctl(&nodes[0], &["user", "add", "ann"], "ann\n");
     ctl(&nodes[0], &["user", "add", "root", "--superuser"], "root\n");
     ctl(&nodes[0], &["acl", "add", "allow", "all", "open/#"], "");
     until_rules(nodes, 1).await;
 }
 
-async fn until_rules(nodes: &[Node], count: usize) {
+pub(super) async fn until_rules(nodes: &[Node], count: usize) {
     let started = Instant::now();
     for node in nodes {
         while api(node, "GET", "/acl", &Value::Null).await.1["rules"]

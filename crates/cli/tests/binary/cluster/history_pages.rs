@@ -1,0 +1,103 @@
+//! Pages of history on three nodes, over HTTP and MQTT.
+
+use magpie_client::Client;
+use magpie_codec::QoS;
+use serde_json::{Value, json};
+
+use super::groups::{api, change, close_cluster, until_rules};
+use super::nodes::{Cluster, Node};
+use super::rights::{connected, ctl, next_text};
+
+async fn get(node: &Node, path: &str) -> (u16, Value) {
+    api(node, "GET", &format!("/messages/{path}"), &Value::Null).await
+}
+
+async fn request(client: &mut Client, topic: &str, request: &'static str) -> Value {
+    let topic = format!("$history/{topic}");
+    client
+        .publish(topic, request, QoS::AtLeastOnce, false, None)
+        .await
+        .unwrap();
+    let mut answer: Value = serde_json::from_str(&next_text(client).await).unwrap();
+    answer.as_object_mut().unwrap().remove("request_id");
+    answer
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_acknowledged_message_is_in_the_next_page_of_every_node() {
+    let mut cluster = Cluster::start_with(&[("MAGPIE_PARTITIONS", "4")]).await;
+    let nodes = &cluster.nodes;
+    assert_eq!(get(&nodes[0], "chat%2Fa").await.0, 404);
+    ctl(&nodes[0], &["history", "set", "chat/#", "--for", "1h"], "");
+    close_cluster(nodes).await;
+    ctl(&nodes[0], &["acl", "add", "allow", "history", "chat/a"], "");
+    until_rules(nodes, 2).await;
+    let mut ann = connected(&nodes[2], "phone", "ann").await;
+    let mut ids = Vec::new();
+    for round in 0..30 {
+        let message = json!({"topic": "chat/a", "payload": round.to_string(), "sender": "ben"});
+        let id = api(&nodes[round % 3], "POST", "/publish", &message).await.1["id"].take();
+        let (_, page) = get(&nodes[(round + 1) % 3], "chat%2Fa?limit=1").await;
+        assert_eq!(
+            [&page["messages"][0]["id"], &page["messages"][0]["sender"]],
+            [&id, &message["sender"]]
+        );
+        assert_eq!(request(&mut ann, "chat/a", r#"{"limit": 1}"#).await, page);
+        ids.push(id.as_str().unwrap().to_owned());
+    }
+    let forged = json!({"topic": "$history/chat/a"});
+    assert_eq!(api(&nodes[0], "POST", "/publish", &forged).await.0, 400);
+
+    let allowed =
+        |topic| ctl(&nodes[1], &["explain", "history", "ann", topic], "")["allowed"].take();
+    assert_eq!(
+        ["chat/a", "chat/b", "open/a"].map(allowed),
+        [true, false, false]
+    );
+    for (history, code) in [("none", json!("not_authorized")), ("all", Value::Null)] {
+        change(
+            &nodes[0],
+            &["membership", "add", "ann", "chat/b", "--history", history],
+        );
+        assert_eq!(allowed("chat/b"), code.is_null());
+        assert_eq!(request(&mut ann, "chat/b", "").await["code"], code);
+    }
+
+    for (path, status, field) in [
+        ("other", 404, None),
+        ("chat%2F%23", 400, Some("topic")),
+        ("chat/a", 400, Some("id")),
+        ("chat%2Fa?before=x", 400, Some("before")),
+        ("chat%2Fa?from=noon", 400, Some("from")),
+        ("chat%2Fa?from=2001-01-01T02:00:00+02:00", 200, None),
+    ] {
+        let (found, body) = get(&nodes[1], path).await;
+        assert_eq!(
+            (found, body["field"].as_str()),
+            (status, field),
+            "{path}: {body}"
+        );
+    }
+    assert_eq!(
+        get(&nodes[1], &format!("chat%2Fa/{}", ids[7])).await.1["payload"],
+        "7"
+    );
+
+    cluster.nodes[0].kill();
+    let path = format!("chat%2Fa?after={}", ids[0]);
+    let mut page = get(&cluster.nodes[1], &path).await;
+    for _ in 0..100 {
+        if page.0 != 503 {
+            break;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        page = get(&cluster.nodes[1], &path).await;
+    }
+    let found = page.1["messages"].as_array().unwrap().iter();
+    assert_eq!(
+        found
+            .map(|it| it["id"].as_str().unwrap())
+            .collect::<Vec<_>>(),
+        ids[1..]
+    );
+}
