@@ -32,7 +32,7 @@ impl RuleSet {
         set
     }
 
-    /// What the rules say on `action`, which is not `all`, if anything.
+    /// The effect of the matching rules on `action`, which is not `all`; `None` if none matches.
     pub(super) fn verdict(
         &self,
         subject: &Subject,

@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 use crate::pattern::{Level, Template, split};
 use crate::{Action, Effect, Pattern, Subject};
 
-/// What rules say on one point: a set of effects on publishing, subscribing and reading history.
+/// A set of effects on publishing, subscribing and reading history.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Effects(u8);
 

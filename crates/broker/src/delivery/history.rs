@@ -40,7 +40,7 @@ pub struct Reader {
 /// Why a request has no result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Failure {
-    /// What is wrong, and what to do.
+    /// The message for people, with the remedy.
     pub error: String,
     /// The kind of failure, for programs.
     pub code: Code,
