@@ -21,6 +21,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "auth",
         &["access", "codec", "config", "dial", "failpoint", "tls"],
     ),
+    ("sink", &["codec", "dial", "failpoint", "tls"]),
     ("transport", &["config", "framing", "tls"]),
     ("router", &["codec"]),
     ("session", &["codec"]),

@@ -1,0 +1,29 @@
+//! A message on its way to a receiver.
+
+use std::sync::Arc;
+
+use magpie_codec::{Message, MessageId, QoS, UserProperties};
+
+/// A committed message, with what the log knows about it.
+#[derive(Debug, Clone)]
+pub struct Event {
+    /// Receivers detect duplicates by it.
+    pub id: MessageId,
+    /// The time of publication, in milliseconds since 1970.
+    pub published_ms: u64,
+    /// The QoS of the publisher's packet.
+    pub qos: QoS,
+    /// The RETAIN flag of the publisher's packet.
+    pub retain: bool,
+    /// The topic, payload, properties and sender. Its stamp is not read.
+    pub message: Arc<Message>,
+}
+
+/// User properties as a JSON array of `[name, value]` pairs, which keeps their order and repeated names.
+pub(crate) fn user_properties_json(properties: &UserProperties) -> String {
+    let pairs = properties.iter();
+    let pairs: Vec<_> = pairs
+        .map(|(name, value)| [name.as_str(), value.as_str()])
+        .collect();
+    serde_json::to_string(&pairs).expect("strings are serializable")
+}

@@ -1,0 +1,193 @@
+//! Posts CloudEvents to a webhook. Headers carry only ids, times and the operator's own values; all text of publishers is in the body.
+
+mod answer;
+mod target;
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{Method, Request};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::{Client, Error};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use magpie_dial::Names;
+use magpie_failpoint::{wall_clock, wall_ms};
+use rustls::RootCertStore;
+use tokio::time::{Instant, timeout_at};
+
+use self::answer::Answer;
+pub(crate) use self::target::Target;
+use crate::cloud_event::Encoder;
+use crate::{Destination, Event, Invalid, Outcome, trust};
+
+const ONE: &str = "application/cloudevents+json; charset=utf-8";
+const BATCH: &str = "application/cloudevents-batch+json; charset=utf-8";
+/// The timeout for connecting, after DNS resolution.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A response body is read only to reuse the connection. One that is larger or slower closes it.
+const DRAIN_BYTES_MAX: usize = 64 << 10;
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+
+type Connections = Client<HttpsConnector<HttpConnector<Names>>, Full<Bytes>>;
+
+/// An HTTP receiver, with one connection for each request in flight.
+pub(crate) struct Webhook {
+    target: Box<Target>,
+    encoder: Encoder,
+    is_batched: bool,
+    pooled: Connections,
+    /// Opens a new connection for each request.
+    fresh: Connections,
+}
+
+enum Failure {
+    Connection(Error),
+    Timeout,
+}
+
+impl Webhook {
+    pub(crate) fn new(
+        sink_name: &str,
+        target: Box<Target>,
+        destination: &Destination,
+    ) -> Result<Self, Invalid> {
+        let roots = match destination.uses_tls() {
+            true => trust::roots(destination.ca.as_deref())?,
+            false => RootCertStore::empty(),
+        };
+        let mut tcp = Names::default().connector(CONNECT_TIMEOUT);
+        tcp.enforce_http(false);
+        let connector = HttpsConnectorBuilder::new()
+            .with_tls_config(trust::client_config(roots))
+            .https_or_http()
+            .enable_http1()
+            .wrap_connector(tcp);
+        let mut builder = Client::builder(TokioExecutor::new());
+        builder
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT);
+        Ok(Self {
+            target,
+            encoder: Encoder::new(sink_name),
+            is_batched: destination.batch.is_some(),
+            pooled: builder.build(connector.clone()),
+            fresh: builder.pool_max_idle_per_host(0).build(connector),
+        })
+    }
+
+    pub(crate) async fn send(&self, events: &[Event], timeout: Duration) -> Outcome {
+        let deadline = Instant::now() + timeout;
+        let per_request = if self.is_batched { events.len() } else { 1 };
+        for events in events.chunks(per_request) {
+            let (content_type, body) = match self.is_batched {
+                true => (BATCH, self.encoder.batch(events)),
+                false => (ONE, self.encoder.one(&events[0])),
+            };
+            let request = self.post(&webhook_id(events), content_type, body);
+            let outcome = outcome(self.exchange(request, deadline).await, timeout);
+            if outcome != Outcome::Delivered {
+                return outcome;
+            }
+        }
+        Outcome::Delivered
+    }
+
+    /// Posts an empty batch, which passes the receiver's routing, authorization and signature check, and holds nothing to store.
+    pub(crate) async fn probe(&self, timeout: Duration) -> Outcome {
+        let deadline = Instant::now() + timeout;
+        let id = format!("probe-{}", wall_ms());
+        let request = self.post(&id, BATCH, self.encoder.batch(&[]));
+        let result = self.exchange(request.clone(), deadline).await;
+        // A receiver of single events need not understand an array.
+        let is_acceptable = !self.is_batched
+            && match &result {
+                Ok(answer) if answer.status == 500 => self.is_alive(request, deadline).await,
+                Ok(answer) => matches!(answer.status.as_u16(), 400 | 415 | 422),
+                Err(Failure::Connection(error)) if !error.is_connect() => {
+                    self.is_alive(request, deadline).await
+                }
+                Err(_) => false,
+            };
+        match is_acceptable {
+            true => Outcome::Delivered,
+            false => outcome(result, timeout),
+        }
+    }
+
+    /// Distinguishes a handler that crashed on the empty batch from a broken server, by repeating the request as OPTIONS.
+    async fn is_alive(&self, mut request: Request<Full<Bytes>>, deadline: Instant) -> bool {
+        *request.method_mut() = Method::OPTIONS;
+        *request.body_mut() = Full::default();
+        let answer = self.exchange(request, deadline).await;
+        answer.is_ok_and(|answer| answer.status == 501 || !answer.status.is_server_error())
+    }
+
+    fn post(&self, id: &str, content_type: &'static str, body: Vec<u8>) -> Request<Full<Bytes>> {
+        let ascii = |text: &str| HeaderValue::from_str(text).expect("ids and Base64 are ASCII");
+        let timestamp_s = wall_ms() / 1000;
+        let mut headers = self.target.headers.clone();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        headers.insert("webhook-id", ascii(id));
+        headers.insert("webhook-timestamp", timestamp_s.into());
+        if let Some(signature) = self.target.signer.sign(id, timestamp_s, &body) {
+            headers.insert("webhook-signature", ascii(&signature));
+        }
+        let mut request = Request::new(Full::from(body));
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = self.target.uri.clone();
+        *request.headers_mut() = headers;
+        request
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<Full<Bytes>>,
+        deadline: Instant,
+    ) -> Result<Answer, Failure> {
+        let response = async {
+            match self.pooled.request(request.clone()).await {
+                // A server may close an idle connection just as it is reused.
+                Err(error) if !error.is_connect() => self.fresh.request(request).await,
+                response => response,
+            }
+        };
+        let response = timeout_at(deadline, response).await;
+        let response = response.map_err(|_| Failure::Timeout)?;
+        let (head, body) = response.map_err(Failure::Connection)?.into_parts();
+        let drain = Limited::new(body, DRAIN_BYTES_MAX).collect();
+        // The status is the answer, whatever becomes of the body.
+        let _ = timeout_at(deadline.min(Instant::now() + DRAIN_TIMEOUT), drain).await;
+        Ok(Answer::new(head.status, &head.headers, wall_clock()))
+    }
+}
+
+/// Equal for a retry and different for other content, as Standard Webhooks requires.
+fn webhook_id(events: &[Event]) -> String {
+    match events {
+        [] => String::new(),
+        [event] => event.id.to_string(),
+        [first, .., last] => format!("{}-{}-{}", first.id, last.id, events.len()),
+    }
+}
+
+fn outcome(result: Result<Answer, Failure>, timeout: Duration) -> Outcome {
+    match result {
+        Ok(answer) => answer.outcome(),
+        Err(Failure::Timeout) => Outcome::timed_out(timeout),
+        Err(Failure::Connection(error)) => {
+            let mut reason = match error.is_connect() {
+                true => "cannot connect to the receiver".to_owned(),
+                false => "the receiver sent no HTTP response".to_owned(),
+            };
+            for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
+                reason = format!("{reason}: {cause}");
+            }
+            Outcome::retry(&trust::with_advice(&reason))
+        }
+    }
+}

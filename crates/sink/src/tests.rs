@@ -1,0 +1,1 @@
+//! Tests with receivers on loopback.
