@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use magpie_access::{Action, Effect, User};
-use magpie_codec::{Text, TopicFilter};
+use magpie_broker::history::PageQuery;
+use magpie_codec::{Packet, Text, TopicFilter, TopicName};
 use magpie_state::{MembershipChange, MembershipOptions, VisibleHistory};
 use serde_json::json;
 
@@ -211,4 +212,30 @@ async fn the_http_authenticator_grants_it_too() {
         ann.say_all(topic, "1").await;
         assert_eq!(ann.visible(topic).await, expected);
     }
+}
+
+#[tokio::test]
+async fn a_waiting_read_blocks_nothing_and_sees_a_revocation() {
+    let node = with_history(|config| config.history.concurrent_reads = 1).await;
+    let mut client = TestClient::connect(node.address, "client").await;
+    client.say_all("chat/a", "secret").await;
+    client.subscribe("chat/b", QOS1).await;
+    // A read that is not polled again keeps the node's only slot.
+    let (topic, query) = (TopicName::from_static("chat/a"), PageQuery::default());
+    let mut stalled = Box::pin(node.node.history().page(&topic, &query));
+    assert!(futures::FutureExt::now_or_never(&mut stalled).is_none());
+
+    client.publish("$history/chat/a", QOS1, "").await;
+    client.say_all("chat/b", "live").await;
+    assert_eq!(client.next_payloads(1).await, ["live"]);
+    node.allow("chat/b").await;
+    // The connection follows the new ACL once it refuses a message.
+    loop {
+        client.send_publish("other", QOS1, "").await;
+        if matches!(client.receive().await, Packet::PubAck(ack) if ack.reason.is_error()) {
+            break;
+        }
+    }
+    drop(stalled);
+    assert_eq!(payloads(&client.next_json().await), DENIED);
 }
