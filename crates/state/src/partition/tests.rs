@@ -17,6 +17,7 @@ mod refused;
 mod restore;
 mod retained;
 mod shares;
+mod sinks;
 mod streams;
 mod subscriptions;
 mod topic_memberships;

@@ -25,6 +25,7 @@ use crate::{
 mod fourth;
 mod order;
 mod second;
+mod sinks;
 mod third;
 mod topic_memberships;
 
