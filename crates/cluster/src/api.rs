@@ -11,6 +11,7 @@ pub(crate) mod query_handler;
 mod retained;
 mod sessions;
 mod share;
+pub(crate) mod sinks;
 mod topic_memberships;
 
 use std::sync::{Arc, OnceLock};

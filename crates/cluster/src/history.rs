@@ -6,11 +6,13 @@
 //! | `maintain` | every replica | merges and deletes runs |
 //! | `repair` | every replica | fills holes from other replicas |
 //! | `read` | any complete replica | serves pages and counts |
+//! | `sinks` | the leader | delivers the backlogs of sinks, which are stored like history |
 
 mod lead;
 mod maintain;
 pub(crate) mod read;
 pub(crate) mod repair;
+pub(crate) mod sinks;
 pub(crate) mod window;
 
 use std::sync::Arc;

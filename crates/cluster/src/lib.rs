@@ -12,7 +12,7 @@
 //! | `services`, `operator`, `backup` | gRPC servers for other nodes; operators' queries; backups |
 //! | `api` | the [`Cluster`] handle, which no module below names |
 //! | `sessions`, `share`, `backlog`, `retained`, `direct` | takeovers and wills; share groups; queued messages; retained messages; the direct class |
-//! | `history` | message history: floors, merges, repair and reads |
+//! | `history` | message history: floors, merges, repair and reads; sinks |
 //! | `tail` | committed messages on their way out of a partition |
 //! | `membership` | formation, failure detection, placement, readiness, upgrades |
 //! | `stream` | records on their way into a partition |
@@ -49,11 +49,13 @@ mod tail;
 pub use api::Cluster;
 pub use api::history::{ForeignId, HistoryUsage};
 pub use api::query_handler::{QueryError, QueryHandler};
+pub use api::sinks::{NewSink, SinkError, SinkUpdate};
 pub use backlog::fetch::{Fetch, Fetched};
 pub use backup::{Backup, BackupError, BackupStatus};
 pub use config::timing::Timing;
 pub use config::{Config, ConfigError, RetentionRule};
 pub use history::read::{HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection};
+pub use history::sinks::status::SinkStatus;
 pub use history::window::HistoryWindow;
 pub use interface::attachment::{Attach, Attached, Detach, Handover};
 pub use interface::error::{Error, Readiness};

@@ -10,3 +10,4 @@ pub(crate) mod leaders;
 pub(crate) mod query;
 pub(crate) mod read_index;
 pub(crate) mod replica_task;
+pub(crate) mod sink_notes;

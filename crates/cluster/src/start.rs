@@ -29,6 +29,7 @@ use crate::direct::link::Links;
 use crate::direct::link::retained_flush::RetainedFlush;
 use crate::direct::routes::Routes;
 use crate::history::History;
+use crate::history::sinks::Sinks;
 use crate::membership::identity_file::IdentityFile;
 use crate::membership::{Membership, MembershipParts};
 use crate::partitions::groups::Groups;
@@ -504,6 +505,8 @@ async fn run(
         parts.membership.clone(),
         stop.clone(),
     ));
+    let (groups, membership) = (parts.groups.clone(), parts.membership.clone());
+    magpie_task::spawn(Sinks::run(groups, membership, stop.clone()));
     magpie_task::spawn(expiry::run(
         parts.membership.clone(),
         parts.groups.clone(),

@@ -43,6 +43,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "raft",
             "router",
             "rpc",
+            "sink",
             "state",
             "storage",
             "task",

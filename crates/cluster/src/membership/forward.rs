@@ -106,6 +106,13 @@ impl Membership {
         }
     }
 
+    /// Waits until the local control state has everything that was committed before this call.
+    pub(crate) async fn catch_up(&self) -> Result<(), Error> {
+        let applied = async { self.wait_applied(self.read_index().await).await };
+        let done = tokio::time::timeout(self.inner.config.publish_deadline, applied).await;
+        done.map_err(|_| Error::NotProposed("the control group has no leader"))
+    }
+
     /// Returns an index of the control log that covers everything committed before this call. Retries until a leader with a quorum responds.
     pub(super) async fn read_index(&self) -> u64 {
         loop {

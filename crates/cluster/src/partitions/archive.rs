@@ -4,6 +4,7 @@
 //! purged beyond the last flush, so a restart reads the rest again. What the log no longer has becomes a hole, which
 //! [`history`](crate::history) fills from another replica.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use magpie_state::partition::{HistoryFloor, PartitionCommand, SeriesSpec, Skip, 
 use magpie_state::{Archived, HistoryRule, PartitionId, Position};
 
 use super::replica_task::Partition;
+use super::sink_notes::SinkNotes;
 
 /// Bytes of the log that are read at once.
 const READ_BYTES: usize = 1 << 20;
@@ -30,6 +32,8 @@ const BUFFER_BYTES_MIN: usize = 512 << 10;
 pub(crate) struct Archive {
     pub(crate) group: Partition,
     pub(crate) store: Store,
+    /// By the id of the sink.
+    pub(crate) sink_notes: parking_lot::Mutex<BTreeMap<u64, SinkNotes>>,
     /// Held while appending or flushing. A guard moves into the blocking task, so that a cancelled caller does not release it early.
     following: Arc<tokio::sync::Mutex<()>>,
 }
@@ -61,6 +65,7 @@ impl Archive {
         let archive = Arc::new(Self {
             group,
             store,
+            sink_notes: parking_lot::Mutex::default(),
             following: Arc::default(),
         });
         magpie_task::spawn(Arc::clone(&archive).run());

@@ -112,6 +112,13 @@ impl proto::partitions_server::Partitions for PartitionService {
         self.answer(request).await
     }
 
+    async fn sink_status(
+        &self,
+        request: Request<proto::SinkStatusRequest>,
+    ) -> Result<Response<proto::SinkStatusReply>, Status> {
+        self.answer(request).await
+    }
+
     async fn weigh(
         &self,
         request: Request<proto::WeighRequest>,

@@ -36,6 +36,7 @@ questions! {
     HistoryReadRequest -> HistoryReadReply: history_read, crate::history::read::serve;
     HistoryCopyRequest -> HistoryCopyReply: history_copy, crate::history::repair::serve;
     HistoryStatusRequest -> HistoryStatusReply: history_status, crate::history::serve_status;
+    SinkStatusRequest -> SinkStatusReply: sink_status, crate::history::sinks::status::serve;
     NeededRequest -> NeededReply: needed, crate::backlog::undelivered::serve;
     FetchRequest -> FetchReply: fetch, crate::backlog::fetch::serve;
     WeighRequest -> WeighReply: weigh, crate::backlog::session_size::serve;

@@ -11,6 +11,7 @@ mod node;
 mod ports;
 mod sessions;
 mod shares;
+mod sinks;
 mod takeover;
 mod tls;
 mod waiting;

@@ -23,7 +23,7 @@ const GAPS_MAX: usize = 16;
 const OPEN: u64 = u64::MAX;
 
 /// The part of the control group's [sinks](crate::Sinks) that partitions copy.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SinkRules {
     /// See [`Sinks::revision`](crate::Sinks::revision).
     pub revision: u64,

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::ports::free_ports;
 
+pub(crate) mod receiver;
 pub(crate) mod sessions;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);

@@ -1,0 +1,315 @@
+//! The [`Cluster`] methods for sinks. A change returns when it is in force in every partition.
+
+use futures::future::{BoxFuture, join_all};
+use magpie_codec::{TopicFilter, TopicName};
+use magpie_failpoint::wall_ms;
+use magpie_sink::Destination;
+use magpie_state::control::{ControlAnswer, ControlCommand};
+use magpie_state::{
+    SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, Sink, SinkChange, SinkDestination,
+    SinkStart, Version,
+};
+
+use super::Cluster;
+use crate::history::sinks::status;
+use crate::partitions::query::RetryPause;
+use crate::{Error, SinkStatus};
+
+const NAME_BYTES_MAX: usize = 64;
+/// The longest filter or dead-letter topic. Every partition stores the filters.
+const TOPIC_BYTES_MAX: usize = 1024;
+
+/// A sink to add.
+#[derive(Debug, Clone)]
+pub struct NewSink {
+    /// 1 to 64 letters, digits, dots, hyphens and underscores.
+    pub name: String,
+    /// Topic filters without `$share`.
+    pub filters: Vec<String>,
+    /// The receiver.
+    pub destination: Destination,
+    /// The budget of its backlog; by default [`SINK_BYTES_DEFAULT`].
+    pub bytes_max: Option<u64>,
+    /// By default `$events/dead-letters/NAME`.
+    pub dead_letter_topic: Option<String>,
+    /// Its first message.
+    pub start: SinkStart,
+}
+
+/// The values of a sink to replace. Its cursor and backlog stay.
+#[derive(Debug, Clone, Default)]
+pub struct SinkUpdate {
+    /// The receiver, with its secrets.
+    pub destination: Option<Destination>,
+    /// The budget of its backlog.
+    pub bytes_max: Option<u64>,
+}
+
+/// Why a sink was not added or changed.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum SinkError {
+    /// A value is not valid.
+    #[error("{why}")]
+    Invalid {
+        /// `name`, `filters`, `bytes`, `dead_letter_topic`, `from`, or a field of the destination.
+        field: &'static str,
+        /// What is wrong, and what to do.
+        why: String,
+    },
+    /// The name is taken.
+    #[error("a sink of this name exists already: choose another name, or remove it first")]
+    Exists,
+    /// No sink has this name.
+    #[error("there is no sink of this name")]
+    NotFound,
+    /// After [`Error::Unknown`], the change may still take effect.
+    #[error(transparent)]
+    Cluster(#[from] Error),
+}
+
+type Changed<'a> = BoxFuture<'a, Result<(), SinkError>>;
+
+impl Cluster {
+    /// The sinks as this node knows them, oldest first.
+    #[must_use]
+    pub fn sinks(&self) -> Vec<Sink> {
+        let membership = &self.inner.membership;
+        membership.state(|state| state.sinks().sinks.clone())
+    }
+
+    /// The destination of a sink, with its secrets.
+    #[must_use]
+    pub fn sink_destination(&self, name: &str) -> Option<Destination> {
+        Destination::from_bytes(&self.sink_named(name)?.destination.0).ok()
+    }
+
+    /// The sinks with their progress, as the partitions' leaders report it.
+    #[must_use]
+    pub fn sink_status(&self) -> BoxFuture<'_, Vec<SinkStatus>> {
+        Box::pin(status::collect(&self.inner.membership))
+    }
+
+    /// Checks a sink as [`add_sink`](Self::add_sink) does, without any request.
+    ///
+    /// # Errors
+    /// See [`SinkError`].
+    pub fn check_sink(&self, new: &NewSink) -> Result<(), SinkError> {
+        if !self.allows(Version::FOURTH) {
+            let why = "sinks need data format 4: run `magpie ctl upgrade` once all nodes have this version";
+            return Err(Error::Refused(why.to_owned()).into());
+        }
+        check_name(&new.name)?;
+        let filters = parse_filters(&new.filters)?;
+        check_values(Some(&new.destination), new.bytes_max)?;
+        if let Some(topic) = &new.dead_letter_topic {
+            self.check_dead_letter_topic(topic, &new.name)?;
+        }
+        let is_covered = |rule: &TopicFilter| filters.iter().any(|it| it.overlaps(rule));
+        if new.start != SinkStart::Now
+            && !self.history_rules().iter().any(|it| is_covered(&it.filter))
+        {
+            return Err(invalid(
+                "from",
+                "no history rule covers these filters, so the sink can only start now",
+            ));
+        }
+        match self.sink_named(&new.name) {
+            Some(_) => Err(SinkError::Exists),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds a sink, which gets every matching message that is published after this returns. It does not try the destination.
+    ///
+    /// # Errors
+    /// See [`SinkError`].
+    pub fn add_sink(&self, new: NewSink) -> Changed<'_> {
+        Box::pin(async move {
+            self.check_sink(&new)?;
+            let sink = Sink {
+                id: 0,
+                revision: 0,
+                filters: new.filters,
+                destination: SinkDestination(new.destination.to_bytes()),
+                bytes_max: new.bytes_max.unwrap_or(SINK_BYTES_DEFAULT),
+                dead_letter_topic: (new.dead_letter_topic)
+                    .unwrap_or_else(|| dead_letter_topic(&new.name)),
+                name: new.name,
+                start: new.start,
+                created_ms: wall_ms(),
+                pause: None,
+                is_suspended: false,
+            };
+            self.change_sinks(SinkChange::Add(Box::new(sink))).await
+        })
+    }
+
+    /// Changes a sink's destination or budget. A paused or suspended sink stays so.
+    ///
+    /// # Errors
+    /// See [`SinkError`].
+    pub fn update_sink<'a>(&'a self, name: &'a str, update: SinkUpdate) -> Changed<'a> {
+        Box::pin(async move {
+            check_values(update.destination.as_ref(), update.bytes_max)?;
+            let change = |id| SinkChange::Update {
+                id,
+                destination: update.destination.map(|it| SinkDestination(it.to_bytes())),
+                bytes_max: update.bytes_max,
+            };
+            self.change_sink(name, change).await
+        })
+    }
+
+    /// Makes a sink begin no further request. It still collects messages.
+    ///
+    /// # Errors
+    /// See [`SinkError`].
+    pub fn pause_sink<'a>(&'a self, name: &'a str) -> Changed<'a> {
+        self.change_sink(name, SinkChange::Pause)
+    }
+
+    /// Makes a paused sink send again, and a suspended one collect again. The messages that it has missed are not sent.
+    ///
+    /// # Errors
+    /// See [`SinkError`].
+    pub fn resume_sink<'a>(&'a self, name: &'a str) -> Changed<'a> {
+        self.change_sink(name, SinkChange::Resume)
+    }
+
+    /// Removes a sink with its backlog.
+    ///
+    /// # Errors
+    /// See [`SinkError`].
+    pub fn remove_sink<'a>(&'a self, name: &'a str) -> Changed<'a> {
+        self.change_sink(name, SinkChange::Remove)
+    }
+
+    fn sink_named(&self, name: &str) -> Option<Sink> {
+        let membership = &self.inner.membership;
+        membership.state(|state| state.sinks().named(name).cloned())
+    }
+
+    fn change_sink<'a>(
+        &'a self,
+        name: &'a str,
+        change: impl FnOnce(u64) -> SinkChange + Send + 'a,
+    ) -> Changed<'a> {
+        Box::pin(async move {
+            // The sink may have been added through another node a moment ago.
+            self.inner.membership.catch_up().await?;
+            let sink = self.sink_named(name).ok_or(SinkError::NotFound)?;
+            self.change_sinks(change(sink.id)).await
+        })
+    }
+
+    async fn change_sinks(&self, change: SinkChange) -> Result<(), SinkError> {
+        let membership = &self.inner.membership;
+        let index = match membership.propose(ControlCommand::Sinks(change)).await? {
+            (_, ControlAnswer::Refused(why)) => return Err(Error::Refused(why).into()),
+            (index, _) => index,
+        };
+        let in_force = async {
+            membership.wait_applied(index).await;
+            let revision = membership.state(|state| state.sinks().revision);
+            join_all((0..self.partitions()).map(|it| self.has_sinks(it, revision))).await;
+        };
+        let done = tokio::time::timeout(self.inner.publish_deadline, in_force).await;
+        Ok(done
+            .map_err(|_| Error::Unknown("a partition has not taken the change of the sinks yet"))?)
+    }
+
+    /// Resolves when a partition has at least this revision of the sinks.
+    async fn has_sinks(&self, partition: u16, revision: u64) {
+        let mut again = RetryPause::new(&self.inner.leaders);
+        while (status::report(&self.inner.membership, partition).await)
+            .is_none_or(|it| it.revision < revision)
+        {
+            again.pause().await;
+        }
+    }
+
+    fn check_dead_letter_topic(&self, topic: &str, name: &str) -> Result<(), SinkError> {
+        let is_allowed = topic.len() <= TOPIC_BYTES_MAX
+            && (!topic.starts_with('$') || topic == dead_letter_topic(name));
+        let Some(topic) = TopicName::try_from(topic).ok().filter(|_| is_allowed) else {
+            let why = format!(
+                "the dead-letter topic must be a topic name of at most {TOPIC_BYTES_MAX} bytes, without wildcards or a leading $"
+            );
+            return Err(invalid("dead_letter_topic", why));
+        };
+        let direct = (self.inner.membership).state(|state| state.settings().direct_filters.clone());
+        let mut direct = direct
+            .into_iter()
+            .filter_map(|it| TopicFilter::try_from(it).ok());
+        if direct.any(|filter| filter.matches(&topic)) {
+            return Err(invalid(
+                "dead_letter_topic",
+                "the dead-letter topic must not be in the direct class",
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn dead_letter_topic(name: &str) -> String {
+    format!("$events/dead-letters/{name}")
+}
+
+fn check_name(name: &str) -> Result<(), SinkError> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    // The name is a segment of URLs, in which `.` and `..` have a meaning.
+    let begins_well = name.starts_with(|it: char| it.is_ascii_alphanumeric());
+    if begins_well && name.len() <= NAME_BYTES_MAX && name.bytes().all(is_allowed) {
+        return Ok(());
+    }
+    let why = format!(
+        "a sink's name has 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores, and begins with a letter or digit"
+    );
+    Err(invalid("name", why))
+}
+
+fn parse_filters(filters: &[String]) -> Result<Vec<TopicFilter>, SinkError> {
+    if !(1..=SINK_FILTERS_MAX).contains(&filters.len()) {
+        return Err(invalid(
+            "filters",
+            format!("a sink needs 1 to {SINK_FILTERS_MAX} topic filters"),
+        ));
+    }
+    let parse = |text: &String| {
+        if text.len() > TOPIC_BYTES_MAX {
+            return Err(invalid(
+                "filters",
+                format!("a sink's filter has at most {TOPIC_BYTES_MAX} bytes"),
+            ));
+        }
+        let filter = TopicFilter::try_from(text.as_str())
+            .ok()
+            .filter(|it| !it.is_shared());
+        filter.ok_or_else(|| {
+            invalid(
+                "filters",
+                format!("{text:?} is not a topic filter without $share"),
+            )
+        })
+    };
+    filters.iter().map(parse).collect()
+}
+
+fn check_values(
+    destination: Option<&Destination>,
+    bytes_max: Option<u64>,
+) -> Result<(), SinkError> {
+    if bytes_max.is_some_and(|bytes| bytes < SINK_BYTES_MIN) {
+        return Err(invalid(
+            "bytes",
+            format!("a sink's budget is at least {} KiB", SINK_BYTES_MIN >> 10),
+        ));
+    }
+    let checked = destination.map_or(Ok(()), Destination::validate);
+    checked.map_err(|error| invalid(error.field, error.to_string()))
+}
+
+fn invalid(field: &'static str, why: impl Into<String>) -> SinkError {
+    let why = why.into();
+    SinkError::Invalid { field, why }
+}

@@ -1,0 +1,125 @@
+//! Delivers the backlogs of sinks. [`Archive`](crate::partitions::archive::Archive) collects them on every replica, and each partition's
+//! leader sends its own. ADR 27 has the reasons.
+//!
+//! | module | runs on | job |
+//! |---|---|---|
+//! | `outlet` | every node | holds one sender for each running sink |
+//! | `deliver` | a partition's leader | sends, retries, and commits the cursor |
+//! | `page` | a partition's leader | reads the messages that follow a cursor |
+//! | `dead_letter` | a partition's leader | composes the copy of a rejected message |
+//! | `status` | a partition's leader | reports the lag |
+//! | `budget` | the control group's leader | suspends sinks, and sets the gauges |
+
+mod budget;
+mod dead_letter;
+mod deliver;
+mod outlet;
+mod page;
+pub(crate) mod status;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use magpie_state::PartitionId;
+use magpie_state::partition::{PartitionCommand, PartitionState, SinkCommand};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::membership::Membership;
+use crate::partitions::groups::Groups;
+use crate::partitions::replica_task::{Partition, propose};
+use deliver::Delivery;
+use outlet::{Outlet, Outlets};
+
+/// The pause after a proposal or a read that failed.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// The background work on sinks. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Sinks {
+    groups: Groups,
+    membership: Membership,
+    outlets: watch::Receiver<Arc<Outlets>>,
+}
+
+impl Sinks {
+    /// Runs until `stop`.
+    pub(crate) async fn run(groups: Groups, membership: Membership, stop: CancellationToken) {
+        let (current, outlets) = watch::channel(Arc::default());
+        let this = Self {
+            groups,
+            membership,
+            outlets,
+        };
+        let lead = |partition, group| this.clone().tend(partition, group);
+        tokio::select! {
+            () = this.groups.tend(&stop, lead) => {}
+            () = outlet::follow(&this.membership, current) => {}
+            () = budget::watch(&this.groups, &this.membership) => {}
+        }
+    }
+
+    /// Leads in each of this node's terms. The end of a term cancels its requests.
+    async fn tend(self, partition: PartitionId, group: Partition) {
+        let mut leadership = group.watch_leadership();
+        loop {
+            let is_leader = leadership.borrow_and_update().is_here;
+            tokio::select! {
+                changed = leadership.changed() => if changed.is_err() { return },
+                () = self.copy_rules(&group), if is_leader => return,
+                () = self.deliver_all(partition, &group), if is_leader => return,
+            }
+        }
+    }
+
+    /// Copies the rules from the outlets and not from the control group, so that a partition with a revision has stopped the older senders.
+    async fn copy_rules(&self, group: &Partition) {
+        let mut outlets = self.outlets.clone();
+        loop {
+            let rules = outlets.borrow_and_update().rules.clone();
+            if rules.revision <= group.with_state(PartitionState::sinks_revision) {
+                if outlets.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            }
+            let command = PartitionCommand::Sinks(Box::new(SinkCommand::Rules(rules)));
+            if propose(group, &command).await.is_none() {
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        }
+    }
+
+    /// Runs one delivery for each sink. A changed sink starts when its earlier delivery has committed the cursor.
+    async fn deliver_all(&self, partition: PartitionId, group: &Partition) {
+        let mut outlets = self.outlets.clone();
+        let (mut running, mut ids) = (FuturesUnordered::new(), Vec::new());
+        loop {
+            let current = Arc::clone(&outlets.borrow_and_update());
+            for outlet in current.running.iter().filter(|it| !it.is_closed()) {
+                if !ids.contains(&outlet.sink.id) {
+                    ids.push(outlet.sink.id);
+                    running.push(self.deliver(partition, group, Arc::clone(outlet)));
+                }
+            }
+            tokio::select! {
+                changed = outlets.changed() => if changed.is_err() { return },
+                Some(ended) = running.next() => ids.retain(|id| *id != ended),
+            }
+        }
+    }
+
+    /// Returns the sink's id when its outlet is closed.
+    async fn deliver(&self, partition: PartitionId, group: &Partition, outlet: Arc<Outlet>) -> u64 {
+        while !outlet.is_closed() {
+            if let Some(delivery) = Delivery::start(self, partition, group, &outlet).await {
+                // After a failed commit, the next delivery continues from the replicated cursor.
+                let _ = delivery.run().await;
+            }
+            outlet.sleep(RETRY_AFTER).await;
+        }
+        outlet.sink.id
+    }
+}

@@ -1,0 +1,53 @@
+//! A dead letter is the copy of a message that a receiver has rejected, with user properties that say why.
+
+use magpie_codec::{Message, MessageProperties, Text, TopicName};
+use magpie_sink::Event;
+use magpie_state::Sink;
+
+/// The user property that marks a dead letter. Its value is the name of the sink.
+const MARK: &str = "magpie-dead-letter";
+
+/// Returns `None` if the message is a dead letter itself, so that sinks cannot pass one back and forth. A message above `bytes_max` loses
+/// its payload and properties.
+pub(super) fn of(sink: &Sink, event: &Event, reason: &str, bytes_max: usize) -> Option<Message> {
+    let original = &*event.message;
+    if mark_of(original).is_some() {
+        return None;
+    }
+    let mut letter = Message {
+        topic: TopicName::try_from(sink.dead_letter_topic.as_str()).ok()?,
+        stamp: None,
+        ..original.clone()
+    };
+    let mut added = vec![
+        (MARK, sink.name.clone()),
+        ("magpie-reason", reason.to_owned()),
+        ("magpie-original-topic", original.topic.as_str().to_owned()),
+        ("magpie-original-id", event.id.to_string()),
+        ("magpie-original-time", event.published_ms.to_string()),
+    ];
+    if original.bytes() > bytes_max {
+        added.push(("magpie-omitted-bytes", original.payload.len().to_string()));
+        (letter.payload, letter.properties) = Default::default();
+    }
+    let added = added.into_iter().map(|(name, value)| {
+        (
+            Text::from_static(name),
+            Text::try_from(value).unwrap_or_default(),
+        )
+    });
+    // They come first, so that a publisher's properties of the same names do not hide them.
+    let properties: &mut MessageProperties = letter.properties.get_or_insert_default();
+    properties.user_properties.splice(..0, added);
+    Some(letter)
+}
+
+/// Whether the message is one of this sink's own dead letters, which it never sends.
+pub(super) fn is_from(sink: &Sink, message: &Message) -> bool {
+    message.topic.as_str() == sink.dead_letter_topic && mark_of(message) == Some(sink.name.as_str())
+}
+
+fn mark_of(message: &Message) -> Option<&str> {
+    let (name, value) = message.properties.as_ref()?.user_properties.first()?;
+    (name.as_str() == MARK).then_some(value.as_str())
+}

@@ -1,0 +1,330 @@
+//! Sends one partition's messages to one sink, one request at a time.
+//!
+//! A message is sent only after all earlier ones of its topic were accepted, or committed as dead letters. That holds for a deposed leader
+//! too, so first deliveries are in order without fencing. A deposed leader sends duplicates until its next commit fails.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use magpie_codec::Message;
+use magpie_failpoint::wall_ms;
+use magpie_sink::{Event, Outcome};
+use magpie_state::control::ControlCommand;
+use magpie_state::partition::{
+    PartitionCommand, PartitionState, SinkCommand, SinkCursor, SinkStep,
+};
+use magpie_state::{PartitionId, SinkChange};
+use tokio::time::Instant;
+
+use super::outlet::Outlet;
+use super::page::{Page, PageReader};
+use super::{RETRY_AFTER, Sinks, dead_letter, status};
+use crate::history::blocking;
+use crate::partitions::archive::Archive;
+use crate::partitions::replica_task::{Partition, propose};
+
+/// The least interval between commits of the cursor. A new leader repeats the messages of about this time.
+const COMMIT_EVERY: Duration = Duration::from_millis(200);
+/// An older page is read again, which skips newly expired and erased messages and lets another partition send.
+const PAGE_LIFETIME: Duration = Duration::from_secs(1);
+/// The least interval between reads of a sink that has caught up.
+const READ_PAUSE: Duration = Duration::from_millis(3);
+/// The same after a batch, so that the next one can fill.
+const BATCH_PAUSE: Duration = Duration::from_millis(20);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// A batch that was halved doubles after this many accepted requests.
+const GROW_AFTER: u32 = 4;
+/// This many rejected messages in a row pause the sink.
+const REJECTIONS_MAX: u32 = 100;
+
+/// The delivery of one sink in one partition. Its methods return `None` if this node may no longer lead, or the cursor is unknown.
+pub(super) struct Delivery<'a> {
+    sinks: &'a Sinks,
+    partition: PartitionId,
+    archive: Arc<Archive>,
+    outlet: &'a Arc<Outlet>,
+    committed: SinkCursor,
+    cursor: SinkCursor,
+    /// The number of messages accepted between the two cursors.
+    delivered: u64,
+    /// Whether any message lies between them.
+    has_passed_messages: bool,
+    committed_at: Instant,
+    /// The present limit of a batch, which a rejection halves.
+    batch: usize,
+    /// The number of requests accepted since that limit changed.
+    accepted: u32,
+    backoff: Duration,
+}
+
+/// How a page has ended.
+enum Next {
+    Continue,
+    /// No message is left. The next read follows after at least this time.
+    Wait(Duration),
+    Retry(String, Option<Duration>),
+    Pause(String),
+}
+
+impl<'a> Delivery<'a> {
+    pub(super) async fn start(
+        sinks: &'a Sinks,
+        partition: PartitionId,
+        group: &Partition,
+        outlet: &'a Arc<Outlet>,
+    ) -> Option<Self> {
+        // The previous leader's last commit may not be applied yet.
+        let index = group.read_index().await.ok()?;
+        group.wait_applied(index).await.ok()?;
+        let cursor = group.with_state(|state| Some(state.sink(outlet.sink.id)?.cursor.clone()))?;
+        let delivery = Self {
+            sinks,
+            partition,
+            archive: sinks.groups.archive(partition)?,
+            outlet,
+            committed: cursor.clone(),
+            cursor,
+            delivered: 0,
+            has_passed_messages: false,
+            committed_at: Instant::now(),
+            batch: usize::MAX,
+            accepted: 0,
+            backoff: Duration::ZERO,
+        };
+        // Prometheus sees the first increase only if the counter was 0 before.
+        delivery.count("magpie_sink_dead_letters_total", 0);
+        Some(delivery)
+    }
+
+    /// Delivers until the outlet is closed. A request that is under way is completed, so that a pause causes no duplicates.
+    pub(super) async fn run(mut self) -> Option<()> {
+        let mut applied = self.archive.group.watch_applied();
+        while !self.outlet.is_closed() {
+            let (began, upto) = (Instant::now(), *applied.borrow_and_update());
+            match self.deliver_page(upto).await? {
+                Next::Continue => self.commit_if_due().await?,
+                Next::Wait(pause) => {
+                    self.recover();
+                    self.commit_if_due().await?;
+                    tokio::time::sleep_until(began + pause).await;
+                    let due = self.commit_due();
+                    tokio::select! {
+                        changed = applied.changed() => changed.ok()?,
+                        () = tokio::time::sleep_until(due.unwrap_or(began)), if due.is_some() => {}
+                        () = self.outlet.closed.cancelled() => {}
+                    }
+                }
+                Next::Retry(reason, after) => self.back_off(reason, after).await?,
+                Next::Pause(reason) => self.pause(reason).await?,
+            }
+        }
+        self.commit_messages().await
+    }
+
+    async fn deliver_page(&mut self, upto: u64) -> Option<Next> {
+        let outlet = self.outlet;
+        let sender = match &outlet.sender {
+            Ok(sender) => sender,
+            Err(reason) => return Some(Next::Pause(reason.clone())),
+        };
+        let _permit = outlet.senders.acquire().await.ok()?;
+        let page = match self.read(upto, sender.batch_max()).await {
+            Ok(page) => page,
+            Err(error) => {
+                return Some(Next::Retry(
+                    format!("cannot read the backlog: {error}"),
+                    None,
+                ));
+            }
+        };
+        let (read_at, mut done) = (Instant::now(), 0);
+        while done < page.events.len() {
+            if outlet.is_closed() || (done > 0 && read_at.elapsed() > PAGE_LIFETIME) {
+                return Some(Next::Continue);
+            }
+            let count = self
+                .batch
+                .min(sender.batch_max())
+                .min(page.events.len() - done);
+            let events = &page.events[done..done + count];
+            match sender.send(events).await {
+                Outcome::Delivered => {
+                    done += count;
+                    self.accept(count as u64, page.cursor_after(done - 1));
+                    self.commit_if_due().await?;
+                }
+                Outcome::Rejected { .. } if count > 1 => {
+                    (self.batch, self.accepted) = (count / 2, 0)
+                }
+                Outcome::Rejected { reason } => {
+                    if outlet.rejections.fetch_add(1, Ordering::Relaxed) >= REJECTIONS_MAX {
+                        let reason = format!(
+                            "the receiver has rejected {REJECTIONS_MAX} messages in a row: {reason}"
+                        );
+                        return Some(Next::Pause(reason));
+                    }
+                    self.reject(&events[0], reason, page.cursor_after(done))
+                        .await?;
+                    done += 1;
+                }
+                Outcome::Retry { reason, after } => return Some(Next::Retry(reason, after)),
+                Outcome::Pause { reason } => return Some(Next::Pause(reason)),
+            }
+        }
+        self.has_passed_messages |= page.has_skipped;
+        self.cursor = page.end;
+        Some(match self.cursor.done >= upto {
+            false => Next::Continue,
+            true if done > 0 && sender.batch_max() > 1 => Next::Wait(BATCH_PAUSE),
+            true => Next::Wait(READ_PAUSE),
+        })
+    }
+
+    async fn read(&self, upto: u64, batch_max: usize) -> Result<Page, magpie_history::Error> {
+        self.archive.follow(upto).await?;
+        let reader = PageReader {
+            archive: Arc::clone(&self.archive),
+            outlet: Arc::clone(self.outlet),
+            partition: self.partition,
+            mark: self.sinks.membership.mark(),
+            cursor: self.cursor.clone(),
+            batch_max,
+        };
+        blocking(move || reader.read()).await
+    }
+
+    fn accept(&mut self, count: u64, cursor: SinkCursor) {
+        (self.cursor, self.has_passed_messages) = (cursor, true);
+        self.delivered += count;
+        self.accepted += 1;
+        if self.accepted == GROW_AFTER {
+            (self.batch, self.accepted) = (self.batch.saturating_mul(2), 0);
+        }
+        self.outlet.rejections.store(0, Ordering::Relaxed);
+        self.recover();
+    }
+
+    /// Commits the dead letter before any later message is sent. Otherwise the next leader could deliver this one out of order.
+    async fn reject(&mut self, event: &Event, reason: String, cursor: SinkCursor) -> Option<()> {
+        let group = &self.archive.group;
+        while !group.with_state(PartitionState::has_room_for_events) {
+            tokio::time::sleep(RETRY_AFTER).await;
+            (!self.outlet.is_closed()).then_some(())?;
+        }
+        let letter = dead_letter::of(
+            &self.outlet.sink,
+            event,
+            &reason,
+            group.command_bytes_max() / 2,
+        );
+        (self.cursor, self.has_passed_messages) = (cursor, true);
+        self.commit(1, letter.map(Arc::new)).await?;
+        self.count("magpie_sink_dead_letters_total", 1);
+        self.recover();
+        self.note_error(format!("message {} was rejected: {reason}", event.id));
+        Some(())
+    }
+
+    async fn back_off(&mut self, reason: String, after: Option<Duration>) -> Option<()> {
+        if self.backoff.is_zero() {
+            tracing::warn!(sink = self.outlet.sink.name, partition = %self.partition, reason, "a sink cannot deliver, and retries");
+        }
+        self.backoff = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        self.count("magpie_sink_failures_total", 1);
+        self.note_error(reason);
+        self.commit_messages().await?;
+        // The partitions fail together, and should not all retry at one moment.
+        let jitter = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
+        let pause = self.backoff.mul_f64(1.0 - jitter / 2.0);
+        self.outlet
+            .sleep(pause.max(after.unwrap_or_default()))
+            .await;
+        // A partitioned leader does not learn of its successor, and must not retry for ever.
+        self.archive.group.read_index().await.ok().map(drop)
+    }
+
+    async fn pause(&mut self, reason: String) -> Option<()> {
+        let sink = &self.outlet.sink;
+        tracing::error!(sink = sink.name, partition = %self.partition, reason, "a sink is paused; remove the cause and run magpie ctl sink resume");
+        let command = ControlCommand::Sinks(SinkChange::Fail {
+            revision: sink.revision,
+            reason: reason.clone(),
+        });
+        self.count("magpie_sink_failures_total", 1);
+        self.note_error(reason);
+        self.commit_messages().await?;
+        // If this fails, the next attempt meets the same refusal.
+        let _ = self.sinks.membership.propose(command).await;
+        self.outlet.sleep(BACKOFF_MAX).await;
+        Some(())
+    }
+
+    fn commit_due(&self) -> Option<Instant> {
+        self.has_passed_messages
+            .then(|| self.committed_at + COMMIT_EVERY)
+    }
+
+    async fn commit_if_due(&mut self) -> Option<()> {
+        if self.commit_due().is_some_and(|due| due <= Instant::now()) {
+            self.commit(0, None).await?;
+        }
+        Some(())
+    }
+
+    async fn commit_messages(&mut self) -> Option<()> {
+        if self.has_passed_messages {
+            self.commit(0, None).await?;
+        }
+        Some(())
+    }
+
+    async fn commit(&mut self, rejected: u64, dead_letter: Option<Arc<Message>>) -> Option<()> {
+        let (group, id) = (&self.archive.group, self.outlet.sink.id);
+        let step = SinkStep {
+            sink: id,
+            from: self.committed.clone(),
+            to: self.cursor.clone(),
+            delivered: self.delivered,
+            rejected,
+            dead_letter,
+        };
+        propose(
+            group,
+            &PartitionCommand::Sinks(Box::new(SinkCommand::Step(step))),
+        )
+        .await?;
+        group.with_state(|state| (state.sink(id)?.cursor == self.cursor).then_some(()))?;
+        self.count("magpie_sink_delivered_total", self.delivered);
+        (self.committed, self.committed_at) = (self.cursor.clone(), Instant::now());
+        (self.delivered, self.has_passed_messages) = (0, false);
+        Some(())
+    }
+
+    /// Ends a series of failures.
+    fn recover(&mut self) {
+        if !std::mem::take(&mut self.backoff).is_zero() {
+            status::note(&self.archive, self.outlet.sink.id, |notes| {
+                notes.is_failing = false
+            });
+        }
+    }
+
+    fn note_error(&self, reason: String) {
+        status::note(&self.archive, self.outlet.sink.id, |notes| {
+            notes.last_error = Some((wall_ms(), reason));
+            notes.is_failing = !self.backoff.is_zero();
+        });
+    }
+
+    fn count(&self, name: &'static str, count: u64) {
+        metrics::counter!(name, "sink" => self.outlet.sink.name.clone()).increment(count);
+    }
+}
+
+impl Drop for Delivery<'_> {
+    fn drop(&mut self) {
+        self.recover();
+    }
+}

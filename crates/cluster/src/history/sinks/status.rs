@@ -1,0 +1,188 @@
+//! Each partition's leader measures the backlogs of its sinks, and any node adds them up.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use futures::future::join_all;
+use magpie_failpoint::wall_ms;
+use magpie_history::{Error, Selection, Span, View, scan};
+use magpie_state::partition::{SinkCursor, SinkProgress};
+use magpie_state::{PartitionId, Position, Sink};
+use tonic::Status;
+
+use crate::history::{archive_of, blocking, follow, unavailable};
+use crate::membership::Membership;
+use crate::partitions::archive::Archive;
+use crate::partitions::groups::Groups;
+use crate::partitions::sink_notes::{Backlog, SinkNotes};
+use crate::proto;
+
+/// The timeout of one leader's report.
+const REPORT_WITHIN: Duration = Duration::from_secs(2);
+/// The approximate size of an entry in a file, apart from its topic, sender and body.
+const ENTRY_BYTES: usize = 12;
+
+/// A sink with its progress in all partitions.
+#[derive(Debug, Clone)]
+pub struct SinkStatus {
+    /// The definition.
+    pub sink: Sink,
+    /// False if a partition did not report, so that the figures are too low.
+    pub is_complete: bool,
+    /// The number of messages in the backlog.
+    pub lag_messages: u64,
+    /// The age of the oldest of them.
+    pub lag_ms: u64,
+    /// The size of one copy of the backlog.
+    pub backlog_bytes: u64,
+    /// Whether it is still delivering history, which the lag leaves out.
+    pub is_reading_history: bool,
+    /// The number of messages that the receiver has accepted.
+    pub delivered: u64,
+    /// The number of messages that the receiver has rejected.
+    pub dead_letters: u64,
+    /// The number of messages that were not collected because it was suspended.
+    pub missed: u64,
+    /// Whether a partition is retrying.
+    pub is_failing: bool,
+    /// The latest error that a present leader has met, with its time in Unix milliseconds.
+    pub last_error: Option<(u64, String)>,
+}
+
+/// Asks the leader of a partition once.
+pub(crate) async fn report(
+    membership: &Membership,
+    partition: u16,
+) -> Option<proto::SinkStatusReply> {
+    let request = proto::SinkStatusRequest {
+        partition: partition.into(),
+    };
+    let asking = membership.asking();
+    asking
+        .leader(PartitionId(partition), request, REPORT_WITHIN)
+        .await
+}
+
+/// The status of all sinks.
+pub(crate) async fn collect(membership: &Membership) -> Vec<SinkStatus> {
+    let (sinks, partitions) =
+        membership.state(|state| (state.sinks().sinks.clone(), state.settings().partitions));
+    if sinks.is_empty() {
+        return Vec::new();
+    }
+    let replies = join_all((0..partitions).map(|partition| report(membership, partition))).await;
+    let now_ms = wall_ms();
+    let status_of = |sink: Sink| {
+        let reported = replies.iter().flatten().flat_map(|reply| &reply.sinks);
+        let parts: Vec<_> = reported.filter(|it| it.id == sink.id).collect();
+        let sum = |figure: fn(&proto::SinkReport) -> u64| parts.iter().map(|it| figure(it)).sum();
+        let oldest_ms = parts.iter().filter_map(|it| it.oldest_ms).min();
+        let errors = parts
+            .iter()
+            .filter_map(|it| Some((it.error_ms, it.error.clone()?)));
+        SinkStatus {
+            is_complete: parts.len() == replies.len() && parts.iter().all(|it| it.is_complete),
+            lag_messages: sum(|it| it.messages),
+            lag_ms: oldest_ms.map_or(0, |oldest_ms| now_ms.saturating_sub(oldest_ms)),
+            backlog_bytes: sum(|it| it.bytes),
+            is_reading_history: parts.iter().any(|it| it.is_reading_history),
+            delivered: sum(|it| it.delivered),
+            dead_letters: sum(|it| it.dead_letters),
+            missed: sum(|it| it.missed),
+            is_failing: parts.iter().any(|it| it.is_failing),
+            last_error: errors.max(),
+            sink,
+        }
+    };
+    sinks.into_iter().map(status_of).collect()
+}
+
+/// Reports the sinks of the local replica.
+pub(crate) async fn serve(
+    groups: &Groups,
+    request: proto::SinkStatusRequest,
+) -> Result<proto::SinkStatusReply, Status> {
+    let archive = archive_of(groups, request.partition)?;
+    let (revision, sinks) = archive
+        .group
+        .with_state(|state| (state.sinks_revision(), state.sinks().to_vec()));
+    follow(&archive, archive.group.applied()).await?;
+    let measure_all = move || Ok(sinks.iter().map(|sink| report_on(&archive, sink)).collect());
+    let sinks = blocking(measure_all).await.map_err(unavailable)?;
+    Ok(proto::SinkStatusReply { revision, sinks })
+}
+
+/// Reads or changes what this replica remembers of a sink, and forgets the sinks that were removed.
+pub(super) fn note<R>(archive: &Archive, id: u64, access: impl FnOnce(&mut SinkNotes) -> R) -> R {
+    let ids: Vec<u64> = archive
+        .group
+        .with_state(|state| state.sinks().iter().map(|it| it.id).collect());
+    let mut notes = archive.sink_notes.lock();
+    notes.retain(|id, _| ids.contains(id));
+    access(notes.entry(id).or_default())
+}
+
+fn report_on(archive: &Archive, sink: &SinkProgress) -> proto::SinkReport {
+    let notes = note(archive, sink.id, |notes| notes.clone());
+    let series = archive.store.series(sink.series_id());
+    let (buffered, view) = (series.buffered_bytes() as u64, series.view());
+    // A backlog that stands still is not read again every second.
+    let state = (
+        sink.cursor.clone(),
+        view.runs().map(|run| run.bytes).sum::<u64>() + buffered,
+    );
+    let backlog = match notes.measured.filter(|(known, _)| *known == state) {
+        Some((_, backlog)) => backlog,
+        None => measure(&view, &sink.cursor),
+    };
+    let measured = backlog.is_complete.then_some((state, backlog));
+    note(archive, sink.id, |notes| notes.measured = measured);
+    let (error_ms, error) = notes.last_error.unzip();
+    proto::SinkReport {
+        id: sink.id,
+        is_complete: backlog.is_complete,
+        messages: backlog.messages,
+        bytes: backlog.bytes,
+        oldest_ms: backlog.oldest_ms,
+        is_reading_history: sink.is_reading_history(),
+        delivered: sink.delivered,
+        dead_letters: sink.dead_letters,
+        missed: sink.missed,
+        is_failing: notes.is_failing,
+        error,
+        error_ms: error_ms.unwrap_or(0),
+    }
+}
+
+/// Adds up the summaries of the runs that the cursor has not touched, and counts the entries before and behind them.
+fn measure(view: &View, cursor: &SinkCursor) -> Backlog {
+    let window = cursor.window.as_ref();
+    let edge = Position::end_of(window.map_or(cursor.done, |it| it.upto)).0;
+    let whole: Vec<_> = view.runs().filter(|run| run.span.above >= edge).collect();
+    let mut backlog = Backlog::default();
+    for run in whole.iter().filter(|run| run.messages > 0) {
+        backlog.add(run.messages, run.bytes, run.earliest_ms);
+    }
+    let last_done = window.map(|it| (it.topic.as_str().as_bytes(), it.position.0));
+    let mut count = |above, upto| -> Result<Option<()>, Error> {
+        scan(
+            std::slice::from_ref(view),
+            Selection::of(Span { above, upto }),
+            |entry| {
+                if entry.position > edge || Some((entry.topic, entry.position)) > last_done {
+                    let bytes =
+                        ENTRY_BYTES + entry.topic.len() + entry.sender.len() + entry.body.len();
+                    backlog.add(1, bytes as u64, entry.time_ms);
+                }
+                ControlFlow::Continue(())
+            },
+        )
+    };
+    let before = count(
+        Position::end_of(cursor.done).0,
+        whole.first().map_or(u64::MAX, |run| run.span.above),
+    );
+    let behind = count(whole.last().map_or(u64::MAX, |run| run.span.upto), u64::MAX);
+    backlog.is_complete = before.is_ok() && behind.is_ok() && view.holes(Span::ALL).is_empty();
+    backlog
+}
