@@ -125,6 +125,29 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} failed to reload its TLS certificate and still uses the old one"
+      - alert: MagpieSinkSuspended
+        expr: max by (job, sink) (magpie_sink_suspended) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Sink {{ $labels.sink }} has exceeded its budget and misses messages. Repair the receiver, then run magpie ctl sink resume"
+      - alert: MagpieSinkPaused
+        expr: max by (job, sink) (magpie_sink_paused) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Sink {{ $labels.sink }} is paused. magpie ctl sink list shows why"
+      - alert: MagpieSinkBehind
+        expr: |
+          max by (job, sink) (magpie_sink_lag_seconds) > 300
+          or max by (job, sink) (magpie_sink_backlog_bytes) > max by (job, sink) (magpie_sink_budget_bytes) / 2
+        labels: {severity: warning}
+        annotations:
+          summary: "Sink {{ $labels.sink }} is more than 5 minutes behind, or has used half of its budget"
+      - alert: MagpieSinkDeadLetters
+        expr: sum by (job, sink) (increase(magpie_sink_dead_letters_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The receiver of sink {{ $labels.sink }} rejects messages. Read its dead-letter topic"
       # The threshold suits daily backups.
       - alert: MagpieBackupOld
         expr: time() - max by (job) (magpie_backup_last_timestamp_seconds > 0) > 26 * 3600

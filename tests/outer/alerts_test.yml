@@ -184,3 +184,37 @@ tests:
           - exp_labels: {severity: warning, job: magpie, zone: a}
             exp_annotations:
               summary: "Raft groups that the loss of zone a would stop: 3. Run magpie ctl alarms for the remedy"
+  - name: one sink is healthy, one fills its budget and is suspended, and one rejects messages and is paused
+    interval: 1m
+    input_series:
+      - {series: 'magpie_sink_backlog_bytes{job="m",instance="a",sink="good"}', values: '10x20'}
+      - {series: 'magpie_sink_budget_bytes{job="m",instance="a",sink="good"}', values: '1000x20'}
+      - {series: 'magpie_sink_backlog_bytes{job="m",instance="a",sink="down"}', values: '0+100x20'}
+      - {series: 'magpie_sink_budget_bytes{job="m",instance="a",sink="down"}', values: '1000x20'}
+      - {series: 'magpie_sink_budget_bytes{job="m",instance="b",sink="down"}', values: '0x20'}
+      - {series: 'magpie_sink_suspended{job="m",instance="a",sink="down"}', values: '0x10 1x9'}
+      - {series: 'magpie_sink_dead_letters_total{job="m",instance="b",sink="strict"}', values: '0x3 100x16'}
+      - {series: 'magpie_sink_paused{job="m",instance="a",sink="strict"}', values: '0x3 1x16'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MagpieSinkBehind, exp_alerts: []}
+      - {eval_time: 9m, alertname: MagpieSinkSuspended, exp_alerts: []}
+      - eval_time: 12m
+        alertname: MagpieSinkBehind
+        exp_alerts:
+          - exp_labels: {job: m, sink: down, severity: warning}
+            exp_annotations: {summary: "Sink down is more than 5 minutes behind, or has used half of its budget"}
+      - eval_time: 12m
+        alertname: MagpieSinkSuspended
+        exp_alerts:
+          - exp_labels: {job: m, sink: down, severity: critical}
+            exp_annotations: {summary: "Sink down has exceeded its budget and misses messages. Repair the receiver, then run magpie ctl sink resume"}
+      - eval_time: 12m
+        alertname: MagpieSinkPaused
+        exp_alerts:
+          - exp_labels: {job: m, sink: strict, severity: warning}
+            exp_annotations: {summary: "Sink strict is paused. magpie ctl sink list shows why"}
+      - eval_time: 12m
+        alertname: MagpieSinkDeadLetters
+        exp_alerts:
+          - exp_labels: {job: m, sink: strict, severity: warning}
+            exp_annotations: {summary: "The receiver of sink strict rejects messages. Read its dead-letter topic"}

@@ -10,10 +10,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 mod counters;
+mod sinks;
 mod zones;
 
 pub(crate) use counters::Counts;
 use counters::{CERTIFICATE, CLUSTER_CERTIFICATE, RISING};
+pub(crate) use sinks::of_sinks;
 
 /// Minutes over which a counter is looked at.
 const MINUTES: usize = 10;

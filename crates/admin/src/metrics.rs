@@ -6,6 +6,7 @@ use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, Promet
 
 mod process;
 pub(crate) mod resources;
+mod sinks;
 mod status;
 
 /// Bounds of histogram buckets, for durations in seconds: from a write to a good disk to a wait that ends in a timeout.
@@ -74,6 +75,7 @@ fn describe() {
     describe_memberships();
     describe_messages();
     describe_push();
+    sinks::describe();
 }
 
 fn count(name: &'static str, description: &'static str) {

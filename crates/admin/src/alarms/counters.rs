@@ -30,7 +30,7 @@ const fn rising(
     }
 }
 
-pub(super) const RISING: [Rising; 14] = [
+pub(super) const RISING: [Rising; 15] = [
     rising(
         Critical,
         "magpie_messages_lost_total",
@@ -54,6 +54,12 @@ pub(super) const RISING: [Rising; 14] = [
         "magpie_messages_dropped_total",
         "reason=\"link_full\"",
         "messages were dropped on their way to another node: check the network between the nodes",
+    ),
+    rising(
+        Warning,
+        "magpie_sink_dead_letters_total",
+        "",
+        "messages were rejected by the receivers of sinks: read the dead-letter topics, and the last errors in magpie ctl sink list",
     ),
     rising(
         Warning,

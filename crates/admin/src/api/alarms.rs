@@ -7,7 +7,7 @@ use magpie_failpoint::wall_ms;
 use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
-use crate::alarms::{Counts, of_node, of_stalled_members};
+use crate::alarms::{Counts, of_node, of_sinks, of_stalled_members};
 use crate::error::ApiError;
 use crate::peer_query::{self, MissingNode, PeerQuery};
 use crate::route::Route;
@@ -51,6 +51,7 @@ impl PeerQuery for AlarmsQuery {
             &Counts::of(&state.metrics.render(), &status.groups),
             wall_ms() / 1000,
         );
+        alarms.extend(of_sinks(state.cluster()?, &status).await);
         if let Ok(node) = state.node() {
             alarms.extend(of_stalled_members(
                 &status.node_name,

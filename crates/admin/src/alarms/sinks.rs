@@ -1,0 +1,126 @@
+//! Alarms about sinks. Only the control group's leader raises them, since it has to query every partition.
+
+use std::time::Duration;
+
+use magpie_cluster::{Cluster, SinkStatus, Status};
+use magpie_state::{Sink, SinkPause};
+
+use super::{Alarm, Severity};
+
+/// After this time, the alarms that need the partitions' reports are left out.
+const REPORTS_WITHIN: Duration = Duration::from_millis(2200);
+/// The age of a backlog that raises a warning.
+const LAG_MS_MAX: u64 = 300_000;
+
+pub(crate) async fn of_sinks(cluster: &Cluster, status: &Status) -> Vec<Alarm> {
+    if !status
+        .groups
+        .iter()
+        .any(|it| it.group == "control" && it.leading)
+    {
+        return Vec::new();
+    }
+    let reports = tokio::time::timeout(REPORTS_WITHIN, cluster.sink_status()).await;
+    let reports = reports.unwrap_or_default();
+    let of = |sink: &Sink| of_sink(sink, reports.iter().find(|it| it.sink.id == sink.id));
+    cluster.sinks().iter().flat_map(of).collect()
+}
+
+fn of_sink(sink: &Sink, report: Option<&SinkStatus>) -> Vec<Alarm> {
+    let (name, mut alarms) = (&sink.name, Vec::new());
+    let mut raise = |severity, text: String| {
+        alarms.push(Alarm {
+            severity,
+            node: None,
+            text: format!("Sink {name} {text}"),
+        });
+    };
+    let resume = format!("run magpie ctl sink resume {name}");
+    if sink.is_suspended {
+        let missed = report.map_or_else(|| "new".to_owned(), |it| it.missed.to_string());
+        let text = format!(
+            "is suspended because its backlog exceeded the budget, and has missed {missed} messages: repair the receiver or raise the budget, then {resume}"
+        );
+        raise(Severity::Critical, text);
+    }
+    let lag_ms = report.map_or(0, |it| it.lag_ms);
+    match &sink.pause {
+        Some(SinkPause::Failed(why)) => raise(
+            Severity::Critical,
+            format!("is paused ({why}): remove the cause, then {resume}"),
+        ),
+        Some(SinkPause::Restored) => raise(
+            Severity::Warning,
+            format!(
+                "is paused after a restore: if this cluster should write to its receiver, {resume}"
+            ),
+        ),
+        Some(SinkPause::Operator) if lag_ms > LAG_MS_MAX => raise(
+            Severity::Warning,
+            format!(
+                "is paused and {} s behind: {resume} before its budget is used up",
+                lag_ms / 1000
+            ),
+        ),
+        None if lag_ms > LAG_MS_MAX => raise(
+            Severity::Warning,
+            format!(
+                "is {} s behind: magpie ctl sink list shows the last error of its receiver",
+                lag_ms / 1000
+            ),
+        ),
+        _ => {}
+    }
+    alarms
+}
+
+#[cfg(test)]
+mod tests {
+    use magpie_state::{SinkDestination, SinkStart};
+
+    use super::*;
+
+    fn texts(change: impl FnOnce(&mut SinkStatus)) -> Vec<String> {
+        let mut status = SinkStatus {
+            sink: Sink {
+                id: 1,
+                revision: 1,
+                name: "db".into(),
+                filters: Vec::new(),
+                destination: SinkDestination(Vec::new()),
+                bytes_max: 0,
+                dead_letter_topic: String::new(),
+                start: SinkStart::Now,
+                created_ms: 0,
+                pause: None,
+                is_suspended: false,
+            },
+            is_complete: true,
+            lag_messages: 5,
+            lag_ms: 1000,
+            backlog_bytes: 0,
+            is_reading_history: false,
+            delivered: 0,
+            dead_letters: 0,
+            missed: 7,
+            is_failing: false,
+            last_error: None,
+        };
+        change(&mut status);
+        let alarms = of_sink(&status.sink, Some(&status));
+        alarms.into_iter().map(|it| it.text).collect()
+    }
+
+    #[test]
+    fn a_sink_that_needs_an_operator_raises_an_alarm() {
+        assert!(texts(|it| it.sink.pause = Some(SinkPause::Operator)).is_empty());
+        assert!(texts(|it| it.lag_ms = 301_000)[0].starts_with("Sink db is 301 s behind"));
+        assert!(
+            texts(|it| it.sink.pause = Some(SinkPause::Restored))[0].contains("after a restore")
+        );
+        let both = texts(|it| {
+            (it.sink.pause, it.sink.is_suspended) = (Some(SinkPause::Failed("401".into())), true)
+        });
+        assert!(both[0].contains("has missed 7 messages") && both[1].contains("is paused (401)"));
+    }
+}
