@@ -15,6 +15,7 @@ pub mod drain;
 pub mod erase;
 pub mod explain;
 pub(crate) mod history;
+pub mod history_rules;
 pub mod kick;
 pub mod memberships;
 mod messages;
@@ -83,6 +84,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 retained::routes,
                 topics::routes,
                 receivers::routes,
+                history_rules::routes,
             ]),
         ),
         (

@@ -1,7 +1,7 @@
 //! The state that all handlers share. The cluster and the broker are added to it as the node starts.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use magpie_access::{Change, Changed, Policy};
 use magpie_broker::Node;
@@ -18,6 +18,9 @@ use crate::metrics::resources::Resources;
 
 /// Passwords that are hashed at the same time: each takes 19 MiB.
 const HASHING_MAX: usize = 2;
+
+/// The timeout of a read index of the control group.
+const CONFIRM_WITHIN: Duration = Duration::from_secs(3);
 
 const STARTING: &str = "the node is starting";
 
@@ -86,6 +89,16 @@ impl State {
     pub(crate) fn formed_cluster(&self) -> Result<&Cluster, ApiError> {
         self.node()?;
         self.cluster()
+    }
+
+    /// The cluster, once this node has applied every change of the control group that was committed before this call.
+    pub(crate) async fn current_cluster(&self) -> Result<&Cluster, ApiError> {
+        let cluster = self.formed_cluster()?;
+        let confirming = cluster.confirm_policy(Duration::ZERO);
+        let confirmed = tokio::time::timeout(CONFIRM_WITHIN, confirming).await;
+        let what = "the control group has no leader: start the nodes that are down, and try again";
+        confirmed.map_err(|_| ApiError::unavailable(&what))?;
+        Ok(cluster)
     }
 
     /// The broker. Fails until this node is a member of a cluster.

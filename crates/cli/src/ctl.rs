@@ -10,6 +10,7 @@ mod ban;
 mod clients;
 mod drain;
 mod explain;
+mod history;
 mod import;
 mod kick;
 mod lockout;
@@ -78,6 +79,8 @@ enum Command {
     Sessions(sessions::SessionsArgs),
     /// List, show or remove retained messages
     Retained(retained::RetainedArgs),
+    /// Set, list or remove history rules, or show the history of a topic
+    History(history::HistoryArgs),
     /// Add, change, remove or list users
     User(user::UserArgs),
     /// Add users to groups, remove them, or list memberships
@@ -119,6 +122,7 @@ impl CtlArgs {
             Command::Trace(args) => args.run(&node, self.json),
             Command::Sessions(args) => args.run(&node, self.json),
             Command::Retained(args) => args.run(&node, self.json),
+            Command::History(args) => args.run(&node, self.json),
             Command::User(args) => args.run(&node, self.json),
             Command::Membership(args) => args.run(&node, self.json),
             Command::Acl(args) => args.run(&node, self.json),

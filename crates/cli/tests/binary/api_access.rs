@@ -1,5 +1,6 @@
 //! Access to the HTTP API: keys and their scopes, revocation, the rotation of the token, HTTPS, and proxies.
 
+mod history_rules;
 mod https;
 mod node;
 mod proxy;

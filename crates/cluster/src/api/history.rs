@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
-use magpie_codec::MessageId;
+use magpie_codec::{MessageId, TopicFilter};
 use magpie_state::control::{ControlAnswer, ControlCommand};
 use magpie_state::{HistoryChange, HistoryRule, PartitionId, Position, Version};
 
@@ -72,6 +72,14 @@ impl Cluster {
         self.inner
             .membership
             .state(|state| state.history().rules.clone())
+    }
+
+    /// The filters of the direct class. Their messages bypass the logs, and so history and sinks.
+    #[must_use]
+    pub fn direct_filters(&self) -> Vec<TopicFilter> {
+        let direct = self.inner.direct.lock();
+        let texts = direct.texts.iter().map(String::as_str);
+        texts.flat_map(TopicFilter::try_from).collect()
     }
 
     /// Sets or removes a history rule, and returns when the change is in force in every partition.

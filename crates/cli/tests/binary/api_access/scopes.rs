@@ -52,6 +52,7 @@ const EXPECTED: [(&str, &[&str]); 6] = [
             "POST /online",
             "GET /users/{name}/memberships",
             "GET /memberships",
+            "GET /history-rules",
         ],
     ),
     (
@@ -83,6 +84,8 @@ const EXPECTED: [(&str, &[&str]); 6] = [
             "PUT /users/{name}/password",
             "PUT /users/{name}/superuser",
             "PUT /users/{name}/limits",
+            "PUT /history-rules/{filter}",
+            "DELETE /history-rules/{filter}",
             "POST /acl",
             "DELETE /acl/{id}",
             "POST /acl/preview",

@@ -254,6 +254,7 @@ fn history_pages(api: &mut Api) {
         &NO_BODY,
         200,
     );
+    api.list("GET /history-rules", "rules");
     api.delete("/history-rules/paged", 204);
 }
 

@@ -1,0 +1,228 @@
+//! `/history-rules`: which topics have message history, for how long and within which budget.
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use magpie_access::Scope::{Admin, Backend, Read};
+use magpie_cluster::Cluster;
+use magpie_codec::TopicFilter;
+use magpie_failpoint::wall_ms;
+use magpie_state::HistoryChange;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::audit::Details;
+use crate::error::ApiError;
+use crate::extract::{Body, Path};
+use crate::route::Route;
+use crate::state::SharedState;
+
+const BYTES_DEFAULT: u64 = 10 << 30;
+/// A smaller budget is a number whose unit was forgotten.
+const BYTES_MIN: u64 = 4 << 10;
+const BYTES_MAX: u64 = 1 << 50;
+/// History is dropped in whole files, so a smaller share of a partition may be dropped all at once.
+const SHARE_BYTES_MIN: u64 = 8 << 20;
+const FOR_S_MAX: u64 = 36_500 * 86_400;
+const FILTER_BYTES_MAX: usize = 1024;
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/history-rules", list)
+            .scopes(&[Read, Backend])
+            .doc("listHistoryRules", "List the history rules with the size of their history")
+            .response(200, "All rules, by filter."),
+        Route::put("/history-rules/{filter}", set)
+            .scopes(&[Admin])
+            .audited("history.set")
+            .doc(
+                "setHistoryRule",
+                "Keep the QoS 1 and 2 messages of a topic filter, or change the limits of its rule. Lower limits delete the history beyond them.",
+            )
+            .parameter("filter", "The topic filter.")
+            .response(200, "The rule is in force: every matching message that is acknowledged from now on is in history.")
+            .response(409, "The cluster has 32 rules, or its data format is below 4."),
+        Route::delete("/history-rules/{filter}", remove)
+            .scopes(&[Admin])
+            .audited("history.remove")
+            .doc("removeHistoryRule", "Remove a history rule, and delete its history")
+            .parameter("filter", "The topic filter, exactly as it was set.")
+            .response(204, "The history is hidden, and each node is deleting its files.")
+            .response(404, "There is no such rule."),
+    ]
+}
+
+/// The history rules of the cluster.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct HistoryRuleList {
+    /// All rules, by filter.
+    pub rules: Vec<HistoryRule>,
+}
+
+/// A rule that keeps the QoS 1 and 2 messages of a topic filter.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct HistoryRule {
+    /// The topic filter.
+    pub filter: String,
+    /// How long a message is kept, in seconds.
+    pub for_s: u64,
+    /// The budget of one copy of the history. Each partition has an equal share, and drops its oldest messages beyond that.
+    pub bytes_max: u64,
+    /// When the rule was created, as Unix time in milliseconds.
+    pub created_ms: u64,
+    /// The size of one copy of the history; null if a partition does not respond, and in the response to a change.
+    pub bytes: Option<u64>,
+    /// The history is complete from this time on, as Unix time in milliseconds; null likewise.
+    pub complete_from_ms: Option<u64>,
+    /// Reasons why the rule may not have the intended effect.
+    pub warnings: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct HistoryLimits {
+    /// How long a message is kept, in seconds; at most 100 years.
+    for_s: u64,
+    /// The budget of one copy of the history, 4 KiB to 1 PiB. By default 10 GiB for a new rule, and unchanged for an existing one.
+    bytes_max: Option<u64>,
+}
+
+async fn list(State(state): State<SharedState>) -> Result<Json<HistoryRuleList>, ApiError> {
+    let cluster = state.current_cluster().await?;
+    let usage = cluster.history_usage().await.unwrap_or_default();
+    let (stored, now_ms) = (cluster.history_rules(), wall_ms());
+    let with_usage = |rule: &magpie_state::HistoryRule| {
+        let usage = usage.iter().find(|it| it.rule.id == rule.id);
+        let expired_ms = now_ms.saturating_sub(rule.retention_s.saturating_mul(1000));
+        HistoryRule {
+            bytes: usage.map(|it| it.bytes),
+            complete_from_ms: usage.map(|it| it.complete_from_ms.max(expired_ms)),
+            ..describe(cluster, rule)
+        }
+    };
+    let mut rules: Vec<_> = stored.iter().map(with_usage).collect();
+    rules.sort_by(|a, b| a.filter.cmp(&b.filter));
+    Ok(Json(HistoryRuleList { rules }))
+}
+
+async fn set(
+    State(state): State<SharedState>,
+    Path(filter): Path<String>,
+    Body(limits): Body<HistoryLimits>,
+) -> Result<(Extension<Details>, Json<HistoryRule>), ApiError> {
+    stored_filter(&filter).map_err(|error| error.field("filter"))?;
+    limits.check()?;
+    let cluster = state.current_cluster().await?;
+    let known = find(cluster, &filter).map(|rule| rule.bytes_max);
+    let bytes_max = limits.bytes_max.or(known).unwrap_or(BYTES_DEFAULT);
+    let change = HistoryChange::Set {
+        filter: filter.clone(),
+        retention_s: limits.for_s,
+        bytes_max,
+        now_ms: wall_ms(),
+    };
+    cluster.change_history(change).await?;
+    let rule = find(cluster, &filter)
+        .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, "another request removed the rule"))?;
+    let details = json!({ "for_s": limits.for_s, "bytes_max": bytes_max });
+    Ok((Extension(Details(details)), Json(describe(cluster, &rule))))
+}
+
+async fn remove(
+    State(state): State<SharedState>,
+    Path(filter): Path<String>,
+) -> Result<StatusCode, ApiError> {
+    let cluster = state.current_cluster().await?;
+    if find(cluster, &filter).is_none() {
+        let what = format!("there is no history rule \"{filter}\"");
+        return Err(ApiError::not_found(what));
+    }
+    let change = HistoryChange::Remove { filter };
+    cluster.change_history(change).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+impl HistoryLimits {
+    fn check(&self) -> Result<(), ApiError> {
+        if !(1..=FOR_S_MAX).contains(&self.for_s) {
+            let what = "the retention period must be between 1 second and 100 years";
+            return Err(ApiError::bad_request(&what).field("for_s"));
+        }
+        match self.bytes_max {
+            Some(bytes) if !(BYTES_MIN..=BYTES_MAX).contains(&bytes) => {
+                let what = format!("the budget must be between 4 KiB and 1 PiB, not {bytes} bytes");
+                Err(ApiError::bad_request(&what).field("bytes_max"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn find(cluster: &Cluster, filter: &str) -> Option<magpie_state::HistoryRule> {
+    let mut rules = cluster.history_rules().into_iter();
+    rules.find(|rule| rule.filter.as_str() == filter)
+}
+
+fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule {
+    let mut warnings = bypass_warnings(cluster, &rule.filter);
+    let others = cluster.history_rules().into_iter();
+    let others = others.filter(|it| it.id != rule.id && it.filter.overlaps(&rule.filter));
+    warnings.extend(others.map(|other| {
+        format!(
+            "messages that also match the rule \"{}\" are stored twice, and are readable while either rule keeps them",
+            other.filter.as_str()
+        )
+    }));
+    let partitions = cluster.partitions().max(1);
+    if rule.bytes_max / u64::from(partitions) < SHARE_BYTES_MIN {
+        warnings.push(format!(
+            "the budget gives each of the {partitions} partitions less than 8 MiB; history is dropped in whole files, so even recent messages may be dropped"
+        ));
+    }
+    HistoryRule {
+        filter: rule.filter.as_str().to_owned(),
+        for_s: rule.retention_s,
+        bytes_max: rule.bytes_max,
+        created_ms: rule.created_ms,
+        bytes: None,
+        complete_from_ms: None,
+        warnings,
+    }
+}
+
+/// Parses a filter that selects messages from the logs, for history or for a sink.
+pub(super) fn stored_filter(text: &str) -> Result<TopicFilter, ApiError> {
+    let invalid = |what: &str| ApiError::bad_request(&format!("invalid topic filter: {what}"));
+    if text.len() > FILTER_BYTES_MAX {
+        return Err(invalid("it is longer than 1,024 bytes"));
+    }
+    let filter = TopicFilter::try_from(text).map_err(|error| invalid(&error.to_string()))?;
+    match text.split_once('/') {
+        Some((prefix @ ("$share" | "$history" | "$from"), _)) => Err(invalid(&format!(
+            "{prefix}/ is a way to read messages; name the topics that they are published to"
+        ))),
+        _ => Ok(filter),
+    }
+}
+
+/// Names the QoS 1 and 2 messages of a filter that never reach a log.
+pub(super) fn bypass_warnings(cluster: &Cluster, filter: &TopicFilter) -> Vec<String> {
+    if filter.levels().next() == Some("$SYS") {
+        let what = "$SYS messages are not stored in the log, so this filter has no effect";
+        return vec![what.to_owned()];
+    }
+    let direct = cluster.direct_filters().into_iter();
+    let warning = |direct: TopicFilter| {
+        format!(
+            "messages to \"{}\" use the direct class (cluster.direct_filters) and are not stored in the log, so they are left out",
+            direct.as_str()
+        )
+    };
+    direct
+        .filter(|it| it.overlaps(filter))
+        .map(warning)
+        .collect()
+}

@@ -1,0 +1,222 @@
+//! `ctl history`: the history rules, and the stored messages of a topic.
+
+mod show;
+
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use bytesize::ByteSize;
+use clap::{Args, Subcommand};
+use magpie_admin::api::history_rules::{HistoryRule, HistoryRuleList};
+use magpie_audit::escape;
+use serde_json::{Value, json};
+
+use super::question::{can_be_asked, confirm};
+use super::sessions::last_seen;
+use super::table::Table;
+use crate::node_http::{Method, NodeHttp, segment};
+
+/// The history command to run.
+#[derive(Args, Debug)]
+pub(super) struct HistoryArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// Keep the QoS 1 and 2 messages of a topic filter from now on, or change the limits of its rule
+    ///
+    /// Lower limits delete the history beyond them; on a terminal, the command asks first.
+    Set {
+        /// Topic filter, such as 'chat/#'
+        filter: String,
+        /// How long a message is kept, such as 12h or 90d
+        #[arg(long = "for", value_name = "TIME", value_parser = parse_period)]
+        for_s: u64,
+        /// Disk space for one copy of the history, such as 50GiB; by default 10GiB for a new rule, and unchanged for an existing one
+        #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+        bytes: Option<u64>,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// List the history rules with the size of their history
+    List,
+    /// Remove a history rule, and delete its history; on a terminal, the command asks first
+    Remove {
+        /// Topic filter, exactly as it was set
+        filter: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Show the stored messages of a topic, by default the newest first
+    Show(show::ShowArgs),
+}
+
+impl HistoryArgs {
+    pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
+        match &self.command {
+            Command::Set {
+                filter,
+                for_s,
+                bytes,
+                yes,
+            } => {
+                if !yes && can_be_asked() {
+                    confirm_lower_limits(node, filter, *for_s, *bytes)?;
+                }
+                set(node, filter, *for_s, *bytes, json)
+            }
+            Command::List => list(node, json),
+            Command::Remove { filter, yes } => remove(node, filter, *yes, json),
+            Command::Show(args) => args.run(node, json),
+        }
+    }
+}
+
+fn confirm_lower_limits(
+    node: &NodeHttp,
+    filter: &str,
+    for_s: u64,
+    bytes: Option<u64>,
+) -> anyhow::Result<()> {
+    let is_lower = |it: &HistoryRule| for_s < it.for_s || bytes.is_some_and(|n| n < it.bytes_max);
+    match find(node, filter)?.filter(is_lower) {
+        Some(rule) => confirm(&format!(
+            "{} is kept {} now. The lower limits delete the history beyond them permanently. Continue?",
+            escape(filter),
+            limits(&rule)
+        )),
+        None => Ok(()),
+    }
+}
+
+fn set(
+    node: &NodeHttp,
+    filter: &str,
+    for_s: u64,
+    bytes: Option<u64>,
+    json: bool,
+) -> anyhow::Result<()> {
+    let body = json!({ "for_s": for_s, "bytes_max": bytes });
+    let response = node.send(Method::Put, &path(filter)?, &body)?;
+    let rule: HistoryRule = serde_json::from_value(response.clone())?;
+    warn(&rule.filter, &rule.warnings);
+    match json {
+        true => println!("{response:#}"),
+        false => println!(
+            "QoS 1 and 2 messages to {} are kept {}; QoS 0 messages have no history",
+            escape(filter),
+            limits(&rule)
+        ),
+    }
+    Ok(())
+}
+
+fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
+    if json {
+        println!("{:#}", node.get::<Value>("/history-rules")?);
+        return Ok(());
+    }
+    let mut table = Table::new(&["FILTER", "FOR", "BUDGET", "SIZE", "COMPLETE FROM"]);
+    for rule in node.get::<HistoryRuleList>("/history-rules")?.rules {
+        warn(&rule.filter, &rule.warnings);
+        table.row([
+            &rule.filter,
+            &period(rule.for_s),
+            &ByteSize(rule.bytes_max),
+            &size(rule.bytes),
+            &last_seen(rule.complete_from_ms),
+        ]);
+    }
+    print!("{table}");
+    Ok(())
+}
+
+fn remove(node: &NodeHttp, filter: &str, yes: bool, json: bool) -> anyhow::Result<()> {
+    let name = escape(filter);
+    let absent =
+        || anyhow!("there is no history rule \"{name}\"; magpie ctl history list shows the rules");
+    if !yes && can_be_asked() {
+        let rule = find(node, filter)?.ok_or_else(absent)?;
+        let size = rule.bytes.map(|bytes| format!(" ({})", ByteSize(bytes)));
+        confirm(&format!(
+            "This permanently deletes the history of {name}{} on all nodes. Continue?",
+            size.unwrap_or_default()
+        ))?;
+    }
+    if !node.delete(&path(filter)?)? {
+        return Err(absent());
+    }
+    match json {
+        true => println!("{:#}", json!({ "removed": filter })),
+        false => println!("the history rule {name} is removed, with its history"),
+    }
+    Ok(())
+}
+
+fn find(node: &NodeHttp, filter: &str) -> anyhow::Result<Option<HistoryRule>> {
+    let rules = node.get::<HistoryRuleList>("/history-rules")?.rules;
+    Ok(rules.into_iter().find(|rule| rule.filter == filter))
+}
+
+fn path(filter: &str) -> anyhow::Result<String> {
+    if filter.is_empty() {
+        bail!("the topic filter is empty");
+    }
+    Ok(format!("/history-rules/{}", segment(filter)))
+}
+
+/// Prints the API's warnings about `subject` on standard error.
+pub(super) fn warn(subject: &str, warnings: &[String]) {
+    for warning in warnings {
+        eprintln!("magpie: warning: {}: {}", escape(subject), escape(warning));
+    }
+}
+
+fn limits(rule: &HistoryRule) -> String {
+    let budget = ByteSize(rule.bytes_max);
+    format!("for {}, up to {budget}", period(rule.for_s))
+}
+
+pub(super) fn size(bytes: Option<u64>) -> String {
+    bytes.map_or_else(|| "-".to_owned(), |bytes| ByteSize(bytes).to_string())
+}
+
+/// A period in the largest unit that divides it. `humantime` would show 90 days as months, days and hours.
+fn period(seconds: u64) -> String {
+    let units = [(86_400, "d"), (3600, "h"), (60, "min")].into_iter();
+    let mut units = units.filter(|(length, _)| seconds.is_multiple_of(*length));
+    let (length, unit) = units.next().unwrap_or((1, "s"));
+    format!("{}{unit}", seconds / length)
+}
+
+fn parse_period(text: &str) -> Result<u64, String> {
+    match humantime::parse_duration(text) {
+        Ok(period) if period >= Duration::from_secs(1) => Ok(period.as_secs()),
+        Ok(_) => Err("the shortest period is 1s".to_owned()),
+        Err(error) => Err(format!("{error}; give a period such as 30min, 12h or 90d")),
+    }
+}
+
+pub(super) fn parse_size(text: &str) -> Result<u64, String> {
+    let size = text.parse::<ByteSize>().map(|size| size.0);
+    size.map_err(|_| "give a size such as 500MiB, 50GiB or 2TB".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_period_is_shown_as_it_can_be_typed() {
+        for text in ["90d", "36h", "90min", "61s"] {
+            assert_eq!(parse_period(text).map(period).as_deref(), Ok(text));
+        }
+        for text in ["90", "0s", "500ms", "-1d", "for ever", ""] {
+            assert!(parse_period(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! `ctl history show`: the stored messages of a topic.
+
+use anyhow::bail;
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::ctl::sessions::last_seen;
+use crate::ctl::table::Table;
+use crate::node_http::{NodeHttp, segment};
+
+/// The most messages that the API returns at once.
+const PAGE_MAX: usize = 1000;
+/// The table shows this many characters of a payload.
+const PAYLOAD_CHARS_MAX: usize = 200;
+
+/// The topic, and where to start.
+#[derive(Args, Debug)]
+pub(super) struct ShowArgs {
+    /// Topic Name, without wildcards
+    topic: String,
+    /// The most messages to show
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    limit: u32,
+    /// Only messages before this id, the newest first
+    #[arg(long, value_name = "ID", conflicts_with_all = ["after", "from"])]
+    before: Option<String>,
+    /// Only messages after this id, the oldest first
+    #[arg(long, value_name = "ID")]
+    after: Option<String>,
+    /// Only messages from this time on, the oldest first; such as 2026-01-31T12:00:00Z, or Unix milliseconds
+    #[arg(long, value_name = "TIME")]
+    from: Option<String>,
+}
+
+/// A page of `GET /messages/{topic}`. The messages stay JSON, so that `--json` prints all their fields.
+#[derive(Default, Serialize, Deserialize)]
+struct Page {
+    messages: Vec<Value>,
+    next: Option<String>,
+    complete_from_ms: u64,
+    gap: bool,
+}
+
+impl ShowArgs {
+    pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
+        if self.topic.is_empty() {
+            bail!("the topic is empty");
+        }
+        let page = self.read(node)?;
+        if json {
+            println!("{:#}", serde_json::to_value(&page)?);
+            return Ok(());
+        }
+        if page.gap {
+            let since = last_seen(Some(page.complete_from_ms));
+            eprintln!("magpie: warning: messages before {since} may be missing from history");
+        }
+        let mut table = Table::new(&["ID", "TIME", "SENDER", "PAYLOAD"]);
+        for message in &page.messages {
+            table.row([
+                &message["id"].as_str().unwrap_or("-"),
+                &last_seen(message["published_ms"].as_u64()),
+                &message["sender"].as_str().unwrap_or("-"),
+                &payload(message),
+            ]);
+        }
+        print!("{table}");
+        if let Some(next) = page.next {
+            let (flag, next) = (self.cursor(), magpie_audit::escape(&next));
+            println!("there are more; --{flag} {next} shows them");
+        }
+        Ok(())
+    }
+
+    /// The name of the parameter that takes `next`.
+    const fn cursor(&self) -> &'static str {
+        match self.after.is_some() || self.from.is_some() {
+            true => "after",
+            false => "before",
+        }
+    }
+
+    /// Joins pages until the limit is reached. A page may be short although more follow.
+    fn read(&self, node: &NodeHttp) -> anyhow::Result<Page> {
+        let mut all = Page {
+            next: self.before.clone().or_else(|| self.after.clone()),
+            ..Page::default()
+        };
+        let limit = self.limit as usize;
+        loop {
+            let wanted = (limit - all.messages.len()).min(PAGE_MAX);
+            let mut path = format!("/messages/{}?limit={wanted}", segment(&self.topic));
+            for (name, value) in [(self.cursor(), &all.next), ("from", &self.from)] {
+                path.extend(value.as_ref().map(|it| format!("&{name}={}", segment(it))));
+            }
+            let page: Page = node.get(&path)?;
+            all.messages.extend(page.messages);
+            all.gap |= page.gap;
+            (all.next, all.complete_from_ms) = (page.next, page.complete_from_ms);
+            if all.next.is_none() || all.messages.len() >= limit {
+                return Ok(all);
+            }
+        }
+    }
+}
+
+/// The start of a payload. The table escapes it.
+fn payload(message: &Value) -> String {
+    let (label, text) = match message["payload_base64"].as_str() {
+        Some(encoded) => ("(Base64) ", encoded),
+        None => ("", message["payload"].as_str().unwrap_or_default()),
+    };
+    match text.char_indices().nth(PAYLOAD_CHARS_MAX) {
+        Some((end, _)) => format!("{label}{}... (--json shows all)", &text[..end]),
+        None => format!("{label}{text}"),
+    }
+}
