@@ -53,8 +53,29 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Partition {{ $labels.partition }} dropped queued messages. Raise cluster.message_hold_bytes"
+      - alert: MagpieHistoryLost
+        expr: increase(magpie_history_losses_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost history: no replica had an intact copy. Its log names the rules"
+      - alert: MagpieHistoryNotWritten
+        expr: increase(magpie_history_write_errors_total[2m]) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write history, so its Raft log grows. Check its log and its disk"
 
       # Investigate within a day.
+      - alert: MagpieHistoryNotRepaired
+        expr: max by (job, instance) (magpie_history_repair_stalled_seconds) > 120
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot copy missing history from another replica. Start the nodes that are down, and check its free disk space"
+      - alert: MagpieHistoryOverBudget
+        expr: sum by (job) (increase(magpie_history_budget_drops_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} drops history before the end of its retention period. Run magpie ctl history list, and raise the rule's budget"
       - alert: MagpieZoneCritical
         expr: max by (job, zone) (magpie_zone_dependent_groups) > 0
         for: 15m

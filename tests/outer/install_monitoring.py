@@ -18,7 +18,7 @@ MONITORING = HERE.parents[1] / "deploy" / "monitoring"
 
 def alerts(_magpie):
     output(["promtool", "check", "rules", str(MONITORING / "alerts.yml")], 30)
-    output(["promtool", "test", "rules", str(HERE / "alerts_test.yml"), str(HERE / "alerts_backup_test.yml")], 30)
+    output(["promtool", "test", "rules", *map(str, sorted(HERE.glob("alerts*_test.yml")))], 30)
 
 
 def dashboard(magpie):

@@ -23,6 +23,8 @@ const MINUTES: usize = 10;
 const BEHIND_MAX: u64 = 10_000;
 /// An alarm names at most this many clients.
 const NAMED_MAX: usize = 5;
+/// Seconds for which the repair of history may fail, as it does while another replica restarts.
+const HISTORY_STALLED_S_MAX: u64 = 120;
 const DAY_S: u64 = 86_400;
 /// A certificate raises a warning this many days before it expires.
 const CERTIFICATE_DAYS: u64 = 14;
@@ -138,6 +140,11 @@ pub(crate) fn of_node(
         if more > 0 {
             raise(rising.severity, format!("{more} {}", rising.text));
         }
+    }
+    if now.history_stalled_s > HISTORY_STALLED_S_MAX {
+        let what = "lacks a part of the history and cannot copy it from another replica: start the nodes that are down, and check that this node has free \
+                    disk space";
+        raise(Severity::Warning, what.into());
     }
     // Every replica counts these, so only the leader reports them.
     let led = status.groups.iter().filter(|group| group.leading);
@@ -411,6 +418,24 @@ mod tests {
             "magpie_messages_lost_total{limit=\"age\"} 9\n",
             &[],
         );
+    }
+
+    #[test]
+    fn history_that_is_lost_cut_unwritten_or_unrepaired_is_an_alarm() {
+        let stalled = |seconds| {
+            let name = "magpie_history_repair_stalled_seconds";
+            format!("{name}{{partition=\"1\"}} {seconds}\n{name}{{partition=\"2\"}} 100\n")
+        };
+        check(&status(), &Watched::default(), &stalled(100), &[]);
+        let metrics = stalled(121)
+            + "magpie_history_losses_total 1\nmagpie_history_write_errors_total 2\nmagpie_history_budget_drops_total 3\n";
+        let expected = [
+            (Severity::Critical, "node1", "1 ranges of history were lost"),
+            (Severity::Critical, "node1", "2 attempts to write history"),
+            (Severity::Warning, "node1", "3 times, history was dropped"),
+            (Severity::Warning, "node1", "lacks a part of the history"),
+        ];
+        check(&status(), &Watched::default(), &metrics, &expected);
     }
 
     #[test]

@@ -4,6 +4,7 @@ use magpie_cluster::{Cluster, Readiness};
 use metrics::{counter, describe_counter, describe_gauge};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
+mod history;
 mod process;
 pub(crate) mod resources;
 mod sinks;
@@ -76,6 +77,7 @@ fn describe() {
     describe_messages();
     describe_push();
     sinks::describe();
+    history::describe();
 }
 
 fn count(name: &'static str, description: &'static str) {

@@ -30,12 +30,30 @@ const fn rising(
     }
 }
 
-pub(super) const RISING: [Rising; 15] = [
+pub(super) const RISING: [Rising; 18] = [
     rising(
         Critical,
         "magpie_messages_lost_total",
         "limit=\"room\"",
         "queued messages were dropped because message_hold_bytes is reached: raise it, or delete abandoned sessions",
+    ),
+    rising(
+        Critical,
+        "magpie_history_losses_total",
+        "",
+        "ranges of history were lost because no replica has an intact copy: the log names the rules; check the disks, and keep the last backup",
+    ),
+    rising(
+        Critical,
+        "magpie_history_write_errors_total",
+        "",
+        "attempts to write history failed, and the Raft log grows until one succeeds: the node's log has the cause; check the free space and the disk",
+    ),
+    rising(
+        Warning,
+        "magpie_history_budget_drops_total",
+        "",
+        "times, history was dropped before the end of its retention period because a rule's budget is reached: find the rule with magpie ctl history list, and raise --bytes or shorten --for",
     ),
     rising(
         Warning,
@@ -138,12 +156,15 @@ pub(crate) struct Counts {
     values: Vec<u64>,
     /// Messages that the replicas of this node did not retain because of a limit, by partition.
     not_retained: BTreeMap<String, u64>,
+    /// The longest time for which a replica has failed to copy its missing history.
+    pub(super) history_stalled_s: u64,
 }
 
 impl Counts {
     /// Reads the Prometheus text format, summing rows that differ in other labels, and the status of the groups.
     pub(crate) fn of(text: &str, groups: &[GroupStatus]) -> Self {
         let mut values = vec![0_u64; RISING.len() + CERTIFICATES.len()];
+        let mut history_stalled_s = 0;
         for line in text.lines().filter(|line| line.starts_with("magpie_")) {
             let Some((what, value)) = line.rsplit_once(' ') else {
                 continue;
@@ -158,6 +179,9 @@ impl Counts {
                     values[at] = values[at].saturating_add(value);
                 }
             }
+            if metric == "magpie_history_repair_stalled_seconds" {
+                history_stalled_s = value.max(history_stalled_s);
+            }
             if let Some(at) = CERTIFICATES.iter().position(|it| *it == metric) {
                 values[CERTIFICATE + at] = value;
             }
@@ -169,6 +193,7 @@ impl Counts {
         Self {
             values,
             not_retained: holding.collect(),
+            history_stalled_s,
         }
     }
 

@@ -25,15 +25,19 @@ const BACKLOG_LIMITS: MergeLimits = MergeLimits {
 };
 
 /// Every replica reports these, unlike other gauges of a partition.
-const GAUGES: [&str; 3] = [
+const GAUGES: [&str; 5] = [
     "magpie_history_bytes",
     "magpie_history_files",
     "magpie_history_holes",
+    "magpie_history_lag_entries",
+    "magpie_history_repair_stalled_seconds",
 ];
 
 impl History {
     pub(super) async fn maintain(self, partition: PartitionId) {
         let (mut gauges, mut closed_at, mut has_failed) = (None, Instant::now(), false);
+        // Since when the rounds have ended with a hole.
+        let mut stalled_since: Option<Instant> = None;
         loop {
             tokio::time::sleep(ROUND_EVERY).await;
             // Only a replica that has caught up knows the rules. Before that, it would delete the files of a new one.
@@ -41,18 +45,26 @@ impl History {
                 continue;
             };
             if archive.store.ids().is_empty() {
-                gauges = None;
+                (gauges, stalled_since) = (None, None);
                 continue;
             }
+            // This comes before the round, which takes as long as the copy of a new replica's history.
+            let stalled_s = stalled_since.map_or(0, |since| since.elapsed().as_secs());
+            gauges
+                .get_or_insert_with(|| LeaderGauges::new(partition, &GAUGES))
+                .set(measure(&archive, stalled_s));
             let failure = self.round(partition, &archive).await.err();
             if let (Some(error), false) = (&failure, has_failed) {
                 tracing::warn!(%partition, %error, "cannot maintain the history files");
             }
             has_failed = failure.is_some();
+            if has_failed {
+                metrics::counter!("magpie_history_write_errors_total").increment(1);
+            }
             let rules = archive.all();
-            gauges
-                .get_or_insert_with(|| LeaderGauges::new(partition, &GAUGES))
-                .set(measure(&rules));
+            let has_holes = |it: &AnySeries| !it.series.view().holes(Span::ALL).is_empty();
+            stalled_since =
+                (rules.iter().any(has_holes)).then(|| stalled_since.unwrap_or_else(Instant::now));
             if closed_at.elapsed() >= CLOSE_IDLE_EVERY {
                 closed_at = Instant::now();
                 rules.iter().for_each(|it| it.series.close_idle_runs());
@@ -110,12 +122,14 @@ fn collect_garbage(archive: &Archive) -> Result<(), Error> {
 }
 
 /// The values of [`GAUGES`].
-fn measure(rules: &[AnySeries]) -> [u64; 3] {
-    let [mut bytes, mut files, mut holes] = [0; 3];
-    for view in rules.iter().map(|it| it.series.view()) {
+fn measure(archive: &Archive, stalled_s: u64) -> [u64; 5] {
+    let [mut bytes, mut files, mut holes, mut lag] = [0; 4];
+    let applied = archive.group.applied();
+    for view in archive.all().iter().map(|it| it.series.view()) {
         bytes += view.runs().map(|run| run.bytes).sum::<u64>();
         files += view.runs().count() as u64;
         holes += view.holes(Span::ALL).len() as u64;
+        lag = lag.max(applied.saturating_sub(Position(view.span().upto).index()));
     }
-    [bytes, files, holes]
+    [bytes, files, holes, lag, stalled_s]
 }

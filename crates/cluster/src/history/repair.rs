@@ -101,6 +101,8 @@ impl History {
                 return Ok(Copied::Nothing);
             }
             (request.above, request.upto, request.after) = (piece.above, piece.upto, reply.next);
+            metrics::counter!("magpie_history_repaired_bytes_total")
+                .increment(reply.entries.len() as u64);
             let (series, is_last) = (Arc::clone(&rule.series), request.after.is_none());
             fill = blocking(move || {
                 let mut fill = fill.map_or_else(|| series.fill(piece), Ok)?;

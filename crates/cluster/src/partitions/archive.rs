@@ -107,6 +107,9 @@ impl Archive {
                 tracing::error!(group = %self.group.group(), %error, "cannot write history; the log keeps the messages until it can");
             }
             has_failed = failure.is_some();
+            if has_failed {
+                metrics::counter!("magpie_history_write_errors_total").increment(1);
+            }
             let more = async {
                 if !has_failed {
                     // Fails only if the replica has stopped.
