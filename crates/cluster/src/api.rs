@@ -259,12 +259,12 @@ impl Cluster {
         })
     }
 
-    /// Permanently removes a member that is down.
+    /// Permanently removes a member that is down. With `force`, history that only this member has is given up.
     ///
     /// # Errors
     /// [`Error::Refused`] with the reason.
-    pub fn remove_member(&self, node: NodeId) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { self.inner.membership.remove_member(node).await })
+    pub fn remove_member(&self, node: NodeId, force: bool) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { self.inner.membership.remove_member(node, force).await })
     }
 
     /// The access policy that this node has applied last. It is compiled before watchers are woken.

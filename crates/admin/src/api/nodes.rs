@@ -1,15 +1,17 @@
 //! `/nodes`: the members of the cluster.
 
-use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use magpie_access::Scope::{Admin, Read};
 use magpie_cluster::{Cluster, MemberStatus};
 use magpie_state::NodeId;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
+use crate::audit::Details;
 use crate::error::ApiError;
-use crate::extract::Path;
+use crate::extract::{Path, Query};
 use crate::route::Route;
 use crate::state::SharedState;
 
@@ -21,12 +23,13 @@ pub(super) fn routes() -> Vec<Route> {
             .response(200, "All members."),
         Route::delete("/nodes/{id}", remove)
             .scopes(&[Admin])
+            .with_query()
             .audited("node.remove")
             .doc("removeNode", "Permanently remove a member that is down")
             .parameter("id", "The id of the node, or its name if that is unique.")
             .response(204, "The member is removed.")
             .response(404, "There is no such member.")
-            .response(409, "The member is not down, or the name is ambiguous.")
+            .response(409, "The member is not down, the cluster may still need its data, or the name is ambiguous.")
             .response(500, "The member has a malformed id.")
             .response(
                 503,
@@ -109,6 +112,15 @@ pub struct Load {
     pub retained: u64,
 }
 
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct RemoveOptions {
+    /// Remove the member even if it may have the only copy of some history, which is then lost.
+    #[serde(default)]
+    force: bool,
+}
+
 async fn list(State(state): State<SharedState>) -> Result<Json<NodeList>, ApiError> {
     let cluster = state.cluster()?;
     let nodes = with_loads(cluster, cluster.status().members);
@@ -158,7 +170,8 @@ impl From<&magpie_cluster::Load> for Load {
 async fn remove(
     State(state): State<SharedState>,
     Path(id): Path<String>,
-) -> Result<StatusCode, ApiError> {
+    Query(RemoveOptions { force }): Query<RemoveOptions>,
+) -> Result<(Extension<Details>, StatusCode), ApiError> {
     let cluster = state.cluster()?;
     let member = find(cluster, &id)?;
     if member.state != "down" {
@@ -169,8 +182,9 @@ async fn remove(
         );
         return Err(ApiError::new(StatusCode::CONFLICT, what));
     }
-    cluster.remove_member(id_of(&member)?).await?;
-    Ok(StatusCode::NO_CONTENT)
+    cluster.remove_member(id_of(&member)?, force).await?;
+    let details = Details(json!({ "force": force }));
+    Ok((Extension(details), StatusCode::NO_CONTENT))
 }
 
 /// The member with this id, or with this name if that is unique.

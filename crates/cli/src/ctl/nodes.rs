@@ -68,11 +68,15 @@ pub(super) struct RemoveArgs {
     /// Id of the node, or its name if that is unique
     #[arg(value_name = "NODE")]
     node: String,
+    /// Remove it even if it may have the only copy of some history, which is then lost
+    #[arg(long)]
+    force: bool,
 }
 
 impl RemoveArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        if !node.delete(&format!("/nodes/{}", segment(&self.node)))? {
+        let query = if self.force { "?force=true" } else { "" };
+        if !node.delete(&format!("/nodes/{}{query}", segment(&self.node)))? {
             bail!(
                 "the cluster has no node \"{}\"; magpie ctl nodes lists them",
                 self.node

@@ -8,7 +8,7 @@ use magpie_state::{PartitionId, Position};
 use tokio::time::Instant;
 
 use super::{History, blocking};
-use crate::partitions::archive::{AnySeries, Archive};
+use crate::partitions::archive::Archive;
 use crate::partitions::leader_gauges::LeaderGauges;
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
@@ -61,12 +61,12 @@ impl History {
             if has_failed {
                 metrics::counter!("magpie_history_write_errors_total").increment(1);
             }
-            let rules = archive.all();
-            let has_holes = |it: &AnySeries| !it.series.view().holes(Span::ALL).is_empty();
-            stalled_since =
-                (rules.iter().any(has_holes)).then(|| stalled_since.unwrap_or_else(Instant::now));
+            stalled_since = archive
+                .has_holes()
+                .then(|| stalled_since.unwrap_or_else(Instant::now));
             if closed_at.elapsed() >= CLOSE_IDLE_EVERY {
                 closed_at = Instant::now();
+                let rules = archive.all();
                 rules.iter().for_each(|it| it.series.close_idle_runs());
             }
         }

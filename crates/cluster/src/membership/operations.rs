@@ -24,6 +24,9 @@ use crate::{
     Error, Event, GroupStatus, LogStatus, MemberStatus, PartitionContents, Readiness, Status,
 };
 
+/// The timeout of a leader's report on its history.
+const HISTORY_STATUS_WITHIN: Duration = Duration::from_secs(2);
+
 impl Membership {
     /// The part of a message id that identifies this cluster.
     pub(crate) fn mark(&self) -> ClusterMark {
@@ -185,11 +188,11 @@ impl Membership {
         self.inner.stop.cancelled().await;
     }
 
-    /// Permanently removes a member that is down. Idempotent.
+    /// Permanently removes a member that is down. Idempotent. With `force`, history that only this member has is given up.
     ///
     /// # Errors
     /// [`Error::Refused`] with the reason; those of [`propose`](Self::propose).
-    pub(crate) async fn remove_member(&self, node: NodeId) -> Result<(), Error> {
+    pub(crate) async fn remove_member(&self, node: NodeId, force: bool) -> Result<(), Error> {
         if self.state(|state| state.is_former(node)) {
             return Ok(());
         }
@@ -198,6 +201,12 @@ impl Membership {
         if let Some(partition) = self.leaderless_partition_on(node) {
             return Err(Error::Refused(format!(
                 "partition {partition} has no leader now and may need the copy on {name}: start {name} again, or the other nodes of that partition"
+            )));
+        }
+        if !force && let Some(partition) = self.unreplicated_history_on(node).await {
+            return Err(Error::Refused(format!(
+                "{name} may have the only copy of some history or sink backlog of partition {partition}: start {name} again until the other replicas have copied it, or \
+                 give it up with --force (API: force=true)"
             )));
         }
         match self.propose(ControlCommand::Remove { node }).await? {
@@ -215,17 +224,43 @@ impl Membership {
     /// A leaderless partition that has a replica on `node`. Its quorum may need that replica, so removing the node could lose the data for
     /// good.
     pub(super) fn leaderless_partition_on(&self, node: NodeId) -> Option<PartitionId> {
+        let mut partitions = self.partitions_on(node).into_iter();
+        partitions.find(|partition| !self.is_confirmed(group_of(*partition)))
+    }
+
+    /// A partition that has a replica on `node`, and whose leader does not confirm that it has all history and sink backlogs. The leader fills
+    /// its holes from any replica that responds, so what it still lacks may exist only on `node`.
+    pub(super) async fn unreplicated_history_on(&self, node: NodeId) -> Option<PartitionId> {
+        if self.state(|state| state.history().rules.is_empty() && state.sinks().sinks.is_empty()) {
+            return None;
+        }
+        let is_at_risk = |partition: PartitionId| async move {
+            let request = crate::proto::HistoryStatusRequest {
+                partition: partition.0.into(),
+            };
+            let asking = self.asking();
+            let status = asking
+                .leader(partition, request, HISTORY_STATUS_WITHIN)
+                .await;
+            let is_complete = status.is_some_and(|it| it.usage.iter().all(|rule| rule.holes == 0));
+            (!is_complete).then_some(partition)
+        };
+        let partitions = self.partitions_on(node).into_iter();
+        let at_risk = futures::future::join_all(partitions.map(is_at_risk)).await;
+        at_risk.into_iter().flatten().next()
+    }
+
+    /// The partitions that are placed on `node`, or still count it as a member.
+    fn partitions_on(&self, node: NodeId) -> Vec<PartitionId> {
         let is_voter = |partition| {
             let report = self.inner.peers.report_of(group_of(partition));
             report.is_some_and(|report| report.members.all().any(|member| member == node))
         };
         self.state(|state| {
-            let mut placement = state.placement().iter();
-            let found = placement.find(|(partition, placed)| {
-                let is_kept = placed.contains(&node) || is_voter(**partition);
-                is_kept && !self.is_confirmed(group_of(**partition))
-            });
-            found.map(|(partition, _)| *partition)
+            let placement = state.placement().iter();
+            let found = placement
+                .filter(|(partition, placed)| placed.contains(&node) || is_voter(**partition));
+            found.map(|(partition, _)| *partition).collect()
         })
     }
 

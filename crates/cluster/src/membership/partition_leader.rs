@@ -225,16 +225,20 @@ impl Membership {
         false
     }
 
-    /// The reachable voters that must leave, while a wanted replica still lacks history. They stay until it is copied; otherwise a few
-    /// moves in a row would drop every copy.
+    /// The voters that must leave, while a wanted replica still lacks history. They stay until it is copied; otherwise a few moves in a
+    /// row would drop every copy. An unreachable one stays only while the leader lacks history too, since it may have the only copy.
     async fn history_donors(
         &self,
         partition: PartitionId,
         group: &Partition,
         wanted: &BTreeSet<NodeId>,
     ) -> Option<Vec<NodeId>> {
-        let mut donors = self.reachable_others();
-        donors.push(self.node());
+        let archive = self.inner.groups.archive(partition);
+        let mut donors = if archive.is_some_and(|archive| archive.has_holes()) {
+            self.state(|state| state.members().keys().copied().collect())
+        } else {
+            [self.reachable_others(), vec![self.node()]].concat()
+        };
         let voters = group.members().voters;
         donors.retain(|node| voters.contains(node) && !wanted.contains(node));
         if donors.is_empty() || group.with_state(|state| !state.has_series()) {

@@ -104,6 +104,12 @@ impl Membership {
                  node with the data directory of that member, or start the other nodes of that partition"
             ));
         }
+        if let Some(partition) = self.unreplicated_history_on(id).await {
+            return Err(format!(
+                "member {id} ({name}) had the same address, {address}, and may have the only copy of some history or sink backlog of partition {partition}: start \
+                 this node with the data directory of that member, or give it up with `magpie ctl remove {id} --force`"
+            ));
+        }
         match self.holder_of(newcomer) == Some(holder) {
             true => Ok(Some(id)),
             false => Err(format!("member {id} has just come back")),

@@ -72,6 +72,12 @@ impl Archive {
         archive
     }
 
+    /// Whether this replica lacks a part of any series.
+    pub(crate) fn has_holes(&self) -> bool {
+        let has_holes = |it: &AnySeries| !it.series.view().holes(Span::ALL).is_empty();
+        self.all().iter().any(has_holes)
+    }
+
     /// The rules that are in force, each with its series.
     pub(crate) fn rules(&self) -> Vec<RuleSeries> {
         let with_series = |(rule, floor): (&HistoryRule, HistoryFloor)| RuleSeries {

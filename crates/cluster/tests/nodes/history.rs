@@ -185,6 +185,48 @@ async fn a_damaged_file_is_replaced_from_another_replica() {
 }
 
 #[tokio::test]
+async fn the_node_with_the_only_copy_of_some_history_is_removed_only_by_force() {
+    let mut nodes = nodes_with(3, |config| {
+        (config.partitions, config.log_retain) = (1, Duration::from_millis(200));
+        config.down_after = Duration::from_secs(3);
+    })
+    .await;
+    set_rule(&nodes[0], "chat/#", 3600, 1 << 30).await;
+    publish(&nodes[0], "chat/1", &numbered(0..300)).await;
+    for node in &nodes {
+        until("a flush", async || has_on_disk(node, &numbered(0..300))).await;
+    }
+    let stopped = nodes.remove(2);
+    let gone = stopped.cluster.node_id();
+    stopped.cluster.stop().await;
+    let cluster = &nodes[0].cluster;
+    until("the node is down", async || {
+        let status = cluster.status();
+        status.members.iter().any(|it| it.state == "down") && status.not_ready.is_empty()
+    })
+    .await;
+    for path in nodes.iter().flat_map(files) {
+        let mut bytes = std::fs::read(&path).unwrap();
+        bytes[1000..3000].fill(b'x');
+        std::fs::write(&path, bytes).unwrap();
+    }
+    // This read tries both replicas, which makes them find the damage.
+    let all = [HistorySelection::new(TopicFilter::from_static("#"), 1000)];
+    assert!(cluster.read_history(PARTITION, &all).await.is_err());
+    let refusal = cluster.remove_member(gone, false).await.unwrap_err();
+    assert!(refusal.to_string().contains("only copy"), "{refusal}");
+
+    cluster.remove_member(gone, true).await.unwrap();
+    until("the intact part is readable", async || {
+        cluster.read_history(PARTITION, &all).await.is_ok()
+    })
+    .await;
+    let saved = read(&nodes[0], "chat/1", false).await;
+    assert!(!saved.is_empty() && saved.len() < 300, "{}", saved.len());
+    assert!(numbered(0..300).ends_with(&saved));
+}
+
+#[tokio::test]
 async fn history_beyond_its_age_or_budget_leaves_the_disk() {
     let nodes = nodes(1).await;
     let node = &nodes[0];
