@@ -53,6 +53,7 @@ impl Version {
     /// Users may have topic memberships.
     /// ACL rules may have the action `history`.
     /// The control state has sinks, and partitions have their cursors.
+    /// The control state and the partitions have history rules.
     /// A restored cluster names its predecessors, and marks its Sessions.
     pub const FOURTH: Self = Self(4);
 

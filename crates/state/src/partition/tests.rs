@@ -5,6 +5,7 @@ mod deliveries;
 mod digest;
 mod earlier;
 mod events;
+mod history;
 mod kept;
 mod keys;
 mod last_seen;

@@ -23,6 +23,7 @@ use crate::{
 };
 
 mod fourth;
+mod history;
 mod order;
 mod second;
 mod sinks;

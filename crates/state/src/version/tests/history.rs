@@ -1,0 +1,53 @@
+//! The bytes of history rules and floors, which version 4 has added.
+
+use super::*;
+use crate::HistoryChange;
+use crate::partition::{HistoryCommand, HistoryFloor};
+
+/// Control commands, partition commands, and then the row of each state.
+const GOLDEN: &str = include_str!("../4-history.txt");
+
+/// To print the file: `MAGPIE_PRINT=1 cargo test -p magpie-state history_bytes -- --nocapture`.
+#[test]
+fn history_bytes_do_not_change_and_raise_a_state_to_version_4() {
+    let (mut lines, mut control) = (Vec::new(), ControlState::default());
+    let set = HistoryChange::Set {
+        filter: "chat/#".to_owned(),
+        retention_s: 60,
+        bytes_max: 1 << 30,
+        now_ms: 1_700_000_000_123,
+    };
+    let filter = "other".to_owned();
+    for command in [set, HistoryChange::Remove { filter }].map(ControlCommand::History) {
+        let bytes = command.encode();
+        assert_eq!(ControlCommand::decode(&bytes), Ok(command));
+        control.apply(1, &bytes);
+        lines.push(hex("control", &bytes));
+    }
+    let floor = HistoryFloor {
+        index: 9,
+        time_ms: 1_700_000_000_456,
+    };
+    let commands = [
+        HistoryCommand::Rules(control.history().clone()),
+        HistoryCommand::Floor { rule: 1, floor },
+    ];
+    let mut partition = PartitionState::default();
+    for (index, command) in (8..).zip(commands.map(PartitionCommand::History)) {
+        let (bytes, mut fresh) = (command.encode(), PartitionState::default());
+        fresh.apply(1, &bytes);
+        assert_eq!(fresh.version(), Version::FOURTH, "{command:?}");
+        assert_eq!(PartitionCommand::decode(&bytes), Ok(command));
+        partition.apply(index, &bytes);
+        lines.push(hex("partition", &bytes));
+    }
+    for (rows, key) in [(control.rows(), b"h"), (partition.rows(), b"H")] {
+        let row = rows.into_iter().find(|row| row.key == key);
+        let value = row.and_then(|row| row.value?.bytes()).expect("a row");
+        lines.extend([hex("key", key), hex("value", &value)]);
+    }
+    if std::env::var_os("MAGPIE_PRINT").is_some() {
+        lines.iter().for_each(|line| println!("{line}"));
+    }
+    assert_eq!(lines, GOLDEN.lines().collect::<Vec<_>>());
+}
