@@ -11,6 +11,7 @@ import asyncio
 import json
 import os
 import re
+import resource
 import subprocess
 import sys
 import threading
@@ -24,7 +25,7 @@ import packets
 from nodes import Cluster, Node
 from report import check
 
-CONCURRENT_CLIENTS = 200
+CONCURRENT_CLIENTS = 4000
 PUBLISH_WINDOW = 100
 PROBE_EVERY_S = 0.002
 # The cluster finishes the checkpoints of the setup in this time.
@@ -35,7 +36,8 @@ async def create_sessions(ports: list[int], count: int) -> None:
     async def create(first: int) -> None:
         for number in range(first, count, CONCURRENT_CLIENTS):
             # Many source addresses, because closed connections occupy their ports for a minute.
-            reader, writer = await asyncio.open_connection("127.0.0.1", ports[number % len(ports)], local_addr=(f"127.0.1.{first + 1}", 0))
+            source = f"127.1.{first // 250}.{first % 250 + 1}"
+            reader, writer = await asyncio.open_connection("127.0.0.1", ports[number % len(ports)], local_addr=(source, 0))
             writer.write(packets.connect(f"device-{number}", 4, clean=False) + packets.subscribe([f"inbox/{number}"], qos=1, version=4))
             answers = await reader.readexactly(9)
             check(answers[3] == 0 and answers[8] == 1, f"device-{number} was refused: {answers.hex()}")
@@ -122,6 +124,8 @@ def main() -> None:
     parser.add_argument("--size", type=int, default=100, help="payload bytes")
     parser.add_argument("--baseline", type=float, default=30, help="seconds of latency measurement without a backup")
     options = parser.parse_args()
+    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     cluster = Cluster(options.magpie)
     file = cluster.home / "magpie.backup"
     with cluster.keeping_home():
