@@ -27,8 +27,7 @@ pub(super) struct Compaction<M: StateMachine> {
 impl<M: StateMachine> Compaction<M> {
     /// Evaluates both policies periodically, until the group stops.
     pub(super) async fn run(self, stop: CancellationToken) {
-        let mut tick = tokio::time::interval(self.config.retention_every);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut tick = magpie_task::ticks(self.config.retention_every);
         let mut last_checkpoint = Instant::now();
         loop {
             tokio::select! {

@@ -44,7 +44,7 @@ pub struct Config {
     /// [`GroupParts::hold`](crate::GroupParts::hold) stops protecting an entry once this many bytes have been appended after it. Default 1
     /// GiB.
     pub log_hold_bytes_max: u64,
-    /// The interval at which the checkpoint and purge policies are evaluated. Default 250 ms.
+    /// The interval at which the checkpoint and purge policies are evaluated. Default 200 ms.
     pub retention_every: Duration,
 }
 
@@ -67,7 +67,7 @@ impl Default for Config {
             log_retain_bytes: 256 << 20,
             log_retain: Duration::from_secs(600),
             log_hold_bytes_max: 1 << 30,
-            retention_every: Duration::from_millis(250),
+            retention_every: Duration::from_millis(200),
         }
     }
 }

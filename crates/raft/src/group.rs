@@ -180,7 +180,14 @@ impl<M: StateMachine> RaftGroup<M> {
             .map_err(start_error)?;
         let shared = Arc::clone(driver.shared());
         let carry = || -> Box<dyn Carry> { Box::new(M::Carry::default()) };
-        let transport = Transport::new(group, channels, store.clone(), Arc::clone(&config), carry);
+        let transport = Transport::new(
+            group,
+            channels,
+            registry.heartbeats(),
+            store.clone(),
+            Arc::clone(&config),
+            carry,
+        );
         let driver = AnyDriver::from(driver);
         let raft = start_raft(node, openraft_config, transport, store.clone(), driver)
             .instrument(span.clone())
@@ -202,6 +209,7 @@ impl<M: StateMachine> RaftGroup<M> {
             raft.clone(),
             Arc::clone(&shared),
             Arc::clone(&config),
+            leadership.clone(),
             span.clone(),
         );
         Ok(Self {

@@ -15,6 +15,7 @@ mod config;
 mod driver;
 mod entry;
 mod group;
+mod heartbeats;
 mod log_growth;
 mod log_store;
 mod membership;

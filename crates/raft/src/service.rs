@@ -3,17 +3,21 @@
 //! `magpie_rpc` has authenticated the caller by then, and `transport` is the sending side.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, join_all};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use magpie_rpc::{Guard, MESSAGE_BYTES_MAX, MemberGuard};
 use magpie_state::StateMachine;
 use magpie_storage::GroupId;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
-use parking_lot::RwLock;
-use tokio::sync::Notify;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Notify, watch};
+use tokio::task::coop::unconstrained;
+use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status, Streaming};
@@ -23,18 +27,24 @@ use super::any_driver::Raft;
 use super::config::Config;
 use super::driver::AppliedState;
 use super::entry::{LogId, Types, Vote};
+use super::group::Leadership;
+use super::heartbeats::Heartbeats;
 use super::proto::raft_server::{Raft as RaftRpcs, RaftServer};
 use super::proto::{
-    AppendReply, AppendRequest, SnapshotPart, SnapshotReply, TransferReply, TransferRequest,
-    VoteReply, VoteRequest,
+    AppendReply, AppendRequest, Heartbeat, HeartbeatResult, HeartbeatsReply, HeartbeatsRequest,
+    SnapshotPart, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
 };
 use super::transport::GROUP;
 use super::{snapshot, wire};
 
-/// The running groups of this node, by id, for incoming RPCs. Cheap to clone.
+type Handlers = RwLock<HashMap<u32, Arc<dyn Handler>>>;
+
+/// The running groups of this node, by id, for incoming RPCs and the heartbeat timer. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Registry {
-    groups: Arc<RwLock<HashMap<u32, Arc<dyn Handler>>>>,
+    groups: Arc<Handlers>,
+    heartbeats: Arc<Heartbeats>,
+    timer: Arc<OnceLock<()>>,
     is_held_back: Arc<AtomicBool>,
     broken: Arc<Notify>,
 }
@@ -81,15 +91,27 @@ impl Registry {
         raft: Raft,
         shared: Arc<AppliedState<M>>,
         config: Arc<Config>,
+        leadership: watch::Receiver<Leadership>,
         span: Span,
     ) {
+        // All groups of a node have the same interval.
+        self.timer.get_or_init(|| {
+            let groups = Arc::downgrade(&self.groups);
+            magpie_task::spawn(run_timer(groups, self.heartbeats(), config.heartbeat_every));
+        });
         let handler = GroupHandler {
             raft,
             shared,
             config,
+            leadership,
+            heard: Mutex::default(),
             span,
         };
         self.groups.write().insert(group.0, Arc::new(handler));
+    }
+
+    pub(super) fn heartbeats(&self) -> Arc<Heartbeats> {
+        Arc::clone(&self.heartbeats)
     }
 
     pub(super) fn remove(&self, group: GroupId) {
@@ -97,17 +119,21 @@ impl Registry {
     }
 
     fn find(&self, metadata: &MetadataMap) -> Result<Arc<dyn Handler>, Status> {
-        if !self.is_open() {
-            return Err(Status::unavailable(
-                "this node is still checking whether it may rejoin the cluster",
-            ));
-        }
         let group: u32 = metadata
             .get(GROUP)
             .and_then(|value| value.to_str().ok()?.parse().ok())
             .ok_or_else(|| {
                 Status::invalid_argument("the magpie-group header is missing or malformed")
             })?;
+        self.get(group)
+    }
+
+    fn get(&self, group: u32) -> Result<Arc<dyn Handler>, Status> {
+        if !self.is_open() {
+            return Err(Status::unavailable(
+                "this node is still checking whether it may rejoin the cluster",
+            ));
+        }
         self.groups
             .read()
             .get(&group)
@@ -116,9 +142,24 @@ impl Registry {
     }
 }
 
+/// Starts a round of heartbeats at each interval, until the registry is dropped.
+async fn run_timer(groups: Weak<Handlers>, heartbeats: Arc<Heartbeats>, every: Duration) {
+    loop {
+        magpie_task::tick(every).await;
+        let Some(groups) = groups.upgrade() else {
+            return;
+        };
+        let start = || groups.read().values().for_each(|group| group.on_timer());
+        heartbeats.round(every, start).await;
+    }
+}
+
 /// The RPC handlers of one group, independent of its state machine type.
 trait Handler: Send + Sync {
     fn span(&self) -> Span;
+    fn heartbeat_every(&self) -> Duration;
+    /// Starts a leader's heartbeats, and runs openraft's own timer only while that has something to do.
+    fn on_timer(&self);
     fn stream_append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<Types>>,
@@ -136,6 +177,9 @@ struct GroupHandler<M: StateMachine> {
     raft: Raft,
     shared: Arc<AppliedState<M>>,
     config: Arc<Config>,
+    leadership: watch::Receiver<Leadership>,
+    /// When this replica last accepted a heartbeat.
+    heard: Mutex<Option<Instant>>,
     span: Span,
 }
 
@@ -177,6 +221,27 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
         self.span.clone()
     }
 
+    fn heartbeat_every(&self) -> Duration {
+        self.config.heartbeat_every
+    }
+
+    fn on_timer(&self) {
+        let is_leader = self.leadership.borrow().is_here;
+        let needs_timer = if is_leader {
+            // This fails if the group's queue is full. openraft's timer has another.
+            unconstrained(self.raft.trigger().heartbeat())
+                .now_or_never()
+                .is_none()
+        } else {
+            // The timer then runs at most 2.5 intervals after the last heartbeat, which is before an election can be due.
+            let silence_max = self.config.heartbeat_every * 3 / 2;
+            self.heard
+                .lock()
+                .is_none_or(|at| at.elapsed() > silence_max)
+        };
+        self.raft.runtime_config().tick(needs_timer);
+    }
+
     fn stream_append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<Types>>,
@@ -189,6 +254,7 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
         Box::pin(async move {
             let request = wire::to_append(request)?;
             let (vote, prev) = (request.vote, request.prev_log_id);
+            let arrived = Instant::now();
             let is_empty = request.entries.is_empty();
             let mut answers = self.stream_append(stream::iter([request]).boxed());
             // openraft replies only when all earlier entries are durable, so a slow disk would end the leader's lease (ADR 19). A heartbeat
@@ -202,6 +268,9 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
                 answer = answers.next() => answer.ok_or_else(|| stopped("the group is stopped"))??,
                 true = is_confirmed, if is_empty => Ok(prev),
             };
+            if answer.is_ok() {
+                *self.heard.lock() = Some(arrived);
+            }
             Ok(wire::append_reply(answer))
         })
     }
@@ -308,6 +377,24 @@ impl RaftRpcs for Service {
             .instrument(group.span())
             .await
             .map(Response::new)
+    }
+
+    async fn heartbeats(
+        &self,
+        request: Request<HeartbeatsRequest>,
+    ) -> Result<Response<HeartbeatsReply>, Status> {
+        let reply_to = async |Heartbeat { group, request }| {
+            let group = self.registry.get(group).ok()?;
+            // A stalled group must not cost the others their replies, for which the leader waits one interval.
+            let within = group.heartbeat_every() * 3 / 4;
+            let reply = group.heartbeat(request?).instrument(group.span());
+            tokio::time::timeout(within, reply).await.ok()?.ok()
+        };
+        let replies = join_all(request.into_inner().heartbeats.into_iter().map(reply_to)).await;
+        let results = replies.into_iter().map(|reply| HeartbeatResult { reply });
+        Ok(Response::new(HeartbeatsReply {
+            results: results.collect(),
+        }))
     }
 
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {

@@ -5,6 +5,7 @@ mod cluster;
 mod fatal;
 mod guards;
 mod harness;
+mod heartbeats;
 mod install;
 mod log_behind;
 mod log_suite;

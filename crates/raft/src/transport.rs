@@ -32,6 +32,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::config::Config;
 use super::entry::{Types, Vote};
+use super::heartbeats::{Follower, Heartbeats};
 use super::log_store::LogStore;
 use super::proto::raft_client::RaftClient;
 use super::proto::{AppendReply, AppendRequest};
@@ -53,6 +54,7 @@ type NewCarry = fn() -> Box<dyn Carry>;
 pub(super) struct Transport {
     group: GroupId,
     channels: Channels,
+    heartbeats: Arc<Heartbeats>,
     log: LogStore,
     config: Arc<Config>,
     carry: NewCarry,
@@ -62,6 +64,7 @@ impl Transport {
     pub(super) fn new(
         group: GroupId,
         channels: Channels,
+        heartbeats: Arc<Heartbeats>,
         log: LogStore,
         config: Arc<Config>,
         carry: NewCarry,
@@ -69,6 +72,7 @@ impl Transport {
         Self {
             group,
             channels,
+            heartbeats,
             log,
             config,
             carry,
@@ -83,7 +87,8 @@ impl Transport {
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
             control: RaftClient::new(self.channels.to(NodeId(target), Purpose::Control)),
             group: MetadataValue::from(self.group.0),
-            purpose,
+            follower: (purpose == Purpose::Control)
+                .then(|| self.heartbeats.follower(self.group.0, target)),
             log: self.log.clone(),
             config: Arc::clone(&self.config),
             failures: 0,
@@ -111,10 +116,11 @@ impl RaftNetworkFactory<Types> for Transport {
 /// A client for one member and one [`Purpose`].
 pub(super) struct MemberClient {
     client: Client,
-    /// The client for all unary calls, regardless of `purpose`.
+    /// The client for all unary calls, regardless of the purpose.
     control: Client,
     group: MetadataValue<Ascii>,
-    purpose: Purpose,
+    /// Set if this client sends heartbeats.
+    follower: Option<Follower>,
     log: LogStore,
     config: Arc<Config>,
     /// The number of consecutive failures to open an append stream.
@@ -127,6 +133,16 @@ impl MemberClient {
         let mut request = Request::new(message);
         request.metadata_mut().insert(GROUP, self.group.clone());
         request
+    }
+
+    async fn heartbeat(&self, request: AppendRequest) -> Result<AppendReply, RPCError<Types>> {
+        if let Some(follower) = &self.follower
+            && let Some(reply) = follower.send(&self.control, &request).await
+        {
+            return reply.map_err(unreachable);
+        }
+        let call = async |mut client: Client, request| client.append(request).await;
+        self.call(request, call).await
     }
 
     /// Makes a unary call on the control connection, with a timeout.
@@ -166,12 +182,11 @@ impl NetStreamAppend<Types> for MemberClient {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        if self.purpose == Purpose::Control {
+        if self.follower.is_some() {
             // openraft sends each heartbeat as a stream of one request, for which a unary call is enough.
             let this = &*self;
             let results = input.then(move |request| async move {
-                let call = async |mut client: Client, request| client.append(request).await;
-                let reply = this.call(wire::append(request), call).await?;
+                let reply = this.heartbeat(wire::append(request)).await?;
                 wire::to_append_result(reply).map_err(unreachable)
             });
             return Box::pin(async { Ok(results.boxed()) });
@@ -247,14 +262,12 @@ fn append_results(
         check: tokio::time::Interval,
         is_over: bool,
     }
-    let mut check = tokio::time::interval(within / 4);
-    check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let state = State {
         replies,
         unanswered,
         _ended: ended,
         waiting: None,
-        check,
+        check: magpie_task::ticks(within / 5),
         is_over: false,
     };
     stream::unfold(state, move |mut state| async move {

@@ -41,7 +41,7 @@ impl Membership {
             tokio::select! {
                 () = self.inner.stop.cancelled() => return,
                 _ = applied.changed() => {}
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = magpie_task::tick(LOOK_EVERY) => {}
             }
         }
     }

@@ -46,7 +46,7 @@ impl Membership {
         loop {
             tokio::select! {
                 changed = leadership.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = magpie_task::tick(LOOK_EVERY) => {}
             }
             let now = *leadership.borrow_and_update();
             if let Some(leader) = now.leader {

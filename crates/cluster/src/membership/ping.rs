@@ -44,7 +44,7 @@ impl Membership {
             };
             tokio::select! {
                 () = self.inner.stop.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = magpie_task::tick(pause) => {}
             }
         }
     }

@@ -141,7 +141,7 @@ impl Membership {
             }
             tokio::select! {
                 () = self.stopped() => return,
-                () = tokio::time::sleep(self.look_every()) => {}
+                () = magpie_task::tick(self.look_every()) => {}
             }
         }
     }

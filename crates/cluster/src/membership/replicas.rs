@@ -16,7 +16,7 @@ use crate::partitions::replica_task::{self, Partition};
 use crate::{Config, Fatal};
 
 /// The longest interval between comparisons of the placement with the running replicas.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// The Raft settings, which are the same for all groups of a node.
 pub(super) fn raft_config(config: &Config) -> magpie_raft::Config {
@@ -91,7 +91,7 @@ impl Membership {
             tokio::select! {
                 () = self.inner.stop.cancelled() => return,
                 _ = applied.changed() => {}
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = magpie_task::tick(LOOK_EVERY) => {}
             }
         }
     }

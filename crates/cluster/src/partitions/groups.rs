@@ -157,7 +157,7 @@ impl Groups {
             tokio::select! {
                 () = stop.cancelled() => return,
                 _ = changed.changed() => {}
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = magpie_task::tick(LOOK_EVERY) => {}
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::membership::Membership;
 use crate::partitions::groups::Groups;
 use crate::partitions::replica_task::{Partition, propose};
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs the expiry task for each local replica, until `stop`.
 pub(crate) async fn run(membership: Membership, groups: Groups, stop: CancellationToken) {
@@ -28,7 +28,7 @@ async fn expire_retained(membership: Membership, group: Partition) {
         // A clock that is ahead would remove live messages, but it also makes the node unready. The clock is read before the sleep, so that
         // the readiness check has time to notice a jump.
         let now_ms = wall_ms();
-        tokio::time::sleep(LOOK_EVERY).await;
+        magpie_task::tick(LOOK_EVERY).await;
         while group.is_leader()
             && membership.allows(Version::FOURTH)
             && *readiness.borrow() == Readiness::Ready

@@ -90,7 +90,7 @@ async fn tend(push: Arc<Push>, partition: PartitionId, group: Partition) {
     let mut pace = Pace::new(interval, delay, Instant::now());
     let mut leader = None;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        magpie_task::tick(LOOK_EVERY).await;
         let cursor = group.with_state(|state| state.push_cursor().cloned());
         pace.observe(cursor.as_ref(), group.applied(), Instant::now());
         if !group.is_leader() || !push.is_allowed() {

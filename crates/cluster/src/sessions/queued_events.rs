@@ -51,7 +51,7 @@ pub(crate) async fn run(parts: ShareParts) {
 
 async fn tend(parts: Arc<ShareParts>, partition: PartitionId, group: Partition) {
     loop {
-        tokio::time::sleep(EVERY).await;
+        magpie_task::tick(EVERY).await;
         if is_enabled(&group) {
             report_while_enabled(&parts, partition, &group).await;
         }

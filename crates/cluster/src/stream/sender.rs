@@ -17,7 +17,7 @@ use magpie_failpoint::fail_point;
 use magpie_state::partition::{AppendAnswer, Outcome, PartitionAnswer};
 use magpie_state::{ClientId, NodeId, PartitionId, Position};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 use tonic::Streaming;
 
 use super::append::{Appended, PendingWill, propose_append};
@@ -130,8 +130,7 @@ impl Sender {
 
     pub(super) async fn run(mut self) {
         let stop = self.parts.stop.clone();
-        let mut deadlines = interval(DEADLINES_EVERY);
-        deadlines.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut deadlines = magpie_task::ticks(DEADLINES_EVERY);
         loop {
             let end = match self.connect().await {
                 Some((leader, link)) => self.drive(leader, link, &mut deadlines).await,

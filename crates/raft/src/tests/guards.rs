@@ -104,7 +104,14 @@ fn other_log(node: &Node) -> LogStore {
 /// A replication link from the node to the mock.
 async fn link(node: &Node) -> MemberClient {
     let (channels, config) = (node.channels.clone(), Arc::new(steady()));
-    let mut transport = Transport::new(GROUP, channels, other_log(node), config, || Box::new(()));
+    let mut transport = Transport::new(
+        GROUP,
+        channels,
+        Arc::default(),
+        other_log(node),
+        config,
+        || Box::new(()),
+    );
     transport.new_client(PEER.0, &()).await
 }
 

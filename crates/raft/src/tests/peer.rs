@@ -10,8 +10,8 @@ use tonic::{Request, Response, Status, Streaming};
 use super::harness::Node;
 use crate::proto::raft_server::{Raft, RaftServer};
 use crate::proto::{
-    AppendReply, AppendRequest, SnapshotPart, SnapshotReply, TransferReply, TransferRequest,
-    VoteReply, VoteRequest,
+    AppendReply, AppendRequest, HeartbeatsReply, HeartbeatsRequest, SnapshotPart, SnapshotReply,
+    TransferReply, TransferRequest, VoteReply, VoteRequest,
 };
 
 pub(super) const PEER: NodeId = NodeId(9);
@@ -63,6 +63,10 @@ impl Raft for Peer {
             matched: request.into_inner().prev,
             ..AppendReply::default()
         }))
+    }
+
+    async fn heartbeats(&self, _: Request<HeartbeatsRequest>) -> Reply<HeartbeatsReply> {
+        Err(Status::unimplemented("as release 0.2.0"))
     }
 
     async fn vote(&self, request: Request<VoteRequest>) -> Reply<VoteReply> {

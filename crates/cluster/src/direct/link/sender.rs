@@ -211,7 +211,7 @@ impl LinkQueue {
         self.acknowledge(resume.upto);
         tracing::debug!(upto = resume.upto, "outgoing link opened");
         let mut next = 0;
-        let mut deadlines = tokio::time::interval(DEADLINES_EVERY);
+        let mut deadlines = magpie_task::ticks(DEADLINES_EVERY);
         loop {
             let more = self.inner.more.notified();
             let has_unsent = self.inner.queue.lock().unsent(next).len() > 0;

@@ -1,0 +1,132 @@
+//! The heartbeats of all groups on a node: one timer starts them, and one request carries those for the same node (ADR 29).
+//!
+//! openraft still creates and handles each group's heartbeat, so leases and elections work as with its own timers.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+use tonic::{Code, Status};
+
+use super::proto::{AppendReply, AppendRequest, Heartbeat, HeartbeatsRequest};
+use super::transport::Client;
+
+/// How long a round waits for its heartbeats. Later ones are sent alone.
+const GATHER_WITHIN: Duration = Duration::from_millis(2);
+
+type Reply = oneshot::Sender<Result<AppendReply, Status>>;
+
+/// Gathers the heartbeats of a round.
+#[derive(Default)]
+pub(super) struct Heartbeats {
+    state: Mutex<State>,
+    is_complete: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The number of followers in all groups that this node leads.
+    followers: usize,
+    /// The heartbeats that the current round still waits for.
+    missing: usize,
+    /// By target node.
+    batches: HashMap<u64, Batch>,
+}
+
+struct Batch {
+    client: Client,
+    heartbeats: Vec<Heartbeat>,
+    replies: Vec<Reply>,
+}
+
+/// One follower of one group that this node leads.
+pub(super) struct Follower {
+    all: Arc<Heartbeats>,
+    group: u32,
+    node: u64,
+}
+
+impl Heartbeats {
+    pub(super) fn follower(self: &Arc<Self>, group: u32, node: u64) -> Follower {
+        self.state.lock().followers += 1;
+        let all = Arc::clone(self);
+        Follower { all, group, node }
+    }
+
+    /// Sends the heartbeats that `start` causes, with one request per node. `within` is its timeout.
+    pub(super) async fn round(&self, within: Duration, start: impl FnOnce()) {
+        let is_complete = self.is_complete.notified();
+        let expected = {
+            let mut state = self.state.lock();
+            state.missing = state.followers;
+            state.missing
+        };
+        start();
+        if expected > 0 {
+            let _ = tokio::time::timeout(GATHER_WITHIN, is_complete).await;
+        }
+        let mut state = self.state.lock();
+        state.missing = 0;
+        for (_, batch) in state.batches.drain() {
+            magpie_task::spawn(batch.send(within));
+        }
+    }
+}
+
+impl Follower {
+    /// Sends a heartbeat with the current round. `None` if the caller must send it alone: between rounds, as for a read index, or because
+    /// the node's release takes no batches.
+    pub(super) async fn send(
+        &self,
+        client: &Client,
+        request: &AppendRequest,
+    ) -> Option<Result<AppendReply, Status>> {
+        let replied = {
+            let mut state = self.all.state.lock();
+            state.missing = state.missing.checked_sub(1)?;
+            let batch = state.batches.entry(self.node).or_insert_with(|| Batch {
+                client: client.clone(),
+                heartbeats: Vec::new(),
+                replies: Vec::new(),
+            });
+            let (reply, replied) = oneshot::channel();
+            batch.replies.push(reply);
+            batch.heartbeats.push(Heartbeat {
+                group: self.group,
+                request: Some(request.clone()),
+            });
+            if state.missing == 0 {
+                self.all.is_complete.notify_waiters();
+            }
+            replied
+        };
+        replied.await.ok()
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        self.all.state.lock().followers -= 1;
+    }
+}
+
+impl Batch {
+    async fn send(mut self, within: Duration) {
+        let heartbeats = self.heartbeats;
+        let call = self.client.heartbeats(HeartbeatsRequest { heartbeats });
+        let results = match tokio::time::timeout(within, call).await {
+            Ok(Err(status)) if status.code() == Code::Unimplemented => return,
+            Ok(Ok(reply)) => reply.into_inner().results,
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        };
+        let mut results = results.into_iter();
+        for reply in self.replies {
+            let result = results.next().and_then(|result| result.reply);
+            // The send fails if openraft has stopped waiting.
+            let _ =
+                reply.send(result.ok_or_else(|| Status::unavailable("the heartbeat has no reply")));
+        }
+    }
+}
