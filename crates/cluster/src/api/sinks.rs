@@ -53,7 +53,7 @@ pub enum SinkError {
     Invalid {
         /// `name`, `filters`, `bytes`, `dead_letter_topic`, `from`, or a field of the destination.
         field: &'static str,
-        /// What is wrong, and what to do.
+        /// The problem and its remedy.
         why: String,
     },
     /// The name is taken.

@@ -203,7 +203,7 @@ async fn a_sink_that_has_caught_up_sends_each_message_once_and_then_commits_noth
     assert_eq!(firsts(&receiver, "a"), numbered("a", 0..40));
 
     let log_ends = || Vec::from_iter(node.cluster.status().groups.iter().map(|it| it.last_log));
-    until("the logs stand still", async || {
+    until("the logs stop growing", async || {
         let before = log_ends();
         tokio::time::sleep(Duration::from_secs(3)).await;
         before == log_ends()

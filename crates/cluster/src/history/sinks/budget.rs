@@ -28,7 +28,7 @@ pub(super) async fn watch(groups: &Groups, membership: &Membership) {
     // The name of each sink, and the number of messages in its backlog in the previous round.
     let mut previous: HashMap<u64, (String, u64)> = HashMap::new();
     loop {
-        tokio::time::sleep(ROUND_EVERY).await;
+        magpie_task::tick(ROUND_EVERY).await;
         let sinks = match groups.control().is_some_and(|it| it.is_leader()) {
             true => status::collect(membership).await,
             false => Vec::new(),

@@ -28,8 +28,8 @@ use crate::partitions::replica_task::{Partition, propose};
 const COMMIT_EVERY: Duration = Duration::from_millis(200);
 /// An older page is read again, which skips newly expired and erased messages and lets another partition send.
 const PAGE_LIFETIME: Duration = Duration::from_secs(1);
-/// The least interval between reads of a sink that has caught up.
-const READ_PAUSE: Duration = Duration::from_millis(3);
+/// The least interval between reads of a sink that has caught up, which every log entry wakes, whether it matches or not.
+const READ_PAUSE: Duration = Duration::from_millis(10);
 /// The same after a batch, so that the next one can fill.
 const BATCH_PAUSE: Duration = Duration::from_millis(20);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -228,7 +228,8 @@ impl<'a> Delivery<'a> {
     }
 
     async fn back_off(&mut self, reason: String, after: Option<Duration>) -> Option<()> {
-        if self.backoff.is_zero() {
+        // Only the third failure in a row is logged, so that an unreliable receiver does not fill the log.
+        if self.backoff == BACKOFF_MIN * 2 {
             tracing::warn!(sink = self.outlet.sink.name, partition = %self.partition, reason, "a sink cannot deliver, and retries");
         }
         self.backoff = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);

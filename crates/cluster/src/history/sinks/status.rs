@@ -126,7 +126,7 @@ fn report_on(archive: &Archive, sink: &SinkProgress) -> proto::SinkReport {
     let notes = note(archive, sink.id, |notes| notes.clone());
     let series = archive.store.series(sink.series_id());
     let (buffered, view) = (series.buffered_bytes() as u64, series.view());
-    // A backlog that stands still is not read again every second.
+    // An unchanged backlog is not read again every second.
     let state = (
         sink.cursor.clone(),
         view.runs().map(|run| run.bytes).sum::<u64>() + buffered,
