@@ -51,7 +51,7 @@ pub struct Config {
     /// The cluster upgrades its data format automatically once every member supports the new format and has been up for this long. Default
     /// one day.
     pub upgrade_after: Duration,
-    /// The number of partitions, 1 to 1024. Fixed when the cluster forms. Default 8.
+    /// The number of partitions, 1 to 1024. Set when the cluster forms; only a restore raises it. Default 8.
     pub partitions: u16,
     /// Replicas per partition, 1 to 7. Fixed when the cluster forms. Default 3.
     pub replication_factor: u8,
@@ -278,7 +278,7 @@ impl Config {
                 problem: text.to_owned(),
             })
         };
-        if self.partitions == 0 || self.partitions > 1024 {
+        if self.partitions == 0 || self.partitions > magpie_state::PARTITIONS_MAX {
             problem("partitions", "must be 1 to 1024");
         }
         if self.replication_factor == 0 || self.replication_factor > 7 {

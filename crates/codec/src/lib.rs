@@ -48,7 +48,10 @@ pub use packet_id::PacketId;
 pub use qos::QoS;
 pub use reason::ReasonCode;
 pub use role::Role;
-pub use stamp::{ClusterMark, ID_PROPERTY, IdText, MessageId, NotAnId, Stamp, TIME_PROPERTY};
+pub use stamp::{
+    ClusterMark, DeliveryMark, ID_PROPERTY, IdText, MessageId, NotAnId, PartitionSplit, Stamp,
+    TIME_PROPERTY,
+};
 pub use text::{Text, TextError};
 pub use topic_filter::TopicFilter;
 pub use topic_name::{TopicError, TopicName};

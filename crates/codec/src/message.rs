@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use crate::error::Fault;
 use crate::property::{Detail, Properties, PropertyId, PropertyReader, PutProperty};
 use crate::sink::Sink;
-use crate::{ClusterMark, PacketId, QoS, Stamp, Text, TopicName, UserProperties};
+use crate::{DeliveryMark, PacketId, QoS, Stamp, Text, TopicName, UserProperties};
 
 /// An Application Message as it is routed: what is the same for every subscriber, shared by `Arc<Message>`.
 ///
@@ -84,7 +84,7 @@ pub struct PublishHeader {
     /// Message Expiry Interval in seconds that is left for this receiver; overrides the message's [MQTT-3.3.2-6].
     pub expiry_interval_s: Option<u32>,
     /// The receiver is told the message's [stamp](Message::stamp), as the first user properties. Version 5 only.
-    pub mark: Option<ClusterMark>,
+    pub mark: Option<DeliveryMark>,
     /// The treatment of the user property [`SENDER_PROPERTY`]. MQTT 5 only.
     pub sender: SenderProperty,
 }

@@ -20,9 +20,29 @@ pub struct Stamp {
     time_and_partition: u64,
 }
 
-/// Tells the ids of one cluster from those of another: 20 bits, and one is added, so that none takes no room of its own.
+/// A cluster's part of its message ids. Two marks are equal if they are of the same cluster.
+#[derive(Debug, Clone, Copy)]
+pub struct ClusterMark {
+    /// The 20 bits that distinguish the ids of this cluster from those of others.
+    bits: u32,
+    /// Oldest first.
+    splits: &'static [PartitionSplit],
+}
+
+/// A restore to more partitions. Older messages have moved, but their ids still name the partition in which they were published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ClusterMark(NonZeroU32);
+pub struct PartitionSplit {
+    /// The last position before the split.
+    pub upto: u64,
+    /// The number of partitions before the split. A later partition descends from the one with its number modulo this.
+    pub partitions: u16,
+}
+
+/// A [`ClusterMark`] for one message, in the four bytes that a delivery has for it.
+///
+/// The mark's bits are below those of the partition count at the message's position, which is [`PARTITIONS_ANY`] if no split has followed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DeliveryMark(NonZeroU32);
 
 /// Identifier of a message, unique in all clusters: of two messages to one topic, the later one has the higher.
 ///
@@ -42,6 +62,8 @@ const DIGITS: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 const ID_CHARS: usize = 20;
 const MARK_BITS: u32 = 20;
 const PARTITION_BITS: u32 = 16;
+/// Above every partition's number.
+const PARTITIONS_ANY: u32 = 1 << 11;
 
 impl Stamp {
     /// Of the message at a position of a partition's log. `None` for 0, where nothing is.
@@ -70,8 +92,9 @@ impl Stamp {
     }
 
     /// Writes both as user properties.
-    pub(crate) fn put<S: Sink>(self, mark: ClusterMark, sink: &mut S) {
-        sink.user_property(ID_PROPERTY, self.id(mark).text().as_str());
+    pub(crate) fn put<S: Sink>(self, mark: DeliveryMark, sink: &mut S) {
+        let id = mark.id(self.time_and_partition as u16, self.position.get());
+        sink.user_property(ID_PROPERTY, id.text().as_str());
         // A time in milliseconds has no more than 20 digits.
         let (mut digits, mut at, mut rest) = ([0; 20], 20, self.published_ms());
         while at == 20 || rest > 0 {
@@ -91,16 +114,63 @@ impl ClusterMark {
     /// Of a cluster's random number.
     #[must_use]
     pub const fn new(cluster: u128) -> Self {
-        Self(NonZeroU32::MIN.saturating_add((cluster >> 108) as u32))
+        Self {
+            bits: (cluster >> 108) as u32,
+            splits: &[],
+        }
+    }
+
+    /// The mark of a cluster that has had these splits, oldest first.
+    #[must_use]
+    pub const fn with_splits(self, splits: &'static [PartitionSplit]) -> Self {
+        Self { splits, ..self }
+    }
+
+    /// The mark for the delivery of a message with this stamp.
+    #[inline]
+    #[must_use]
+    pub fn for_delivery(self, stamp: Option<Stamp>) -> DeliveryMark {
+        self.at(stamp.map_or(u64::MAX, |it| it.position.get()))
+    }
+
+    #[inline]
+    const fn at(self, position: u64) -> DeliveryMark {
+        let (mut splits, mut partitions) = (self.splits, PARTITIONS_ANY);
+        while let [earlier @ .., split] = splits
+            && position <= split.upto
+        {
+            (splits, partitions) = (earlier, split.partitions as u32);
+        }
+        let mark = NonZeroU32::new(partitions << MARK_BITS | self.bits);
+        DeliveryMark(mark.expect("a cluster has at least one partition"))
+    }
+}
+
+impl PartialEq for ClusterMark {
+    fn eq(&self, other: &Self) -> bool {
+        self.bits == other.bits
+    }
+}
+
+impl Eq for ClusterMark {}
+
+impl DeliveryMark {
+    const fn id(self, partition: u16, position: u64) -> MessageId {
+        let (partitions, bits) = (self.0.get() >> MARK_BITS, self.0.get() % (1 << MARK_BITS));
+        let partition = match partitions {
+            PARTITIONS_ANY => partition as u32,
+            _ => partition as u32 % partitions,
+        };
+        let place = (position as u128) << PARTITION_BITS | partition as u128;
+        MessageId(place << MARK_BITS | bits as u128)
     }
 }
 
 impl MessageId {
-    /// Of the message at a position of a partition's log.
+    /// The id of the message at a position of the partition that holds it now.
     #[must_use]
     pub const fn new(partition: u16, position: u64, mark: ClusterMark) -> Self {
-        let place = (position as u128) << PARTITION_BITS | partition as u128;
-        Self(place << MARK_BITS | (mark.0.get() - 1) as u128)
+        mark.at(position).id(partition, position)
     }
 
     /// The partition, the position and the mark that [`new`](Self::new) was given.
@@ -172,6 +242,21 @@ mod tests {
         assert_eq!(id.to_string().parse(), Ok(id));
         for bad in ["", "0000000007002", "0000000007002000000I", "äääääääääää"] {
             assert_eq!(bad.parse::<MessageId>(), Err(NotAnId), "{bad}");
+        }
+    }
+
+    #[test]
+    fn an_id_survives_two_splits() {
+        const fn split(upto: u64, partitions: u16) -> PartitionSplit {
+            PartitionSplit { upto, partitions }
+        }
+        const SPLITS: [PartitionSplit; 2] = [split(100, 3), split(200, 6)];
+        let mark = MARK.with_splits(&SPLITS);
+        for (position, published_in) in [(100, 2), (101, 5), (200, 5), (201, 23)] {
+            let id = MessageId::new(published_in, position, MARK);
+            assert_eq!(MessageId::new(23, position, mark), id);
+            let delivery = mark.for_delivery(Stamp::new(23, position, 0));
+            assert_eq!(delivery.id(23, position), id);
         }
     }
 

@@ -40,6 +40,8 @@ pub const ROUTE_LIMITS: Limits = Limits {
 pub struct ControlState {
     cluster: Option<ClusterId>,
     replaced: Vec<ClusterId>,
+    /// For each restore to more partitions, oldest first: its log index, and the number of partitions before it.
+    splits: Vec<(u64, u16)>,
     settings: Settings,
     version: Version,
     raise: Option<Raise>,
@@ -66,6 +68,7 @@ impl Default for ControlState {
         Self {
             cluster: None,
             replaced: Vec::new(),
+            splits: Vec::new(),
             settings: Settings::default(),
             version: Version::FIRST,
             raise: None,

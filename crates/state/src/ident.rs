@@ -86,6 +86,9 @@ impl NodeLife {
     }
 }
 
+/// The most partitions in a cluster.
+pub const PARTITIONS_MAX: u16 = 1024;
+
 /// One of the cluster's partitions, `0..partitions`.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -183,7 +186,7 @@ pub struct MembershipId(pub Position);
 /// The partition that a key (Topic Name or Client Identifier) belongs to, of `partitions` in all.
 ///
 /// The function is part of the stored format: it never changes for a cluster's life. FNV-1a of 64 bits, folded, since keys are short
-/// and an adversary gains nothing but an unevenly loaded partition.
+/// and an adversary gains nothing but an unevenly loaded partition. A [split](crate::partition::Split) relies on the final modulo.
 ///
 /// # Panics
 /// If `partitions` is 0.

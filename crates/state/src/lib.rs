@@ -20,8 +20,8 @@ mod wire;
 pub use covering::any_covering;
 pub use history_rules::{HISTORY_RULES_MAX, HistoryChange, HistoryRule, HistoryRules};
 pub use ident::{
-    ClientId, ClusterId, Epoch, Incarnation, MembershipId, NodeId, NodeLife, PartitionId, Position,
-    ShareGroupId, partition_of, partitions_of,
+    ClientId, ClusterId, Epoch, Incarnation, MembershipId, NodeId, NodeLife, PARTITIONS_MAX,
+    PartitionId, Position, ShareGroupId, partition_of, partitions_of,
 };
 pub use log_message::LogMessage;
 pub use machine::{Carry, Row, RowValue, StateMachine};

@@ -54,7 +54,7 @@ impl Version {
     /// ACL rules may have the action `history`.
     /// The control state has sinks, and partitions have their cursors.
     /// The control state and the partitions have history rules.
-    /// A restored cluster names its predecessors, and marks its Sessions.
+    /// A restored cluster names its predecessors and its earlier numbers of partitions, and marks its Sessions.
     pub const FOURTH: Self = Self(4);
 
     /// The newest that this binary reads and writes.

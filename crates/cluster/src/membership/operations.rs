@@ -30,7 +30,18 @@ const HISTORY_STATUS_WITHIN: Duration = Duration::from_secs(2);
 impl Membership {
     /// The part of a message id that identifies this cluster.
     pub(crate) fn mark(&self) -> ClusterMark {
-        ClusterMark::new(self.inner.file.cluster().unwrap_or_default().0)
+        if let Some(mark) = self.inner.mark.get() {
+            return *mark;
+        }
+        let mark = ClusterMark::new(self.inner.file.cluster().unwrap_or_default().0);
+        let Some(splits) = self.state(|state| state.cluster().map(|_| state.splits())) else {
+            return mark;
+        };
+        // The few splits never change while a cluster runs. Leaking them once keeps the mark `Copy`.
+        *self
+            .inner
+            .mark
+            .get_or_init(|| mark.with_splits(splits.leak()))
     }
 
     /// This node's status, without the tail positions, which the caller adds.

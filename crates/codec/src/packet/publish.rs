@@ -14,8 +14,8 @@ use crate::property::{
 use crate::reader::Reader;
 use crate::sink::{Measure, Sink};
 use crate::{
-    ClusterMark, Limits, Message, MessageProperties, PacketId, ProtocolVersion, PublishHeader, QoS,
-    ReasonCode, Role, SENDER_PROPERTY, SenderProperty, Stamp, TopicName,
+    DeliveryMark, Limits, Message, MessageProperties, PacketId, ProtocolVersion, PublishHeader,
+    QoS, ReasonCode, Role, SENDER_PROPERTY, SenderProperty, Stamp, TopicName,
 };
 
 /// A PUBLISH packet as it was received. `Debug` shows the payload's size only.
@@ -236,7 +236,7 @@ pub(crate) struct PublishParts<'a> {
     topic_alias: Option<NonZeroU16>,
     subscription_ids: &'a [u32],
     expiry_interval_s: Option<u32>,
-    stamp: Option<(Stamp, ClusterMark)>,
+    stamp: Option<(Stamp, DeliveryMark)>,
     sender: Option<&'a str>,
     sender_property: SenderProperty,
     properties: Option<&'a MessageProperties>,

@@ -59,7 +59,7 @@ pub(crate) struct Settings {
     /// and is not queued for offline clients. Fixed when the cluster forms.
     #[serde(deserialize_with = "magpie_config::list")]
     pub(crate) direct_filters: Vec<String>,
-    /// Number of partitions, 1 to 1024. Up to this many nodes can share the work of QoS 1 and 2. Fixed when the cluster forms.
+    /// Number of partitions, 1 to 1024. Up to this many nodes can share the work of QoS 1 and 2. Set when the cluster forms; `magpie restore --partitions` raises it.
     pub(crate) partitions: u16,
     /// Number of replicas of each partition, 1 to 7. A smaller cluster uses all of its nodes. Fixed when the cluster forms.
     pub(crate) replication_factor: u8,

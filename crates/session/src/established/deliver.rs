@@ -92,7 +92,7 @@ impl Established {
             subscription_ids,
             // Clocks differ between nodes, so the remaining interval is capped at the original one.
             expiry_interval_s: expires_at.map(|at| seconds_left(at, now).min(interval(&message))),
-            mark: self.terms.mark,
+            mark: self.terms.mark.map(|it| it.for_delivery(message.stamp)),
             sender: self.terms.sender,
             // [MQTT-4.3.1-1], [MQTT-4.3.2-2], [MQTT-4.3.3-2], [MQTT-4.3.1-1 v3.1.1]: DUP is 0 on the first attempt.
             ..PublishHeader::default()
@@ -159,7 +159,7 @@ impl Established {
             topic_alias: None,
             subscription_ids: published.subscription_ids.clone(),
             expiry_interval_s: published.expires_at.map(|at| seconds_left(at, now).max(1)),
-            mark: self.terms.mark,
+            mark: self.terms.mark.map(|it| it.for_delivery(message.stamp)),
             sender: self.terms.sender,
         };
         if self.make_fit(&mut header, &message) {

@@ -126,7 +126,7 @@ fn deliveries_bear_the_mark_where_it_fits() {
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(mark_of(None), Some(MARK));
+    assert_eq!(mark_of(None), Some(MARK.for_delivery(message.stamp)));
     // Better without its id than not at all.
     assert_eq!(mark_of(NonZeroU32::new(40)), None);
 }

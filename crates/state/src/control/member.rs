@@ -36,7 +36,7 @@ pub enum MemberState {
 /// What the nodes agree on when the cluster forms.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Number of partitions, 1 to 1024; never changes.
+    /// Number of partitions, 1 to [`PARTITIONS_MAX`](crate::PARTITIONS_MAX). Only a restore changes it.
     pub partitions: u16,
     /// Replicas of each partition, where there are that many members.
     pub replication_factor: u8,

@@ -1,10 +1,10 @@
 //! Turns the control state of a lost cluster into that of a new one, which has a single member.
 
-use magpie_codec::ClusterMark;
+use magpie_codec::{ClusterMark, PartitionSplit};
 use magpie_router::RouteTable;
 
 use super::{ControlState, Member, MemberState, ROUTE_LIMITS};
-use crate::{ClusterId, Incarnation, NodeId, PartitionId, Version};
+use crate::{ClusterId, Incarnation, NodeId, PartitionId, Position, Version};
 
 /// The most predecessors that a cluster remembers.
 const REPLACED_MAX: usize = 16;
@@ -14,6 +14,23 @@ impl ControlState {
     #[must_use]
     pub fn replaced(&self) -> &[ClusterId] {
         &self.replaced
+    }
+
+    /// The restores that have raised the number of partitions, oldest first. Message ids depend on them.
+    #[must_use]
+    pub fn splits(&self) -> Vec<PartitionSplit> {
+        let split = |&(index, partitions): &(u64, u16)| PartitionSplit {
+            upto: Position::end_of(index).0,
+            partitions,
+        };
+        self.splits.iter().map(split).collect()
+    }
+
+    /// Sets the number of partitions that the logs after `index` have. Call [`restore`](Self::restore) next, which places them.
+    pub fn split(&mut self, partitions: u16, index: u64) {
+        let before = std::mem::replace(&mut self.settings.partitions, partitions);
+        self.splits
+            .extend((before != partitions).then_some((index, before)));
     }
 
     /// Makes this the state of a new cluster, in which `node` has all partitions. Store the result by its
@@ -37,6 +54,7 @@ impl ControlState {
             sinks,
             // These are kept.
             settings,
+            splits: _,
             access: _,
             uses_topic_memberships: _,
             last_backup_ms: _,

@@ -37,6 +37,9 @@ struct SettingsRow {
     /// Since version 4.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     replaced: Vec<ClusterId>,
+    /// Since version 4.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    splits: Vec<(u64, u16)>,
 }
 
 pub(super) fn settings_key() -> Vec<u8> {
@@ -164,6 +167,7 @@ impl ControlState {
                 version: self.version,
                 raise: self.raise,
                 replaced: self.replaced.clone(),
+                splits: self.splits.clone(),
             })),
             table::TOPIC_MEMBERSHIPS => self.uses_topic_memberships.then(Vec::new),
             table::MEMBER => self.members.get(&node()?).map(to_json),
@@ -211,6 +215,7 @@ impl ControlState {
                 self.version = row.version;
                 self.raise = row.raise;
                 self.replaced = row.replaced;
+                self.splits = row.splits;
             }
             table::TOPIC_MEMBERSHIPS => self.uses_topic_memberships = true,
             table::MEMBER => {

@@ -612,6 +612,21 @@ fn a_change_that_breaks_a_limit_is_refused_in_words() {
 }
 
 #[test]
+fn splits_are_remembered_through_later_restores() {
+    let mut state = formed(3);
+    for (partitions, index) in [(16, 100), (16, 200), (64, 300), (64, 400)] {
+        state.split(partitions, index);
+        state.restore(NodeId(9), index.into());
+        let rows = std::mem::take(&mut state).rows();
+        rows.into_iter().for_each(|row| state.load(row).unwrap());
+    }
+    let splits = state.splits().into_iter();
+    let splits = splits.map(|it| (crate::Position(it.upto).index(), it.partitions));
+    assert_eq!(Vec::from_iter(splits), [(100, 8), (300, 16)]);
+    assert_eq!(loads(&state), BTreeMap::from([(9, (64, 64))]));
+}
+
+#[test]
 fn a_restored_cluster_has_one_member_a_new_id_and_the_old_mark() {
     let mut old = formed(3);
     settle(&mut old);

@@ -105,6 +105,25 @@ impl Keys {
         self.youngest = self.youngest.wrapping_add(1);
     }
 
+    /// A copy with the keys whose message `keeps` accepts, by its position.
+    pub(super) fn filtered(&self, keeps: impl Fn(Position) -> bool) -> Self {
+        let mut generations: BTreeMap<u32, Generation> = BTreeMap::new();
+        for (number, generation) in &self.generations {
+            for entry in generation
+                .rows
+                .iter()
+                .flatten()
+                .filter(|it| keeps(it.position))
+            {
+                generations.entry(*number).or_default().push(*entry);
+            }
+        }
+        Self {
+            generations,
+            ..*self
+        }
+    }
+
     pub(super) fn row_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         let clock = (!self.is_empty()).then(|| vec![table::KEY_CLOCK]);
         let rows = self.generations.iter().flat_map(|(number, generation)| {

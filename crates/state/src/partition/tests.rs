@@ -19,6 +19,7 @@ mod restore;
 mod retained;
 mod shares;
 mod sinks;
+mod split;
 mod streams;
 mod subscriptions;
 mod topic_memberships;

@@ -11,6 +11,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{Text, TopicFilter};
 
 use super::answer::Outcome;
+use super::split::Children;
 use super::{Changed, PartitionState, table};
 use crate::record::read_position;
 use crate::wire::{finish, put_text, read_filter, read_text};
@@ -201,6 +202,33 @@ impl PartitionState {
 impl TopicMemberships {
     pub(super) fn all(&self) -> impl Iterator<Item = TopicMembership> + '_ {
         self.by_user.iter().map(membership)
+    }
+
+    /// Gives each user's memberships to the user's new partition.
+    pub(super) fn split(&self, children: &mut Children<'_>) {
+        // Every field is named, so that a new one needs a decision.
+        let Self {
+            by_user,
+            unconfirmed,
+            revision,
+            confirmed,
+            // These are derived.
+            by_filter: _,
+            counts: _,
+        } = self;
+        for mut it in by_user.iter().map(membership) {
+            it.start.since = children.split.positions(&it.filter, &it.start.since);
+            let child = &mut children.of(&it.user).topic_memberships;
+            child.insert(&it.user, it.filter.as_str(), it.options, it.start);
+        }
+        for (user, revision) in unconfirmed {
+            let child = &mut children.of(user).topic_memberships;
+            child.unconfirmed.insert(user.clone(), *revision);
+        }
+        for (_, child) in children.iter_mut() {
+            let child = &mut child.topic_memberships;
+            (child.revision, child.confirmed) = (*revision, *confirmed);
+        }
     }
 
     pub(super) fn contains(&self, user: &str, filter: &str) -> bool {

@@ -39,6 +39,12 @@ impl Earlier {
         });
     }
 
+    /// The positions at which each period ends.
+    pub(super) fn ends_mut(&mut self) -> impl Iterator<Item = &mut Box<[(PartitionId, Position)]>> {
+        let periods = self.0.iter_mut().flat_map(|periods| periods.iter_mut());
+        periods.map(|period| &mut period.upto)
+    }
+
     fn iter(&self) -> impl Iterator<Item = &Period> {
         self.0.iter().flat_map(|periods| periods.iter())
     }

@@ -1,9 +1,10 @@
-//! The Sessions' part of a [restore](crate::partition::Restore).
+//! The Sessions' part of a [restore](crate::partition::Restore), and of a [`Split`].
 
 use magpie_codec::{Text, TopicFilter};
 
 use super::Sessions;
-use super::session::{Rare, Session};
+use super::session::{Rare, Session, Subscription};
+use crate::partition::Split;
 use crate::{ShareSession, StoredSubscription};
 
 impl Sessions {
@@ -38,6 +39,53 @@ impl Sessions {
             {
                 session.set_inflight(Vec::new());
             }
+        }
+    }
+
+    /// Makes the cursors and subscriptions of restored sessions refer to the new partitions.
+    pub(in super::super) fn split(&mut self, split: &Split) {
+        for session in self.table.iter_mut() {
+            // Every field is named, so that a new one needs a decision.
+            let Session {
+                subscriptions,
+                cursors,
+                rare,
+                // After the restore, these name no partition.
+                attachment: _,
+                client: _,
+                incarnation: _,
+                expiry_s: _,
+                is_durable: _,
+                is_announced: _,
+                is_restored: _,
+                ends_at: _,
+                last_seen_ms: _,
+                owner: _,
+            } = session;
+            if let Some(rare) = rare {
+                let Rare {
+                    inflight,
+                    will: _,
+                    lost: _,
+                } = &mut **rare;
+                debug_assert!(inflight.is_empty(), "the restore has cleared them");
+            }
+            for subscription in subscriptions {
+                let filter = subscription.topic_filter();
+                let Subscription {
+                    since,
+                    earlier,
+                    filter: _,
+                    options: _,
+                    id: _,
+                    basis: _,
+                } = subscription;
+                for positions in earlier.ends_mut().chain([since]) {
+                    *positions = split.positions(&filter, positions);
+                }
+            }
+            *cursors = split.cursors(cursors);
+            session.prune();
         }
     }
 

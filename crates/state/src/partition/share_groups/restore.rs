@@ -1,11 +1,11 @@
-//! The share groups' part of a [restore](crate::partition::Restore).
+//! The share groups' part of a [restore](crate::partition::Restore), and of a [`Split`].
 
 use magpie_codec::QoS;
 
 use super::group::Fate;
-use super::{Joining, ShareGroups, ShareMemberId};
-use crate::partition::Changed;
-use crate::{Epoch, NodeLife, Position, ShareSession, StoredSubscription};
+use super::{Joining, ShareGroup, ShareGroups, ShareMemberId, row};
+use crate::partition::{Changed, Split};
+use crate::{Epoch, NodeLife, PartitionId, Position, ShareSession, StoredSubscription};
 
 impl ShareGroups {
     /// Returns every assigned message to its group, also at QoS 2: its member has forgotten the Packet Identifier.
@@ -22,6 +22,40 @@ impl ShareGroups {
                 group.let_go(member, at, &mut self.derived, changed, |_, _| Fate::Returns);
             }
         }
+    }
+
+    /// The keys of the rows that a new partition inherits: the groups that match its topics, with their members and its messages.
+    pub(in crate::partition) fn keys_for(&self, child: PartitionId, split: &Split) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        for group in self
+            .groups
+            .values()
+            .filter(|it| split.matches(&it.filter, child))
+        {
+            // Every field is named, so that a new one needs a decision.
+            let ShareGroup {
+                id,
+                members,
+                open,
+                // These are in the rows, or derived from them.
+                order: _,
+                filter: _,
+                next: _,
+                returned: _,
+                number: _,
+            } = group;
+            keys.push(row::group_key(*id));
+            keys.extend(members.keys().map(|member| row::member_key(*id, *member)));
+            let open = open
+                .keys()
+                .filter(|it| split.holder(child, **it) == Some(child));
+            keys.extend(open.map(|position| row::open_key(*id, *position)));
+            let behind = group
+                .all_behind()
+                .filter(|(it, _)| split.child(child, it.as_str()) == child);
+            keys.extend(behind.map(|(topic, _)| row::behind_key(*id, topic)));
+        }
+        keys
     }
 
     /// Makes a Session an offline member. A membership that the group has for its client, of whichever Session, becomes this Session's;

@@ -1,0 +1,312 @@
+//! Divides the partitions of a [restored](super::Restore) cluster among a multiple of their number. ADR 21 has the reasons.
+//!
+//! A key's partition is its hash modulo the number of partitions. So the new partition `n` takes all its keys from one *parent*, `n` modulo
+//! the old number. Messages keep their positions, and any position in a parent's log is valid for each of its children.
+
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
+use magpie_codec::TopicFilter;
+
+use super::{OutboxBatch, PartitionState};
+use crate::{
+    Archived, Cursor, PARTITIONS_MAX, PartitionId, Position, Record, Row, TopicMembershipRecord,
+    partition_of, partitions_of,
+};
+
+/// A change in the number of partitions, which may also stay the same.
+#[derive(Debug)]
+pub struct Split {
+    from: u16,
+    to: u16,
+    /// For each parent, the child that holds each of its stored messages.
+    holders: Vec<BTreeMap<Position, PartitionId>>,
+}
+
+/// The new states of one parent's children.
+pub(super) struct Children<'a> {
+    pub(super) split: &'a Split,
+    parent: PartitionId,
+    states: Vec<PartitionState>,
+}
+
+impl Split {
+    /// The numbers of partitions to which `from` partitions can be restored, ascending.
+    pub fn possible(from: u16) -> impl Iterator<Item = u16> {
+        (from..=PARTITIONS_MAX).step_by(from.max(1).into())
+    }
+
+    /// Returns `None` unless `to` is [possible](Self::possible).
+    #[must_use]
+    pub fn new(from: u16, to: u16) -> Option<Self> {
+        let holders = vec![BTreeMap::new(); from.into()];
+        Self::possible(from)
+            .any(|it| it == to)
+            .then_some(Self { from, to, holders })
+    }
+
+    /// The number of partitions afterwards.
+    #[must_use]
+    pub const fn partitions(&self) -> u16 {
+        self.to
+    }
+
+    /// The children of a partition, ascending. The first has the parent's number.
+    pub fn children(&self, parent: PartitionId) -> impl Iterator<Item = PartitionId> + use<> {
+        (parent.0..self.to)
+            .step_by(self.from.into())
+            .map(PartitionId)
+    }
+
+    /// The new partition of a topic, client id or user name. `relative` is the parent or any of its children. A key that does not belong to
+    /// that parent gets its first child.
+    #[must_use]
+    pub fn child(&self, relative: PartitionId, key: &str) -> PartitionId {
+        let (child, parent) = (partition_of(key, self.to), self.parent(relative));
+        if self.parent(child) == parent {
+            child
+        } else {
+            parent
+        }
+    }
+
+    /// The number of a new partition among the [children](Self::children) of its parent.
+    #[must_use]
+    pub fn rank(&self, child: PartitionId) -> usize {
+        usize::from(child.0 / self.from)
+    }
+
+    /// Returns the new partition of a message row. Every such row must pass through here before [`apply`](Self::apply).
+    pub fn place_message(
+        &mut self,
+        parent: PartitionId,
+        position: Position,
+        record: &[u8],
+    ) -> PartitionId {
+        if self.from == self.to {
+            return parent;
+        }
+        let topic = Archived::of_record(record).and_then(|it| std::str::from_utf8(it.topic).ok());
+        let child = topic.map_or(parent, |topic| self.child(parent, topic));
+        self.holders[usize::from(parent.0)].insert(position, child);
+        child
+    }
+
+    /// Turns the restored states of all old partitions into those of the new ones, both in the order of their ids.
+    #[must_use]
+    pub fn apply(&self, parents: Vec<PartitionState>) -> Vec<PartitionState> {
+        if self.from == self.to {
+            return parents;
+        }
+        let mut all = BTreeMap::new();
+        for (parent, state) in (0..).map(PartitionId).zip(parents) {
+            let new = |id| PartitionState {
+                configured: Some((id, self.to)),
+                ..PartitionState::default()
+            };
+            let mut children = Children {
+                split: self,
+                parent,
+                states: self.children(parent).map(new).collect(),
+            };
+            children.inherit(state);
+            all.extend(self.children(parent).zip(children.states));
+        }
+        all.into_values().collect()
+    }
+
+    const fn parent(&self, of: PartitionId) -> PartitionId {
+        PartitionId(of.0 % self.from)
+    }
+
+    /// The child that holds the message at a position of the parent of `relative`; `None` if that message is not stored.
+    pub(super) fn holder(&self, relative: PartitionId, position: Position) -> Option<PartitionId> {
+        let holders = &self.holders[usize::from(self.parent(relative).0)];
+        holders.get(&position).copied()
+    }
+
+    /// Whether a filter can match a topic of a new partition.
+    pub(super) fn matches(&self, filter: &TopicFilter, child: PartitionId) -> bool {
+        !filter.is_exact() || partition_of(filter.filter(), self.to) == child
+    }
+
+    /// Gives each new partition that a filter can match the position of its parent.
+    pub(super) fn positions(
+        &self,
+        filter: &TopicFilter,
+        of_parents: &[(PartitionId, Position)],
+    ) -> Box<[(PartitionId, Position)]> {
+        let inherited = |child| {
+            let (_, position) = of_parents
+                .iter()
+                .find(|(of, _)| *of == self.parent(child))?;
+            Some((child, *position))
+        };
+        partitions_of(filter, self.to)
+            .filter_map(inherited)
+            .collect()
+    }
+
+    /// Gives each new partition the floor of its parent, and its own messages among those that are done above the floor.
+    pub(super) fn cursors(&self, of_parents: &[Cursor]) -> Box<[Cursor]> {
+        let mut cursors = Vec::new();
+        for Cursor {
+            partition,
+            floor,
+            done,
+        } in of_parents.iter().filter(|it| it.partition.0 < self.from)
+        {
+            cursors.extend(self.children(*partition).map(|child| {
+                let own = done
+                    .iter()
+                    .filter(|it| self.holder(child, **it) == Some(child));
+                Cursor {
+                    partition: child,
+                    floor: *floor,
+                    done: own.copied().collect(),
+                }
+            }));
+        }
+        cursors.sort_unstable_by_key(|it| it.partition);
+        cursors.into()
+    }
+}
+
+impl Children<'_> {
+    /// The new partition of a topic, client id or user name.
+    pub(super) fn of(&mut self, key: &str) -> &mut PartitionState {
+        &mut self.states[self.split.rank(self.split.child(self.parent, key))]
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (PartitionId, &mut PartitionState)> {
+        self.split.children(self.parent).zip(&mut self.states)
+    }
+
+    fn inherit(&mut self, mut parent: PartitionState) {
+        let split = self.split;
+        parent.sessions.split(split);
+        // Every field is named, so that a new one needs a decision.
+        let PartitionState {
+            sessions,
+            events,
+            retained,
+            kept,
+            keys,
+            share_groups,
+            topic_memberships,
+            outbox,
+            push_cursor,
+            history,
+            skipped,
+            limits,
+            version,
+            // The restore has emptied these.
+            streams: _,
+            received: _,
+            fences: _,
+            digest: _,
+            changed: _,
+            // Each child has its own.
+            configured: _,
+        } = &parent;
+        // The keys of these rows are a table and a client id or topic. Rows without a name describe the whole partition.
+        for key in sessions.keys().chain(events.keys()).chain(retained.keys()) {
+            match std::str::from_utf8(&key[1..]).expect("it was a name") {
+                "" => self
+                    .states
+                    .iter_mut()
+                    .for_each(|child| child.copy_row(&parent, &key)),
+                name => self.of(name).copy_row(&parent, &key),
+            }
+        }
+        for (id, child) in self.iter_mut() {
+            let is_own = |key: &Vec<u8>| {
+                PartitionState::message_of_row(key)
+                    .is_none_or(|it| split.holder(id, it) == Some(id))
+            };
+            let rows = kept
+                .keys()
+                .filter(is_own)
+                .chain(share_groups.keys_for(id, split));
+            for key in rows.chain(history.key()).chain(skipped.keys()) {
+                child.copy_row(&parent, &key);
+            }
+            // A key is a digest. If its message is no longer stored, its topic is unknown, and every child needs it.
+            child.keys = keys.filtered(|it| split.holder(id, it).is_none_or(|holder| holder == id));
+            child.push_cursor.clone_from(push_cursor);
+            (child.limits, child.version) = (*limits, *version);
+        }
+        topic_memberships.split(self);
+        outbox.iter().for_each(|batch| self.reroute(batch));
+        for child in &mut self.states {
+            child.outbox.seal(&mut child.changed);
+        }
+    }
+
+    /// Moves each record to the outbox of the child that would have sent it, because later records of that child must not overtake it.
+    fn reroute(&mut self, mut batch: OutboxBatch) {
+        let (split, parent, target) = (self.split, self.parent, batch.target);
+        while let Ok(mut record) = Record::decode(&mut batch.records) {
+            match &mut record {
+                Record::Publish(publish) => {
+                    let source = split.child(parent, &publish.client.0);
+                    let target = split.child(target, publish.message.topic.as_str());
+                    self.states[split.rank(source)].put_record(target, &record);
+                }
+                Record::Lost { topics, .. } => {
+                    for partition in split.children(parent) {
+                        let own = topics
+                            .iter()
+                            .filter(|it| split.child(parent, it.topic.as_str()) == partition);
+                        let topics: Vec<_> = own.cloned().collect();
+                        if !topics.is_empty() {
+                            self.broadcast(partition, target, &Record::Lost { partition, topics });
+                        }
+                    }
+                }
+                Record::TopicMembership(membership) => {
+                    if let TopicMembershipRecord::Changed { change, start, .. } = &mut **membership
+                    {
+                        start.since = split.positions(&change.filter, &start.since);
+                        let source = split.child(parent, &change.user);
+                        self.broadcast(source, target, &record);
+                    }
+                }
+                Record::Release { client, .. } => {
+                    let source = split.child(parent, &client.0);
+                    self.broadcast(source, target, &record);
+                }
+                _ => self.broadcast(parent, target, &record),
+            }
+        }
+    }
+
+    /// Sends a record from the child `source` to all children of the old partition `target`.
+    fn broadcast(&mut self, source: PartitionId, target: PartitionId, record: &Record) {
+        for target in self.split.children(target) {
+            self.states[self.split.rank(source)].put_record(target, record);
+        }
+    }
+}
+
+impl PartitionState {
+    fn copy_row(&mut self, from: &Self, key: &[u8]) {
+        let row = Row {
+            key: key.to_vec(),
+            value: from.value(key),
+        };
+        self.load_row(row)
+            .expect("a state reads the rows that it writes");
+    }
+
+    fn put_record(&mut self, target: PartitionId, record: &Record) {
+        let mut bytes = BytesMut::new();
+        record.encode(&mut bytes);
+        let publisher = match record {
+            Record::Publish(publish) => Some(&publish.client),
+            _ => None,
+        };
+        self.outbox
+            .put(target, &bytes, publisher, &mut self.changed);
+    }
+}

@@ -1,0 +1,465 @@
+//! Restores of two partitions to six: each kind of state ends up where the new cluster looks for it.
+
+use super::*;
+use crate::{
+    LostTopic, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart, PublishKey,
+    ShareSession, TopicMembershipRecord, VisibleHistory, partition_of,
+};
+
+const INDEX: u64 = 1 << 44;
+const NEW: u16 = 6;
+/// The children of `HERE`.
+const CHILDREN: [usize; 3] = [0, 2, 4];
+const EVERYWHERE: [(PartitionId, Position); 2] = [(HERE, Position(10)), (THERE, Position(11))];
+
+/// A topic, client id or user name that belongs to a new partition.
+fn name(partition: usize) -> &'static str {
+    let mut names = (0..).map(|number| format!("chat/{number}"));
+    let found = names.find(|it| usize::from(partition_of(it, NEW).0) == partition);
+    found.unwrap().leak()
+}
+
+fn id(partition: usize) -> PartitionId {
+    PartitionId(partition as u16)
+}
+
+/// The positions of `EVERYWHERE` as the new partitions inherit them.
+fn inherited() -> Vec<(PartitionId, Position)> {
+    (0..6).map(|it| (id(it), EVERYWHERE[it % 2].1)).collect()
+}
+
+struct Old {
+    replicas: [Replica; 2],
+    split: Split,
+}
+
+impl Old {
+    fn new() -> Self {
+        let replicas = [HERE, THERE].map(|partition| {
+            let mut replica = Replica::default();
+            let partitions = PARTITIONS;
+            replica.apply(&PartitionCommand::Configure {
+                partition,
+                partitions,
+            });
+            replica.apply(&PartitionCommand::Raise {
+                to: Version::NEWEST,
+            });
+            replica
+        });
+        let split = Split::new(PARTITIONS, NEW).unwrap();
+        Self { replicas, split }
+    }
+
+    /// Publishes in `HERE`, and makes the message a row, as a backup does.
+    fn store(&mut self, publish: Publish) -> Position {
+        let (record, mut bytes) = (Record::Publish(publish), BytesMut::new());
+        record.encode(&mut bytes);
+        let replica = &mut self.replicas[0];
+        replica.send(B1, &[record]);
+        let (upto, position) = (replica.index, Position::at(replica.index, 0));
+        let keep = vec![position];
+        replica.apply(&PartitionCommand::Trim { upto, keep });
+        self.split.place_message(HERE, position, &bytes);
+        position
+    }
+
+    fn store_in_each_child(&mut self) -> [Position; 3] {
+        CHILDREN.map(|child| self.store(message(name(child), "publisher", Epoch(1))))
+    }
+
+    /// The new replicas, loaded from their rows.
+    fn split(self) -> Vec<Replica> {
+        let mut states = self.replicas.map(|it| it.state);
+        let restore = Restore {
+            index: INDEX,
+            resume_sessions: true,
+        };
+        restore.apply(&mut states);
+        let replica = |state| {
+            let mut replica = Replica {
+                state,
+                index: INDEX,
+                ..Replica::default()
+            };
+            replica.state = replica.reloaded();
+            replica.checkpoint = sorted(replica.state.rows());
+            replica
+        };
+        self.split
+            .apply(states.into())
+            .into_iter()
+            .map(replica)
+            .collect()
+    }
+}
+
+/// The new partitions of which `holds` is true.
+fn those(new: &[Replica], holds: impl Fn(&Replica) -> bool) -> Vec<usize> {
+    (0..new.len()).filter(|it| holds(&new[*it])).collect()
+}
+
+#[test]
+fn only_multiples_within_the_limit_are_possible() {
+    assert_eq!(Vec::from_iter(Split::possible(300)), [300, 600, 900]);
+    for (to, is_possible) in [
+        (0, false),
+        (4, false),
+        (8, true),
+        (12, false),
+        (1024, true),
+        (1032, false),
+    ] {
+        assert_eq!(Split::new(8, to).is_some(), is_possible, "{to}");
+    }
+}
+
+#[test]
+fn a_session_moves_with_its_start_positions_and_cursors() {
+    let mut old = Old::new();
+    let done = old.store_in_each_child();
+    let (phone, exact, floor) = (name(3), name(4), Position(20));
+    let replica = &mut old.replicas[1];
+    let epoch = replica.connect(A1, phone, true, 60, None).epoch;
+    let changed_at = [(HERE, Position::end_of(99))];
+    let progress = Record::Progress {
+        floors: Vec::new(),
+        laggards: vec![Laggard {
+            client: client(phone),
+            epoch,
+            progress: vec![Cursor {
+                partition: HERE,
+                floor,
+                done: done.to_vec(),
+            }],
+        }],
+        joined: Vec::new(),
+    };
+    let records = [
+        subscribe(
+            phone,
+            epoch,
+            subscription("#", QoS::AtLeastOnce, &EVERYWHERE),
+        ),
+        subscribe(
+            phone,
+            epoch,
+            subscription(exact, QoS::ExactlyOnce, &EVERYWHERE[..1]),
+        ),
+        subscribe(
+            phone,
+            epoch,
+            subscription(exact, QoS::AtLeastOnce, &changed_at),
+        ),
+        progress,
+    ];
+    replica.send(A1, &records);
+
+    let mut new = old.split();
+    assert_eq!(those(&new, |it| it.session(phone).is_some()), [3]);
+    let session = new[3].session(phone).unwrap();
+    assert_eq!(session.subscriptions[0].since, inherited());
+    assert_eq!(session.subscriptions[1].since, [(id(4), EVERYWHERE[0].1)]);
+    assert_eq!(session.earlier[0].since, [(id(4), changed_at[0].1)]);
+    let cursor = |at: usize| Cursor {
+        partition: id(CHILDREN[at]),
+        floor,
+        done: vec![done[at]],
+    };
+    assert_eq!(session.cursors, [0, 1, 2].map(cursor));
+    assert_eq!(
+        new[3].state.needed_above(id(5), &topic("a")),
+        Some(EVERYWHERE[1].1)
+    );
+    new[3].pass_s(58);
+    assert!(new[3].session(phone).is_some());
+    new[3].pass_s(4);
+    assert!(
+        new[3].session(phone).is_none(),
+        "its expiry runs on the inherited clock"
+    );
+}
+
+#[test]
+fn queued_and_retained_messages_follow_their_topics() {
+    let mut old = Old::new();
+    let retained = |child| Publish {
+        retain: true,
+        ..message(name(child), "publisher", Epoch(1))
+    };
+    let positions = CHILDREN.map(|child| old.store(retained(child)));
+    let new = old.split();
+    assert_eq!(those(&new, |it| it.state.retained_count() > 0), CHILDREN);
+    for (child, position) in CHILDREN.into_iter().zip(positions) {
+        let state = &new[child].state;
+        assert_eq!(state.configured(), Some((id(child), NEW)));
+        assert_eq!(Vec::from_iter(state.kept()), [position]);
+        let found = state.retained_matching(&filter("#"), None, 9);
+        let found: Vec<_> = found
+            .iter()
+            .map(|it| (it.topic.as_str(), it.position))
+            .collect();
+        assert_eq!(found, [(name(child), position)]);
+    }
+}
+
+#[test]
+fn an_idempotency_key_still_names_the_first_position() {
+    let keyed = |key| {
+        let mut publish = message(name(2), "phone", Epoch(5));
+        publish.key = Some(PublishKey::new(
+            &publish.client,
+            key,
+            false,
+            &publish.message,
+        ));
+        publish
+    };
+    let mut old = Old::new();
+    let stored = old.store(keyed("stored"));
+    old.replicas[0].send(A1, &[Record::Publish(keyed("trimmed"))]);
+    let trimmed = Position::at(old.replicas[0].index, 0);
+    let mut new = old.split();
+    assert_eq!(CHILDREN.map(|it| new[it].state.key_count()), [1, 2, 1]);
+    let outcome = new[2].send(
+        A1,
+        &["stored", "trimmed"].map(|it| Record::Publish(keyed(it))),
+    );
+    assert_eq!(outcome.first, [(0, stored), (1, trimmed)]);
+}
+
+#[test]
+fn wills_go_from_the_clients_partition_to_the_topics() {
+    let mut old = Old::new();
+    let will_to = |payload, delay_s| {
+        let mut will = will(payload, delay_s);
+        will.will.topic = topic(name(5));
+        Some(will)
+    };
+    old.replicas[0].connect(A1, name(2), true, 0, will_to(b"now", 0));
+    old.replicas[0].connect(A1, name(4), true, 60, will_to(b"later", 2));
+    let mut new = old.split();
+    assert_eq!(those(&new, |it| it.state.outbox_has_messages()), [2]);
+    assert_eq!(new[2].state.outbox_of(&client(name(2))), [(id(5), 1)]);
+    new[4].pass_s(4);
+    assert_eq!(new[4].state.outbox_of(&client(name(4))), [(id(5), 1)]);
+}
+
+#[test]
+fn records_for_all_partitions_reach_each_new_one_once() {
+    let mut old = Old::new();
+    let replica = &mut old.replicas[0];
+    replica.connect(A1, name(2), true, 60, None);
+    replica.connect(A1, name(2), true, 60, None);
+    let lost = LostTopic {
+        topic: topic(name(4)),
+        first: Position(1),
+        last: Position(2),
+        messages: 2,
+    };
+    replica.apply(&PartitionCommand::LoseAt {
+        positions: Vec::new(),
+        told: vec![lost.clone()],
+    });
+    let new = old.split();
+    assert_eq!(those(&new, |it| !it.sent_out().is_empty()), [2, 4]);
+    assert_eq!(Vec::from_iter(new[2].released().into_values()), [6]);
+    let record = Record::Lost {
+        partition: id(4),
+        topics: vec![lost],
+    };
+    let to_each: Vec<_> = (0..6).map(|it| (id(it), record.clone())).collect();
+    assert_eq!(new[4].sent_out(), to_each);
+}
+
+fn join(filter_text: &'static str, in_order: bool) -> Record {
+    Record::JoinShare {
+        filter: filter(filter_text),
+        member: 1,
+        qos: QoS::AtLeastOnce,
+        session: Some(ShareSession {
+            client: client("worker"),
+            session: Epoch(1),
+            epoch: Epoch(1),
+        }),
+        in_order,
+    }
+}
+
+#[test]
+fn a_share_group_gets_each_assigned_message_back_in_one_partition() {
+    let mut old = Old::new();
+    let exact = format!("$share/exact/{}", name(4)).leak();
+    let joins = [
+        join("$share/plain/#", false),
+        join("$share/ordered/#", true),
+        join(exact, false),
+    ];
+    old.replicas[0].send(A1, &joins);
+    let positions = old.store_in_each_child();
+    let replica = &mut old.replicas[0];
+    let ids = |group: &ShareGroup| (group.id(), group.members().next().unwrap().id());
+    let groups: Vec<_> = replica.state.share_groups().map(ids).collect();
+    let (upto, qos) = (positions[2], QoS::AtLeastOnce);
+    let (group, member) = groups[0];
+    let deals = positions
+        .map(|position| Deal {
+            position,
+            member,
+            qos,
+        })
+        .to_vec();
+    let deals = vec![GroupDeals { group, upto, deals }];
+    replica.apply(&PartitionCommand::Deal { deals });
+    let (group, member) = groups[1];
+    let topics = vec![TopicDeals {
+        topic: topic(name(2)),
+        member,
+        messages: vec![(positions[1], qos)],
+        behind: None,
+    }];
+    let deals = vec![OrderedDeals {
+        group,
+        round: 0,
+        upto,
+        topics,
+    }];
+    replica.apply(&PartitionCommand::DealInOrder { deals });
+
+    let new = old.split();
+    assert_eq!(
+        CHILDREN.map(|it| new[it].state.share_groups().count()),
+        [2, 2, 3]
+    );
+    for (child, position) in CHILDREN.into_iter().zip(positions) {
+        let plain = new[child].state.share_group(groups[0].0).unwrap();
+        assert_eq!((plain.next(), plain.members().len()), (upto, 1));
+        assert_eq!(Vec::from_iter(plain.returned()), [(position, qos)]);
+    }
+    assert_eq!(
+        those(&new, |it| it.state.share_groups_behind().count() > 0),
+        [2]
+    );
+    let ordered = new[2].state.share_group(group).unwrap();
+    assert_eq!(
+        ordered.behind(&topic(name(2))),
+        Some(Position(positions[1].0 - 1))
+    );
+}
+
+#[test]
+fn a_membership_moves_with_its_user_and_its_change_stays_ahead_of_later_ones() {
+    let mut old = Old::new();
+    let (user, phone) = (name(4), name(1));
+    old.replicas[1].try_connect_as(A1, phone, true, 60, None, Some(user));
+    let change = TopicMembershipRecord::Change {
+        change: MembershipChange {
+            user: Text::from_static(user),
+            filter: filter("chat/#"),
+            options: Some(MembershipOptions {
+                qos: QoS::AtLeastOnce,
+                may_publish: false,
+                history: VisibleHistory::Joined,
+            }),
+        },
+        start: MembershipStart {
+            at_ms: 5,
+            since: EVERYWHERE.into(),
+        },
+        based_on: old.replicas[0].index,
+        limits: MembershipLimits {
+            user_max: 9,
+            partition_max: 9,
+        },
+    };
+    old.replicas[0].send(A1, &[Record::TopicMembership(Box::new(change))]);
+    let revision = old.replicas[0].state.membership_revision();
+
+    let new = old.split();
+    assert_eq!(those(&new, |it| it.state.topic_membership_count() > 0), [4]);
+    assert_eq!(
+        those(&new, |it| it.state.unconfirmed_users().len() > 0),
+        [4]
+    );
+    assert_eq!(new[4].state.membership_revision(), revision);
+    let start = new[4]
+        .state
+        .memberships_of_user(user, "", 9)
+        .remove(0)
+        .start;
+    assert_eq!((start.at_ms, start.since.to_vec()), (5, inherited()));
+    assert_eq!(
+        new[1].session(phone).unwrap().subscriptions[0].since,
+        inherited()
+    );
+    let sent = new[4].sent_out();
+    assert_eq!(sent.len(), 6);
+    for (_, record) in sent {
+        let Record::TopicMembership(record) = record else {
+            panic!("{record:?}");
+        };
+        assert!(
+            matches!(*record, TopicMembershipRecord::Changed { start: sent, .. } if sent == start)
+        );
+    }
+}
+
+#[test]
+fn events_follow_their_clients_and_every_child_continues_the_push_round() {
+    let mut old = Old::new();
+    let replica = &mut old.replicas[0];
+    replica.apply(&PartitionCommand::MakeEvents { is_on: true });
+    replica.connect(A1, name(4), true, 60, None);
+    let cursor = PushCursor {
+        after: Position(7),
+        round: Some(OpenRound {
+            upto: Position(9),
+            topic: topic("chat/1"),
+            client: client("phone"),
+        }),
+    };
+    replica.apply(&PartitionCommand::Push(Box::new(PushStep {
+        from: None,
+        to: Some(cursor.clone()),
+        events: vec![Bytes::from_static(b"{}")],
+    })));
+    let new = old.split();
+    assert_eq!(those(&new, |it| it.state.makes_events()), CHILDREN);
+    assert_eq!(those(&new, |it| it.state.has_untold_events()), [4]);
+    assert_eq!(
+        those(&new, |it| it.state.push_cursor() == Some(&cursor)),
+        CHILDREN
+    );
+    let sent: Vec<_> = new
+        .iter()
+        .flat_map(Replica::sent_out)
+        .map(|it| it.0)
+        .collect();
+    assert_eq!(sent, [partition_of("$events/push/0", NEW)]);
+}
+
+#[test]
+fn every_child_has_the_history_rules_with_its_parents_floor() {
+    let mut rules = crate::HistoryRules::default();
+    let set = crate::HistoryChange::Set {
+        filter: "#".to_owned(),
+        retention_s: 60,
+        bytes_max: 1 << 20,
+        now_ms: 5,
+    };
+    rules.apply(set).unwrap();
+    let mut old = Old::new();
+    old.replicas[0].apply(&PartitionCommand::History(HistoryCommand::Rules(rules)));
+    let floor = HistoryFloor {
+        index: old.replicas[0].index,
+        time_ms: 5,
+    };
+    let new = old.split();
+    assert_eq!(
+        those(&new, |it| it
+            .state
+            .history_rules()
+            .any(|(_, it)| it == floor)),
+        CHILDREN
+    );
+}
