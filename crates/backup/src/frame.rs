@@ -8,6 +8,7 @@ pub(crate) const VERSION: u32 = 1;
 
 pub(crate) const HEADER: u8 = b'H';
 pub(crate) const SECTION: u8 = b'S';
+pub(crate) const PIECE: u8 = b'Y';
 pub(crate) const ROWS: u8 = b'R';
 pub(crate) const MANIFEST: u8 = b'M';
 pub(crate) const PROGRESS: u8 = b'P';

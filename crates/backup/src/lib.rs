@@ -1,26 +1,27 @@
 //! The file format of backups: [`Writer`] writes it and [`Reader`] verifies it, both as streams with bounded memory.
 //!
 //! A backup holds the rows of the control group and of every partition, as a Raft snapshot carries them. The format does not know the
-//! tables, so new state needs no change here. `cluster` takes the rows from the replicas.
+//! tables, so new state needs no change here. Message history and the backlogs of sinks follow, in pieces. `cluster` takes both from the replicas.
 //!
 //! ```text
-//! backup   = "MAGPIEBK" version:u32  note*  header  (section rows*)*  manifest
+//! backup   = "MAGPIEBK" version:u32  note*  header  (section rows*)*  (piece rows*)*  manifest
 //! frame    = kind:u8 length:u32 payload crc:u32        integers are little-endian
 //!
 //! kind  payload
 //! 'H'   Header, as JSON
 //! 'S'   Section, as JSON: the control group, then the partitions in ascending order
+//! 'Y'   Piece, as JSON. Its rows have empty keys. Their values are blocks of `magpie_history`, whose entries ascend by topic and position
 //! 'R'   length:u32 and one LZ4 block. A section's blocks together are its rows: (length:u32 key length:u32 value)*
 //! 'M'   Manifest, as JSON. A file that does not end with it is incomplete
 //! 'P'   note: Progress, as JSON, sent while the node collects the rows
-//! 'F'   note: the reason why the backup failed, as text. Nothing follows
+//! 'F'   note: the reason why the backup failed, as text. It may come after any frame, and nothing follows
 //! ```
 //!
 //! A frame's CRC-32 covers its kind, length and payload. It continues the CRC of the previous frame, so that missing, repeated and
 //! reordered frames are detected. Notes are outside that chain.
 //!
-//! **Every later release must read this format**; `golden.backup` pins it. Readers ignore unknown JSON fields. Anything that they must not
-//! ignore, such as sections that hold files, needs a new kind of frame and a higher version.
+//! **Every later release must read this format**; `golden.backup` and `golden-history.backup` pin it. Readers ignore unknown JSON fields. Anything that they must not
+//! ignore needs a new kind of frame and a higher version.
 
 mod contents;
 mod error;
@@ -31,7 +32,7 @@ mod writer;
 
 pub use contents::Contents;
 pub use error::Error;
-pub use manifest::{Group, Header, Manifest, Progress, Section, SectionSize};
+pub use manifest::{Group, Header, Manifest, Piece, Progress, Section, SectionSize};
 pub use reader::Reader;
 pub use writer::{Writer, failure_note, preamble, progress_note};
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use magpie_history::Span;
 use magpie_state::{ClusterId, PartitionId, Version};
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,9 @@ pub struct Header {
     pub partitions: u16,
     /// When the backup began, in milliseconds since the Unix epoch. It covers everything that was acknowledged before.
     pub started_ms: u64,
+    /// Whether message history was left out. The backlogs of sinks never are.
+    #[serde(default)]
+    pub omits_history: bool,
 }
 
 /// A Raft group.
@@ -60,6 +64,35 @@ pub struct Section {
     pub term: u64,
 }
 
+/// Introduces the messages that one series of a partition's history store has in a range of positions. A series' pieces are disjoint, and
+/// end at the [index](Section::index) of the partition's section.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Piece {
+    /// The partition of the messages.
+    pub partition: PartitionId,
+    /// The id of a history rule's or a sink's series.
+    pub series: u64,
+    /// The last position before the range.
+    pub above: u64,
+    /// The last position in the range.
+    pub upto: u64,
+    /// Set in a series' last piece, which has no messages and may overlap the others. The cluster had dropped this range, and the messages up
+    /// to this time, when the copy ended. So the earlier pieces may lack a part of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped_ms: Option<u64>,
+}
+
+impl Piece {
+    /// The range of positions.
+    #[must_use]
+    pub const fn span(&self) -> Span {
+        Span {
+            above: self.above,
+            upto: self.upto,
+        }
+    }
+}
+
 /// Ends a backup, and lists what precedes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
@@ -100,6 +133,9 @@ pub struct Progress {
     pub groups_done: u32,
     /// The number of groups in the cluster.
     pub groups: u32,
-    /// The compressed size so far. Once all groups are done, this many bytes follow the notes.
+    /// The compressed size so far. Once all groups are done, this many bytes follow the notes, and then the history.
     pub bytes: u64,
+    /// The size of that history before compression.
+    #[serde(default)]
+    pub history_bytes: u64,
 }

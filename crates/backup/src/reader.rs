@@ -3,21 +3,25 @@
 use std::io::Read;
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use magpie_history::{Entry, Order, entries};
 use magpie_state::{Row, StateMachine, Version};
 use serde::de::DeserializeOwned;
 
-use crate::{Error, Group, Header, Manifest, Progress, Section, SectionSize, frame};
+use crate::{Error, Group, Header, Manifest, Piece, Progress, Section, SectionSize, frame};
 
 /// Reads a backup from its first byte to its last.
 ///
-/// Call [`next_section`](Self::next_section), and for each section [`next_row`](Self::next_row) or [`load`](Self::load). The backup is
-/// known to be complete only when `next_section` has returned `None`, or [`finish`](Self::finish) has succeeded. Every method fails as
+/// Call [`next_section`](Self::next_section), and for each section [`next_row`](Self::next_row) or [`load`](Self::load). Then call
+/// [`next_piece`](Self::next_piece), and for each piece [`next_entries`](Self::next_entries). The backup is
+/// known to be complete only when `next_piece` has returned `None`, or [`finish`](Self::finish) has succeeded. Every method fails as
 /// [`Error`] describes, after which the reader must not be used.
 pub struct Reader<R> {
     frames: Frames<R>,
     header: Header,
     /// The sections begun so far, with the rows read from them.
     sections: Vec<SectionSize>,
+    /// The check of the current piece's entries; `None` before the first piece.
+    order: Option<Order>,
     /// Decompressed bytes that have not been returned as rows yet.
     pending: BytesMut,
     /// The frame that ended the current section.
@@ -37,9 +41,6 @@ impl<R: Read> Reader<R> {
             let next = frames.next()?;
             match next.kind {
                 frame::PROGRESS => report(frames.json(&next)?),
-                frame::FAILURE => {
-                    return Err(Error::Failed(String::from_utf8_lossy(&next.payload).into()));
-                }
                 frame::HEADER => break frames.json(&next)?,
                 _ => return Err(frames.damaged("the header is missing")),
             }
@@ -48,6 +49,7 @@ impl<R: Read> Reader<R> {
             frames,
             header,
             sections: Vec::new(),
+            order: None,
             pending: BytesMut::new(),
             next: None,
         })
@@ -75,8 +77,7 @@ impl<R: Read> Reader<R> {
         self.frames.offset
     }
 
-    /// Skips the rest of the current section and begins the next, in the order of [`Group::all`]. After the last one, it verifies the
-    /// manifest and returns `None`.
+    /// Skips the rest of the current section and begins the next, in the order of [`Group::all`]. Returns `None` after the last one.
     pub fn next_section(&mut self) -> Result<Option<Section>, Error> {
         while self.next_row()?.is_some() {}
         let next = self.next.take().expect("a frame has ended the rows");
@@ -91,18 +92,57 @@ impl<R: Read> Reader<R> {
                 self.sections.push(SectionSize::empty(section));
                 Ok(Some(section))
             }
-            (frame::MANIFEST, None) => {
-                if self.frames.json::<Manifest>(&next)?.sections != self.sections {
-                    return Err(self.frames.damaged("the rows do not match the manifest"));
-                }
-                self.frames.expect_end()?;
-                // Keep the manifest, so that further calls give the same result.
+            (frame::PIECE | frame::MANIFEST, None) => {
                 self.next = Some(next);
                 Ok(None)
             }
             (_, Some(group)) => Err(self.frames.damaged(format!("{group} is missing"))),
             (_, None) => Err(self.frames.damaged("the manifest is missing")),
         }
+    }
+
+    /// Skips the remaining sections or the rest of the current piece, and begins the next piece. After the last one, it verifies the
+    /// manifest and returns `None`.
+    pub fn next_piece(&mut self) -> Result<Option<Piece>, Error> {
+        while self.next_section()?.is_some() {}
+        let next = self.next.take().expect("a frame follows the sections");
+        if next.kind == frame::PIECE {
+            let piece: Piece = self.frames.json(&next)?;
+            if piece.partition.0 >= self.header.partitions {
+                return Err(self.frames.damaged("it names an unknown partition"));
+            }
+            (self.frames.group, self.frames.is_history) =
+                (Some(Group::Partition(piece.partition)), true);
+            self.order = Some(Order::of(piece.span()));
+            return Ok(Some(piece));
+        }
+        if self.frames.json::<Manifest>(&next)?.sections != self.sections {
+            return Err(self.frames.damaged("the rows do not match the manifest"));
+        }
+        self.frames.expect_end()?;
+        // Keep the manifest, so that further calls give the same result.
+        self.next = Some(next);
+        Ok(None)
+    }
+
+    /// Passes the next entries of the current piece to `visit`, and returns its result; `None` at the piece's end.
+    ///
+    /// # Panics
+    /// If no piece has begun.
+    pub fn next_entries<T>(
+        &mut self,
+        visit: impl FnOnce(&[Entry<'_>]) -> T,
+    ) -> Result<Option<T>, Error> {
+        let Some((_, block)) = self.next_row()? else {
+            return Ok(None);
+        };
+        let order = self.order.as_mut().expect("a piece has begun");
+        let entries = entries(&block).and_then(|entries| {
+            entries.iter().try_for_each(|entry| order.check(entry))?;
+            Ok(entries)
+        });
+        let entries = entries.map_err(|error| self.frames.damaged(error.to_string()))?;
+        Ok(Some(visit(&entries)))
     }
 
     /// Returns the key and value of the current section's next row, or `None` at the section's end.
@@ -112,7 +152,9 @@ impl<R: Read> Reader<R> {
                 let section = self.sections.last_mut();
                 let section =
                     section.ok_or_else(|| self.frames.damaged("rows outside a section"))?;
-                section.count(&key, &value);
+                if self.order.is_none() {
+                    section.count(&key, &value);
+                }
                 return Ok(Some((key, value)));
             }
             let next = self.frames.next()?;
@@ -143,7 +185,9 @@ impl<R: Read> Reader<R> {
 
     /// Verifies the rest of the backup, and returns its manifest.
     pub fn finish(mut self) -> Result<Manifest, Error> {
-        while self.next_section()?.is_some() {}
+        while self.next_piece()?.is_some() {
+            while self.next_entries(|_| ())?.is_some() {}
+        }
         Ok(Manifest {
             sections: self.sections,
         })
@@ -158,8 +202,9 @@ struct Frames<R> {
     frame_offset: u64,
     /// The CRC of the latest frame that is not a note.
     crc: u32,
-    /// The group of the current section.
+    /// The group of the current section or piece.
     group: Option<Group>,
+    is_history: bool,
     /// Whether the latest frame claims to be the manifest.
     is_manifest: bool,
 }
@@ -177,6 +222,7 @@ impl<R: Read> Frames<R> {
             frame_offset: 0,
             crc: 0,
             group: None,
+            is_history: false,
             is_manifest: false,
         };
         // A file that ends within the magic bytes is reported as truncated below.
@@ -208,6 +254,9 @@ impl<R: Read> Frames<R> {
         let previous = if is_note { 0 } else { self.crc };
         if crc != frame::checksum(previous, kind, &payload) {
             return Err(self.damaged("its checksum does not match"));
+        }
+        if kind == frame::FAILURE {
+            return Err(Error::Failed(String::from_utf8_lossy(&payload).into()));
         }
         if !is_note {
             self.crc = crc;
@@ -266,6 +315,7 @@ impl<R: Read> Frames<R> {
         match self.group {
             None => "in the header".to_owned(),
             Some(_) if self.is_manifest => "in the manifest".to_owned(),
+            Some(group) if self.is_history => format!("in the history of {group}"),
             Some(group) => format!("in {group}"),
         }
     }

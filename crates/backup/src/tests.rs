@@ -1,5 +1,6 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use magpie_history::{BlockWriter, Entry};
 use magpie_state::partition::PartitionState;
 use magpie_state::{ClusterId, PartitionId, Version};
 use proptest::collection::vec;
@@ -14,6 +15,7 @@ const PROGRESS: Progress = Progress {
     groups_done: 1,
     groups: 3,
     bytes: 77,
+    history_bytes: 0,
 };
 
 fn header(partitions: u16) -> Header {
@@ -23,6 +25,7 @@ fn header(partitions: u16) -> Header {
         cluster: ClusterId(u128::MAX - 1),
         partitions,
         started_ms: 1_790_000_000_000,
+        omits_history: false,
     }
 }
 
@@ -109,11 +112,92 @@ fn reads_the_first_format() {
     assert_eq!(reader.finish().unwrap().sections[2], last);
 }
 
+const PIECE: Piece = Piece {
+    partition: PartitionId(1),
+    series: 4,
+    above: 10,
+    upto: 20,
+    dropped_ms: None,
+};
+const DROPPED: Piece = Piece {
+    above: 0,
+    upto: 10,
+    dropped_ms: Some(99),
+    ..PIECE
+};
+
+const fn entry(position: u64) -> Entry<'static> {
+    Entry {
+        topic: b"chat/1",
+        position,
+        time_ms: 100,
+        sender: b"ann",
+        flags: 1,
+        body: b"hello",
+    }
+}
+
+/// Writes a small backup whose `PIECE` has one block for each position. The output changes before it, as on a node.
+fn write_history(positions: &[u64]) -> Vec<u8> {
+    let mut writer = Writer::new(preamble(), &header(2)).unwrap();
+    for group in Group::all(2) {
+        writer.section(section(group)).unwrap();
+        writer.row(b"key", b"value").unwrap();
+    }
+    let (start, mut writer) = writer.continue_in(Vec::new());
+    writer.piece(PIECE).unwrap();
+    for position in positions {
+        let mut block = BlockWriter::default();
+        block.push(&entry(*position));
+        writer.entries(block.bytes()).unwrap();
+    }
+    writer.piece(DROPPED).unwrap();
+    [start, writer.finish().unwrap()].concat()
+}
+
+/// The file has the contents of `write_history(&[11, 20])` in the format of release 0.3.0. Never regenerate it.
+#[test]
+fn reads_history_in_the_first_format() {
+    let mut reader = Reader::open(&include_bytes!("golden-history.backup")[..]).unwrap();
+    assert_eq!(reader.next_piece().unwrap(), Some(PIECE));
+    for position in [11, 20] {
+        assert_eq!(
+            reader.next_entries(|it| it == [entry(position)]).unwrap(),
+            Some(true)
+        );
+    }
+    assert_eq!(reader.next_entries(|_| ()).unwrap(), None);
+    assert_eq!(reader.next_piece().unwrap(), Some(DROPPED));
+    assert_eq!(reader.next_piece().unwrap(), None);
+}
+
+#[test]
+fn refuses_history_that_no_run_could_hold() {
+    for positions in [&[10][..], &[21], &[12, 11], &[12, 12]] {
+        let expected = "in the history of partition 1: the history entries are malformed";
+        assert!(
+            refusal(&write_history(positions)).contains(expected),
+            "{positions:?}"
+        );
+    }
+}
+
+#[test]
+fn reports_a_failure_during_the_history() {
+    let backup = write_history(&[11]);
+    let frames = frames(&backup);
+    let failed = [
+        preamble(),
+        frames[..frames.len() - 2].concat(),
+        failure_note("no replica"),
+    ];
+    assert_eq!(refusal(&failed.concat()), "the backup failed: no replica");
+}
+
 #[test]
 fn refuses_every_truncation_and_every_flipped_bit() {
-    let mut rows = golden_rows();
-    rows[2][0].1.truncate(300);
-    let backup = write(&rows);
+    let backup = write_history(&[11, 20]);
+    assert_eq!(read(&backup).unwrap().len(), 3);
     for length in 0..backup.len() {
         let error = read(&backup[..length]).unwrap_err();
         assert!(
@@ -205,7 +289,7 @@ proptest! {
 
     /// Valid checksums take arbitrary payloads past the first check.
     #[test]
-    fn refuses_arbitrary_frames(tail in vec((prop::sample::select(&b"HSRRRMPF?"[..]), vec(0..20u8, 0..30), any::<bool>()), 0..6)) {
+    fn refuses_arbitrary_frames(tail in vec((prop::sample::select(&b"HSYRRRMPF?"[..]), vec(0..20u8, 0..30), any::<bool>()), 0..6)) {
         let backup = write(&golden_rows());
         let mut input = [preamble(), frames(&backup)[1..3].concat()].concat();
         for (kind, mut payload, is_compressed) in tail {

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 
 use serde::Serialize;
 
-use crate::{Header, Manifest, Progress, Section, SectionSize, frame};
+use crate::{Header, Manifest, Piece, Progress, Section, SectionSize, frame};
 
 /// The uncompressed size of a block.
 const BLOCK_BYTES: usize = 256 << 10;
@@ -66,11 +66,29 @@ impl<W: Write> Writer<W> {
     pub fn row(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         let section = self.sections.last_mut().expect("a section has begun");
         section.count(key, value);
-        for part in [key, value] {
-            self.put(&frame::length(part).to_le_bytes())?;
-            self.put(part)?;
-        }
-        Ok(())
+        self.put_row(key, value)
+    }
+
+    /// Begins a piece of history, after all sections.
+    pub fn piece(&mut self, piece: Piece) -> io::Result<()> {
+        self.end_block()?;
+        self.frame(frame::PIECE, &json(&piece))
+    }
+
+    /// Adds a block of entries to the current piece.
+    pub fn entries(&mut self, block: &[u8]) -> io::Result<()> {
+        self.put_row(&[], block)
+    }
+
+    /// Continues in another output, and returns the previous one.
+    pub fn continue_in<V>(self, output: V) -> (W, Writer<V>) {
+        let writer = Writer {
+            output,
+            crc: self.crc,
+            block: self.block,
+            sections: self.sections,
+        };
+        (self.output, writer)
     }
 
     /// Writes the manifest, and returns the output without flushing it.
@@ -81,9 +99,22 @@ impl<W: Write> Writer<W> {
         Ok(self.output)
     }
 
+    /// The sections so far.
+    pub fn sections(&self) -> impl Iterator<Item = Section> {
+        self.sections.iter().map(|it| it.section)
+    }
+
     /// The output, which has received all complete blocks.
     pub const fn output(&self) -> &W {
         &self.output
+    }
+
+    fn put_row(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        for part in [key, value] {
+            self.put(&frame::length(part).to_le_bytes())?;
+            self.put(part)?;
+        }
+        Ok(())
     }
 
     fn put(&mut self, mut bytes: &[u8]) -> io::Result<()> {

@@ -37,7 +37,9 @@ struct BackupSummary {
     data_format: u32,
     partitions: u16,
     bytes: u64,
+    /// The size of the rows, without history.
     uncompressed_bytes: u64,
+    omits_history: bool,
     #[serde(flatten)]
     contents: Contents,
     groups: Vec<GroupSummary>,
@@ -78,16 +80,10 @@ impl InspectArgs {
     }
 }
 
-/// Reads the whole backup. It loads one group at a time, which shows that this release can restore the rows.
+/// Reads the whole backup.
 fn summarize(input: impl Read) -> Result<BackupSummary, Error> {
     let mut reader = Reader::open(input)?;
-    let mut contents = Contents::default();
-    while let Some(section) = reader.next_section()? {
-        match section.group {
-            Group::Control => contents.add_control(&reader.load()?),
-            Group::Partition(_) => contents.add_partition(&reader.load()?),
-        }
-    }
+    let contents = Contents::of_backup(&mut reader)?;
     let (header, bytes) = (reader.header().clone(), reader.offset());
     let sections = reader.finish()?.sections;
     let groups = sections.iter().map(|size| GroupSummary {
@@ -106,6 +102,7 @@ fn summarize(input: impl Read) -> Result<BackupSummary, Error> {
         partitions: header.partitions,
         bytes,
         uncompressed_bytes: sections.iter().map(|size| size.bytes).sum(),
+        omits_history: header.omits_history,
         contents,
         groups: groups.collect(),
     })
@@ -123,10 +120,12 @@ impl BackupSummary {
             "release            {}, data format {}",
             self.release, self.data_format
         );
-        let (size, uncompressed) = (ByteSize(self.bytes), ByteSize(self.uncompressed_bytes));
-        println!("size               {size}, uncompressed {uncompressed}");
+        println!("size               {}", ByteSize(self.bytes));
         println!("partitions         {}", self.partitions);
         print_contents(&self.contents);
+        if self.omits_history {
+            println!("\nMessage history was left out.");
+        }
     }
 }
 
@@ -145,6 +144,10 @@ pub(crate) fn print_contents(contents: &Contents) {
         ("sessions", contents.sessions),
         ("stored messages", contents.messages),
         ("retained messages", contents.retained_messages),
+        ("history rules", contents.history_rules),
+        ("history messages", contents.history_messages),
+        ("sinks", contents.sinks),
+        ("sink backlog", contents.sink_messages),
     ] {
         println!("{name:<19}{count}");
     }

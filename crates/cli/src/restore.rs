@@ -8,6 +8,7 @@ use anyhow::bail;
 use clap::Args;
 use magpie_backup::Group;
 use magpie_restore::{Choice, Coverage, Plan, Restore, Restored, Sources};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::ctl::question::confirm;
 use crate::ctl::table::Table;
@@ -26,6 +27,9 @@ pub(crate) struct RestoreArgs {
     /// The new data directory, which must be missing or empty
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
+    /// The number of partitions in the new cluster, which must be a multiple of the old number [default: the old number]
+    #[arg(long, value_name = "N")]
+    partitions: Option<u32>,
     /// Do not ask before restoring from data directories
     #[arg(long)]
     yes: bool,
@@ -37,7 +41,16 @@ pub(crate) struct RestoreArgs {
 impl RestoreArgs {
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
         let sources = self.sources()?;
-        let restore = Restore::prepare(&sources, &self.data_dir)?;
+        // A split writes a history file for each child of a partition at once. If the limit stays too low, the restore reports that.
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        let _ = setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: maximum,
+                maximum,
+            },
+        );
+        let restore = Restore::prepare(&sources, &self.data_dir, self.partitions)?;
         print_plan(restore.plan(), !sources.directories.is_empty());
         if !self.yes && !sources.directories.is_empty() && confirm("Restore?").is_err() {
             restore.cancel()?;
@@ -73,10 +86,23 @@ impl RestoreArgs {
         let Restored {
             cluster,
             contents,
+            gaps,
             is_clock_wrong,
         } = restored;
         println!("\nRestored as cluster {cluster}.\n");
         print_contents(contents);
+        for (series, partitions) in gaps {
+            let partitions: Vec<_> = partitions.iter().map(ToString::to_string).collect();
+            eprintln!(
+                "magpie: warning: the sources lack a part of {series} in these of the old partitions: {}. Another node's directory or a backup may have it",
+                partitions.join(", ")
+            );
+        }
+        if contents.sinks > 0 {
+            println!(
+                "\nAll sinks are paused, and will repeat what they sent after the sources were made. `magpie ctl sink resume NAME` starts one."
+            );
+        }
         if *is_clock_wrong {
             eprintln!(
                 "magpie: warning: this machine's clock is behind the sources, or implausible. New message ids may repeat those of another \
@@ -115,10 +141,20 @@ fn print_plan(plan: &Plan, has_directories: bool) {
         ]);
     }
     println!("{table}");
+    let before = plan.groups.len() - 1;
+    if usize::from(plan.partitions) != before {
+        println!(
+            "The {before} partitions are split into {}.",
+            plan.partitions
+        );
+    }
+    if plan.omits_history {
+        println!("The backup was taken without message history, which begins anew at the restore.");
+    }
     let lost = plan.groups.iter().filter(|it| it.1.is_none()).count();
     if lost > 0 {
         println!(
-            "Partitions without a source: {lost}. Their sessions, memberships, and queued and retained messages are lost, unless you add a backup or \
+            "Partitions without a source: {lost}. Their sessions, memberships, history, and queued and retained messages are lost, unless you add a backup or \
              another node's directory."
         );
     }

@@ -4,10 +4,12 @@
 //! 2. It pauses the removal of outbox batches, pins a current checkpoint of every group, and ends the pause ([`collect`]).
 //! 3. It copies the rows into a [`spool`] file, which releases the pins. If a node fails or an outbox batch is lost, it starts again.
 //! 4. It sends the file to the client. A slow client therefore holds no pin.
+//! 5. It streams the [`history`] up to each checkpoint from the replicas to the client. That needs neither a pin nor disk space.
 //!
 //! Nothing here is replicated or stored under a name: a backup that is dropped, or whose coordinator dies, leaves nothing behind.
 
 mod collect;
+mod history;
 pub(crate) mod source;
 mod source_client;
 mod spool;
@@ -26,7 +28,8 @@ use tokio::sync::{mpsc, watch};
 
 use crate::Error;
 use crate::api::Cluster;
-use collect::Attempt;
+use collect::{Attempt, Collected};
+use history::Export;
 use source_client::Sources;
 use spool::Spool;
 
@@ -48,7 +51,8 @@ pub enum BackupError {
     /// The coordinator cannot write its spool file.
     #[error("{0}")]
     Disk(String),
-    /// The last attempt found a group without a quorum or replica, or missed an outbox batch. Or the node is stopping.
+    /// The last attempt found a group without a quorum or replica, or missed an outbox batch. Or no replica has some history, or the node is
+    /// stopping.
     #[error("{0}; `magpie ctl status` shows the state of the cluster")]
     Unavailable(String),
     /// A node failed during the last attempt.
@@ -74,6 +78,7 @@ pub struct BackupStatus {
 pub struct Backup {
     cluster: Cluster,
     sources: Sources,
+    omits_history: bool,
 }
 
 impl Cluster {
@@ -87,6 +92,7 @@ impl Cluster {
             Ok(Backup {
                 cluster: self.clone(),
                 sources: Sources::open(self).await?,
+                omits_history: false,
             })
         })
     }
@@ -128,6 +134,15 @@ impl Cluster {
 }
 
 impl Backup {
+    /// Leaves out message history, or not. The backlogs of sinks are always included.
+    #[must_use]
+    pub fn omitting_history(self, omits_history: bool) -> Self {
+        Self {
+            omits_history,
+            ..self
+        }
+    }
+
     /// Sends the backup file to `output`. It covers everything that was acknowledged before this call. Dropping the future or the receiver
     /// cancels the backup.
     ///
@@ -138,7 +153,7 @@ impl Backup {
             let stop = self.cluster.inner.stop.clone();
             let result = tokio::select! {
                 biased;
-                result = self.send(&output) => result,
+                result = self.send_or_explain(&output) => result,
                 () = output.closed() => Err(BackupError::Abandoned),
                 () = stop.cancelled() => Err(BackupError::Unavailable("the node is stopping".to_owned())),
             };
@@ -153,13 +168,20 @@ impl Backup {
         })
     }
 
-    /// Sends notes while the rows are collected, and then the spool file. Returns the size of that file.
+    /// Ends a failed backup with a note that has the reason.
+    async fn send_or_explain(self, output: &mpsc::Sender<Bytes>) -> Result<u64, BackupError> {
+        let result = self.send(output).await;
+        if let Err(error) = &result
+            && !matches!(error, BackupError::Abandoned)
+        {
+            let _ = send(output, magpie_backup::failure_note(&error.to_string())).await;
+        }
+        result
+    }
+
+    /// Sends notes while the rows are collected, then the spool file, and then the history. Returns their size.
     async fn send(mut self, output: &mpsc::Sender<Bytes>) -> Result<u64, BackupError> {
-        let send = async |bytes: Vec<u8>| {
-            let sent = output.send_timeout(bytes.into(), READ_WITHIN).await;
-            sent.map_err(|_| BackupError::Abandoned)
-        };
-        send(magpie_backup::preamble()).await?;
+        send(output, magpie_backup::preamble()).await?;
         let progress = watch::Sender::new(Progress::default());
         let note = || magpie_backup::progress_note(*progress.borrow());
         let notes = async {
@@ -169,31 +191,34 @@ impl Backup {
                 let _ = output.try_send(note().into());
             }
         };
-        let collected = tokio::select! {
-            collected = self.collect(&progress) => collected,
+        let preparing = async {
+            let Collected { writer, ends } = self.collect(&progress).await?;
+            self.sources.close_remote();
+            let export = Export::list(self.cluster.clone(), ends, self.omits_history).await?;
+            progress.send_modify(|progress| progress.history_bytes = export.bytes());
+            Ok::<_, BackupError>((writer, export))
+        };
+        let (writer, export) = tokio::select! {
+            prepared = preparing => prepared?,
             never = notes => never,
         };
-        let spool = match collected {
-            Ok(spool) => Arc::new(spool),
-            Err(error) => {
-                drop(self);
-                let _ = send(magpie_backup::failure_note(&error.to_string())).await;
-                return Err(error);
-            }
-        };
-        self.sources.close_remote();
-        send(note()).await?;
+        send(output, note()).await?;
+        let (spool, writer) = writer.continue_in(Vec::new());
+        let spool = Arc::new(spool);
         let mut offset = 0;
         while offset < spool.bytes() {
             let chunk = Arc::clone(&spool).read_at(offset).await?;
-            offset += chunk.len() as u64;
-            send(chunk).await?;
+            offset += send(output, chunk).await?;
         }
-        Ok(offset)
+        drop(spool);
+        Ok(offset + export.send(writer, output).await?)
     }
 
     /// Collects all rows in a spool file, in as many attempts as it takes.
-    async fn collect(&mut self, progress: &watch::Sender<Progress>) -> Result<Spool, BackupError> {
+    async fn collect(
+        &mut self,
+        progress: &watch::Sender<Progress>,
+    ) -> Result<Collected, BackupError> {
         let started_ms = wall_ms();
         let mut failed_nodes = Vec::new();
         let mut attempts = 0;
@@ -203,6 +228,7 @@ impl Backup {
                 sources: &mut self.sources,
                 failed_nodes: &failed_nodes,
                 started_ms,
+                omits_history: self.omits_history,
                 progress,
             };
             attempts += 1;
@@ -222,4 +248,11 @@ impl Backup {
             self.sources = Sources::open(&self.cluster).await?;
         }
     }
+}
+
+/// Sends bytes to the client, and returns their number.
+async fn send(output: &mpsc::Sender<Bytes>, bytes: Vec<u8>) -> Result<u64, BackupError> {
+    let count = bytes.len() as u64;
+    let sent = output.send_timeout(bytes.into(), READ_WITHIN).await;
+    sent.map(|()| count).map_err(|_| BackupError::Abandoned)
 }

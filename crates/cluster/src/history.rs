@@ -7,7 +7,9 @@
 //! | `repair` | every replica | fills holes from other replicas |
 //! | `read` | any complete replica | serves pages and counts |
 //! | `sinks` | the leader | delivers the backlogs of sinks, which are stored like history |
+//! | `export` | any complete replica | serves backups |
 
+pub(crate) mod export;
 mod lead;
 mod maintain;
 pub(crate) mod read;

@@ -72,6 +72,7 @@ pub use membership::{Load, NodeLoad};
 pub use operator::fan_out::NodeReply;
 pub use operator::inspect::WaitingMessages;
 pub use operator::scan::OfflineSubscription;
+pub use partitions::archive::{entry_of, history_dir};
 pub use partitions::groups::{CONTROL, group_of};
 pub use retained::read::{RetainedItem, RetainedPage};
 pub use retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};

@@ -115,7 +115,7 @@ struct LocalMember {
     started: Instant,
     /// The empty state that readers see until the control group runs.
     blank: ControlState,
-    mark: std::sync::OnceLock<magpie_codec::ClusterMark>,
+    mark: OnceLock<magpie_codec::ClusterMark>,
     applied: watch::Sender<u64>,
     settings: watch::Sender<Option<Settings>>,
     /// The policy compiled from the locally applied users, ACL rules and bans.
@@ -177,7 +177,7 @@ impl Membership {
                 seed_check: foreign_seeds::SeedCheck::default(),
                 started: Instant::now(),
                 blank: ControlState::default(),
-                mark: std::sync::OnceLock::new(),
+                mark: OnceLock::new(),
                 applied: watch::Sender::new(0),
                 settings: watch::Sender::new(None),
                 policy: watch::Sender::default(),

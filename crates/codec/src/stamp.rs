@@ -173,7 +173,7 @@ impl MessageId {
         mark.at(position).id(partition, position)
     }
 
-    /// The partition, the position and the mark that [`new`](Self::new) was given.
+    /// The partition in which the message was published, its position, and the mark without any splits.
     #[must_use]
     pub const fn parts(self) -> (u16, u64, ClusterMark) {
         let place = self.0 >> MARK_BITS;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::block::Slot;
 use crate::memtable::Memtable;
 use crate::run::{Opened, Run};
-use crate::{BlockWriter, Entry, Error, Selection};
+use crate::{BlockWriter, Entry, Error, Selection, Span};
 
 /// A position in one run or memtable.
 pub(crate) struct Cursor<'a> {
@@ -45,12 +45,23 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Makes it skip the blocks that fail their checksum.
-    pub(crate) fn skipping_damage(self) -> Self {
-        Self {
-            skips_damage: true,
-            ..self
+    /// Cursors that skip the blocks which fail their checksum, for those runs whose index is intact.
+    pub(crate) fn of_damaged(
+        runs: impl Iterator<Item = &'a Arc<Run>>,
+        span: Span,
+    ) -> Result<Vec<Self>, Error> {
+        let mut cursors = Vec::new();
+        for run in runs {
+            match Self::of_run(run, Selection::of(span)) {
+                Ok(cursor) => cursors.push(Self {
+                    skips_damage: true,
+                    ..cursor
+                }),
+                Err(Error::Damaged { .. }) => {}
+                Err(error) => return Err(error),
+            }
         }
+        Ok(cursors)
     }
 
     fn entry(&self) -> Entry<'_> {

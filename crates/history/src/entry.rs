@@ -1,5 +1,7 @@
 //! A message as history stores it, and the ways to select some.
 
+use crate::Error;
+
 /// One message. Entries are ordered by topic, then by position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
@@ -46,12 +48,47 @@ impl Span {
         (above < upto).then_some(Self { above, upto })
     }
 
-    pub(crate) const fn contains(self, position: u64) -> bool {
+    /// Whether the position is in the range.
+    #[must_use]
+    pub const fn contains(self, position: u64) -> bool {
         self.above < position && position <= self.upto
     }
 
     pub(crate) const fn covers(self, other: Self) -> bool {
         self.above <= other.above && other.upto <= self.upto
+    }
+}
+
+/// Checks that entries from outside could be those of one run.
+#[derive(Debug)]
+pub struct Order {
+    span: Span,
+    /// The key of the last entry.
+    last: (Vec<u8>, u64),
+}
+
+impl Order {
+    /// Begins a run of this span.
+    #[must_use]
+    pub const fn of(span: Span) -> Self {
+        Self {
+            span,
+            last: (Vec::new(), 0),
+        }
+    }
+
+    /// Takes the next entry.
+    ///
+    /// # Errors
+    /// [`Error::Malformed`] unless it lies in the span, and follows the last one by topic and position.
+    pub fn check(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
+        let (topic, position) = &mut self.last;
+        if !self.span.contains(entry.position) || (&topic[..], *position) >= entry.key() {
+            return Err(Error::Malformed);
+        }
+        entry.topic.clone_into(topic);
+        *position = entry.position;
+        Ok(())
     }
 }
 

@@ -25,12 +25,12 @@ mod store;
 mod view;
 
 pub use block::{BlockWriter, entries};
-pub use entry::{Entry, Selection, Span, Topics};
+pub use entry::{Entry, Order, Selection, Span, Topics};
 pub use error::Error;
 pub use run::Summary;
 pub use series::{Fill, MergeLimits, Series, Suspects};
 pub use store::Store;
-pub use view::{View, newest_first, scan};
+pub use view::{View, newest_first, scan, scan_damaged};
 
 #[cfg(test)]
 mod tests;

@@ -55,6 +55,24 @@ impl View {
         self.parts().find_map(|part| part.intersect(span))
     }
 
+    /// Reads every run, and visits its entries.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`] for the first run that fails a check; [`Error::Io`].
+    pub fn verify(&self, mut visit: impl FnMut(&Entry<'_>)) -> Result<(), Error> {
+        for run in &self.runs {
+            run.may_have(&[])?;
+            merge::<()>(
+                vec![Cursor::of_run(run, Selection::of(Span::ALL))?],
+                |entry| {
+                    visit(entry);
+                    ControlFlow::Continue(())
+                },
+            )?;
+        }
+        Ok(())
+    }
+
     fn parts(&self) -> impl Iterator<Item = Span> {
         let intact = self.runs.iter().filter(|run| !run.is_damaged());
         intact
@@ -103,6 +121,22 @@ pub fn scan<B>(
         cursors.push(Cursor::of_memtable(&view.memtable, selection));
     }
     merge(cursors, visit)
+}
+
+/// As [`scan`], but visits what is still readable in the runs that were found damaged.
+///
+/// # Errors
+/// [`Error::Io`]; [`Error::Damaged`] if a block is malformed although its checksum matches.
+pub fn scan_damaged<B>(
+    views: &[View],
+    span: Span,
+    visit: impl FnMut(&Entry<'_>) -> ControlFlow<B>,
+) -> Result<Option<B>, Error> {
+    let runs = views.iter().flat_map(|view| &view.runs);
+    merge(
+        Cursor::of_damaged(runs.filter(|run| run.is_damaged()), span)?,
+        visit,
+    )
 }
 
 /// Visits the entries of one topic from the newest back, each once, until `visit` breaks. Each series must hold all of the topic's messages

@@ -76,6 +76,12 @@ impl StoppedReplica {
         self.checkpoint.meta().last_log_id.map_or(0, |id| id.index)
     }
 
+    /// The indexes of the entries that the log still has.
+    #[must_use]
+    pub fn logged(&self) -> Range<u64> {
+        self.entries.clone()
+    }
+
     /// The voters after the last entry: one set, or two while the membership changes. A commit needs a majority of each.
     ///
     /// # Errors

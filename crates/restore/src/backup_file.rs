@@ -4,7 +4,8 @@ use std::fs::File;
 use std::io::{self, BufReader, Seek as _};
 use std::path::{Path, PathBuf};
 
-use magpie_backup::{Group, Header, Reader, Section};
+use magpie_backup::{Group, Header, Piece, Reader, Section};
+use magpie_history::Entry;
 use magpie_raft::StoredRow;
 use magpie_state::control::ControlState;
 use magpie_state::partition::PartitionState;
@@ -73,6 +74,29 @@ impl BackupFile {
                 })?;
         }
         Ok(state)
+    }
+
+    /// Begins the next piece of history, after all partitions.
+    pub(crate) fn next_piece(&mut self) -> Result<Option<Piece>, Error> {
+        let piece = self.reader.next_piece();
+        piece.map_err(|error| invalid(&self.path, error))
+    }
+
+    /// Passes the entries of the current piece to `each`.
+    pub(crate) fn for_each_entry(
+        &mut self,
+        mut each: impl FnMut(&Entry<'_>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        loop {
+            match self
+                .reader
+                .next_entries(|entries| entries.iter().try_for_each(&mut each))
+            {
+                Ok(Some(result)) => result?,
+                Ok(None) => return Ok(()),
+                Err(error) => return Err(invalid(&self.path, error)),
+            }
+        }
     }
 
     fn skip_to(&mut self, group: Group) -> Result<(), Error> {

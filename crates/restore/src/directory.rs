@@ -5,11 +5,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use magpie_backup::Group;
-use magpie_cluster::StoredIdentity;
+use magpie_cluster::{StoredIdentity, entry_of, history_dir};
+use magpie_history::{Entry, Span, Store};
 use magpie_raft::{StoppedReplica, StoredRow};
-use magpie_state::partition::{PartitionCommand, PartitionState, Skip, waiting};
-use magpie_state::{NodeId, Position, Row, RowValue, StateMachine, Version, published_ms};
+use magpie_state::partition::{PartitionCommand, PartitionState, Skip, Waiting, waiting};
+use magpie_state::{
+    Archived, NodeId, PartitionId, Position, Row, RowValue, StateMachine, Version, published_ms,
+};
 use magpie_storage::{KeyValue, ReadOnlyLog, StoppedDataDir};
 
 use crate::target::{check_space, group_id};
@@ -17,6 +21,8 @@ use crate::{Error, STORE_CACHE_BYTES};
 
 /// The entries at the end of a log that are searched for its newest message.
 const RECENT_ENTRIES: u64 = 10_000;
+/// Bytes of a log whose messages are sorted at once.
+const CHUNK_BYTES: usize = 32 << 20;
 
 /// An open source directory. No node can start on it until this is dropped.
 pub(crate) struct Directory {
@@ -61,6 +67,11 @@ impl Directory {
             group,
             stopped,
         }))
+    }
+
+    /// The node's history files of a partition.
+    pub(crate) fn history(&self, partition: PartitionId) -> Result<Store, Error> {
+        Ok(Store::inspect(history_dir(&self.path, partition))?)
     }
 
     fn unreadable(&self, group: Group, error: io::Error) -> Error {
@@ -122,15 +133,9 @@ impl Replica<'_> {
             }
         }))?;
         self.checked(self.stopped.for_each_command(0, &mut |index, command| {
-            let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(&command) else {
-                return Ok(());
-            };
-            for found in waiting(&command, &append, state.skip(index)) {
-                let position = Position::at(index, found.ordinal);
+            for (position, record) in messages(&state, index, &command) {
                 if state.may_need(position) {
                     let key = PartitionState::message_row(position);
-                    let start = found.offset as usize;
-                    let record = command.slice(start..start + found.bytes as usize);
                     message((key.clone(), record)).map_err(io::Error::other)?;
                     let value = Some(RowValue::Logged { position });
                     state.load(Row { key, value }).map_err(io::Error::other)?;
@@ -139,6 +144,59 @@ impl Replica<'_> {
             Ok(())
         }))?;
         Ok(state)
+    }
+
+    /// The positions for which the log has the messages. `state` is this replica's. If its last entry is not of the term `newest_term`, a
+    /// newer replica may have overruled the entries after the checkpoint, so those do not count.
+    pub(crate) fn logged(&self, state: &PartitionState, newest_term: u64) -> Span {
+        let logged = self.stopped.logged();
+        let end = match self.last().0 == newest_term {
+            true => logged.end,
+            false => logged.end.min(self.stopped.checkpointed() + 1),
+        };
+        let before = |index: u64| Position::end_of(index.saturating_sub(1)).0;
+        Span {
+            above: before(logged.start.max(state.readable_from())),
+            upto: before(end),
+        }
+    }
+
+    /// Passes the messages of a [logged](Self::logged) span to `each` in chunks, as history stores them: by topic and position.
+    pub(crate) fn for_each_chunk(
+        &self,
+        state: &PartitionState,
+        span: Span,
+        each: &mut dyn FnMut(Span, &[Entry<'_>]) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut above = span.above;
+        let mut end_chunk = |records: Vec<(Position, Bytes)>, upto: u64| {
+            let archived = records
+                .iter()
+                .filter_map(|(at, record)| Some(entry_of(Archived::of_record(record)?, *at)));
+            let mut entries: Vec<_> = archived.collect();
+            entries.sort_by_key(|entry| entry.topic);
+            let above = std::mem::replace(&mut above, upto);
+            each(Span { above, upto }, &entries)
+        };
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        let (first, last) = (
+            Position(span.above).index() + 1,
+            Position(span.upto).index(),
+        );
+        self.checked(self.stopped.for_each_command(first, &mut |index, command| {
+            if index > last {
+                return Ok(());
+            }
+            if bytes >= CHUNK_BYTES {
+                bytes = 0;
+                end_chunk(std::mem::take(&mut records), Position::end_of(index - 1).0)
+                    .map_err(io::Error::other)?;
+            }
+            bytes += command.len();
+            records.extend(messages(state, index, &command));
+            Ok(())
+        }))?;
+        end_chunk(records, span.upto)
     }
 
     /// When the newest message near the end of a partition's log was published, in milliseconds since 1970.
@@ -161,4 +219,22 @@ impl Replica<'_> {
     fn checked<T>(&self, result: io::Result<T>) -> Result<T, Error> {
         result.map_err(|error| self.directory.unreadable(self.group, error))
     }
+}
+
+/// The positions and records of the QoS 1 and 2 messages that count in an entry of the log.
+fn messages(state: &PartitionState, index: u64, command: &Bytes) -> Vec<(Position, Bytes)> {
+    let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(command) else {
+        return Vec::new();
+    };
+    let message = |found: Waiting| {
+        let start = found.offset as usize;
+        (
+            Position::at(index, found.ordinal),
+            command.slice(start..start + found.bytes as usize),
+        )
+    };
+    waiting(command, &append, state.skip(index))
+        .into_iter()
+        .map(message)
+        .collect()
 }

@@ -4,7 +4,8 @@ use std::io;
 use std::path::PathBuf;
 
 use magpie_backup::Group;
-use magpie_state::ClusterId;
+use magpie_state::partition::Split;
+use magpie_state::{ClusterId, PARTITIONS_MAX};
 
 /// Why a restore or an inspection failed. The sources are unchanged in every case.
 #[derive(Debug, thiserror::Error)]
@@ -63,6 +64,20 @@ pub enum Error {
     /// The new directory would be created within a source.
     #[error("--data-dir is inside {}, which must stay unchanged: choose a directory outside it", .0.display())]
     InsideSource(PathBuf),
+    /// The requested number of partitions is not possible.
+    #[error(
+        "--partitions {wanted} is not possible: the cluster has {found}, and the new number must be a multiple of that, up to {PARTITIONS_MAX}: {}",
+        possible(*found)
+    )]
+    Partitions {
+        /// The requested number.
+        wanted: u32,
+        /// The number in the sources.
+        found: u16,
+    },
+    /// A history file cannot be read or written.
+    #[error("{0}")]
+    History(magpie_history::Error),
     /// The disk is nearly full.
     #[error("{}: less than {} MiB of disk space is left: free some, and try again", path.display(), needed >> 20)]
     DiskFull {
@@ -79,9 +94,26 @@ impl From<magpie_storage::Error> for Error {
     }
 }
 
+impl From<magpie_history::Error> for Error {
+    fn from(error: magpie_history::Error) -> Self {
+        Self::History(error)
+    }
+}
+
 impl Error {
     pub(crate) fn io(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         |error| Self::Io { path, error }
     }
+}
+
+/// Lists the numbers to which a cluster can be restored.
+fn possible(partitions: u16) -> String {
+    let mut numbers: Vec<_> = Split::possible(partitions)
+        .map(|it| it.to_string())
+        .collect();
+    if numbers.len() > 6 {
+        numbers.splice(4..numbers.len() - 1, ["...".to_owned()]);
+    }
+    numbers.join(", ")
 }

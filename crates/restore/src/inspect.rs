@@ -4,10 +4,14 @@ use std::path::Path;
 
 use magpie_backup::{Contents, Group, Section};
 use magpie_cluster::StoredIdentity;
+use magpie_history::Span;
 use magpie_state::control::ControlState;
+use magpie_state::partition::PartitionState;
+use magpie_state::{PartitionId, Position};
 
 use crate::Error;
-use crate::directory::Directory;
+use crate::directory::{Directory, Replica};
+use crate::history::Wanted;
 
 /// The summary of a data directory.
 #[derive(Debug)]
@@ -24,6 +28,8 @@ pub struct Inspected {
     pub replicas: Vec<Section>,
     /// The totals of those replicas.
     pub contents: Contents,
+    /// The parts of their history and sink backlogs that are neither in a file nor in the log.
+    pub history_holes: usize,
 }
 
 /// Reads all of a directory without changing it. Its key-value store is copied to the system's temporary directory meanwhile.
@@ -42,6 +48,7 @@ pub fn inspect(path: &Path) -> Result<Inspected, Error> {
         .cluster()
         .map_or(0, |_| control.settings().partitions);
     let (mut replicas, mut contents) = (Vec::new(), Contents::default());
+    let mut history_holes = 0;
     contents.add_control(&control);
     for group in Group::all(partitions) {
         let Some(replica) = directory.replica(group)? else {
@@ -49,8 +56,10 @@ pub fn inspect(path: &Path) -> Result<Inspected, Error> {
         };
         let (term, index) = replica.last();
         replicas.push(Section { group, index, term });
-        if group != Group::Control {
-            contents.add_partition(&replica.partition(&mut |_| Ok(()))?);
+        if let Group::Partition(partition) = group {
+            let state = replica.partition(&mut |_| Ok(()))?;
+            contents.add_partition(&state);
+            history_holes += add_history(&replica, partition, &state, &mut contents)?;
         }
     }
     let member = control.members().get(&directory.identity.node);
@@ -61,5 +70,41 @@ pub fn inspect(path: &Path) -> Result<Inspected, Error> {
         partitions,
         replicas,
         contents,
+        history_holes,
     })
+}
+
+/// Verifies a replica's history files, and counts their messages and those that only its log has. Returns the number of holes.
+fn add_history(
+    replica: &Replica<'_>,
+    partition: PartitionId,
+    state: &PartitionState,
+    contents: &mut Contents,
+) -> Result<usize, Error> {
+    let (store, (term, last)) = (replica.directory.history(partition)?, replica.last());
+    let (logged, mut holes) = (replica.logged(state, term), 0);
+    for wanted in Wanted::all(state) {
+        let (series, mut count) = (store.series(wanted.id), 0);
+        series.raise_floor(wanted.floor);
+        let view = series.view();
+        view.verify(|entry| count += usize::from(wanted.keeps(entry)))?;
+        let unflushed = Span {
+            above: view.span().upto,
+            upto: Position::end_of(last).0,
+        };
+        let is_lost =
+            unflushed.above < unflushed.upto && unflushed.intersect(logged) != Some(unflushed);
+        holes += view.holes(Span::ALL).len() + usize::from(is_lost);
+        if let Some(span) = unflushed.intersect(logged) {
+            replica.for_each_chunk(state, span, &mut |_, entries| {
+                count += entries
+                    .iter()
+                    .filter(|it| wanted.matches(it) && wanted.keeps(it))
+                    .count();
+                Ok(())
+            })?;
+        }
+        contents.add_series(wanted.id, count);
+    }
+    Ok(holes)
 }

@@ -3,13 +3,15 @@
 //!
 //! 1. [`Restore::prepare`] verifies the sources (`backup_file`, `directory`), and `plan` chooses one of them for each Raft group.
 //! 2. [`Restore::run`] loads each group's state, and streams its queued messages into the `target`.
-//! 3. [`magpie_state::partition::Restore`] transforms the states, which are then written too. Only then can a node start on the directory.
+//! 3. [`magpie_state::partition::Restore`] transforms the states, and `history` copies their history and sink backlogs.
+//! 4. [`magpie_state::partition::Split`] divides the states, which are then written too. Only then can a node start on the directory.
 //!
-//! All states are in memory at once, as they are on the node that starts from them. Queued messages are not.
+//! All states are in memory at once, as they are on the node that starts from them. Queued messages and history are not.
 
 mod backup_file;
 mod directory;
 mod error;
+mod history;
 mod inspect;
 mod plan;
 mod restore;

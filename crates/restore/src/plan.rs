@@ -17,6 +17,10 @@ pub struct Plan {
     pub cluster: ClusterId,
     /// The control group and then each partition. One without a choice has no source, and starts empty.
     pub groups: Vec<(Group, Option<Choice>)>,
+    /// The number of partitions in the new cluster.
+    pub partitions: u16,
+    /// Whether the only source is a backup without message history.
+    pub omits_history: bool,
     /// The directories on which no node may start again, each with the reason. They still count as sources.
     pub fenced: Vec<(PathBuf, String)>,
 }
@@ -28,6 +32,8 @@ pub struct Choice {
     pub source: PathBuf,
     /// The index of its last log entry.
     pub index: u64,
+    /// The term of that entry.
+    pub term: u64,
     /// When its newest message was published, in milliseconds since 1970, if that is near the end of a directory's log.
     pub last_message_ms: Option<u64>,
     /// Which acknowledged writes it has.
@@ -91,6 +97,7 @@ pub(crate) fn choose(
         return Ok(Some(Choice {
             source: backup.path.clone(),
             index: section.index,
+            term: section.term,
             last_message_ms: None,
             coverage: Coverage::Backup {
                 started_ms: backup.header.started_ms,
@@ -104,6 +111,7 @@ pub(crate) fn choose(
     Ok(Some(Choice {
         source: newest.directory.path.clone(),
         index: newest.last().1,
+        term: newest.last().0,
         last_message_ms: newest.last_message_ms()?,
         coverage: coverage(&newest.voters()?, &nodes.collect()),
     }))

@@ -1,5 +1,6 @@
 //! The steps of a restore, and what each leaves behind when it fails.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -8,14 +9,15 @@ use magpie_cluster::StoredIdentity;
 use magpie_failpoint::{fail_point, wall_ms};
 use magpie_raft::StoredRow;
 use magpie_state::control::{ControlCommand, ControlState};
-use magpie_state::partition::{self, PartitionState};
-use magpie_state::{ClusterId, NodeId, StateMachine as _, Version};
+use magpie_state::partition::{self, PartitionState, Split};
+use magpie_state::{ClusterId, NodeId, PartitionId, StateMachine as _, Version};
 use magpie_storage::{DataDir, UnfinishedDataDir};
 
 use crate::backup_file::BackupFile;
 use crate::directory::{Directory, Replica};
+use crate::history::NewHistory;
 use crate::plan::{choose, common_cluster};
-use crate::target::Target;
+use crate::target::{NewGroup, Target};
 use crate::{Choice, Error, Plan};
 
 /// The start of 2020, in milliseconds since 1970.
@@ -49,6 +51,8 @@ pub struct Restored {
     pub cluster: ClusterId,
     /// The totals of the new directory.
     pub contents: Contents,
+    /// The history and the sink backlogs of which no source had all, each with those of the old partitions.
+    pub gaps: BTreeMap<String, BTreeSet<PartitionId>>,
     /// Whether this machine's clock is behind the sources or implausible. Two such restores of one source give the same ids to new messages.
     pub is_clock_wrong: bool,
 }
@@ -56,20 +60,25 @@ pub struct Restored {
 /// The open sources, and the choice among them.
 struct Loader {
     plan: Plan,
+    split: Split,
     control: ControlState,
     directories: Vec<Directory>,
     backup: Option<BackupFile>,
 }
 
 impl Restore {
-    /// Takes `data_dir`, which must be missing or empty, and opens the sources.
+    /// Takes `data_dir`, which must be missing or empty, and opens the sources. `partitions` is the number in the new cluster, if it changes.
     ///
     /// # Errors
     /// Any [`Error`]. `data_dir` is then as empty as it was.
-    pub fn prepare(sources: &Sources, data_dir: &Path) -> Result<Self, Error> {
+    pub fn prepare(
+        sources: &Sources,
+        data_dir: &Path,
+        partitions: Option<u32>,
+    ) -> Result<Self, Error> {
         refuse_inside(data_dir, &sources.directories)?;
         let dir = UnfinishedDataDir::create(data_dir)?;
-        match Loader::open(sources, &dir.scratch()) {
+        match Loader::open(sources, &dir.scratch(), partitions) {
             Ok(loader) => Ok(Self { loader, dir }),
             Err(error) => {
                 // The first error is the one to report.
@@ -115,7 +124,7 @@ impl Restore {
 }
 
 impl Loader {
-    fn open(sources: &Sources, scratch: &Path) -> Result<Self, Error> {
+    fn open(sources: &Sources, scratch: &Path, partitions: Option<u32>) -> Result<Self, Error> {
         let directories = (sources.directories.iter().enumerate())
             .map(|(number, path)| Directory::open(path, &scratch.join(number.to_string())))
             .collect::<Result<Vec<_>, _>>()?;
@@ -136,8 +145,14 @@ impl Loader {
         if control.cluster().is_none() {
             return Err(Error::NoControlGroup);
         }
+        let found = control.settings().partitions;
+        let wanted = partitions.unwrap_or_else(|| found.into());
+        let split = u16::try_from(wanted)
+            .ok()
+            .and_then(|to| Split::new(found, to));
+        let split = split.ok_or(Error::Partitions { wanted, found })?;
         let mut groups = vec![(Group::Control, Some(of_control))];
-        for group in Group::all(control.settings().partitions).skip(1) {
+        for group in Group::all(found).skip(1) {
             groups.push((group, choose(group, &directories, backup.as_ref())?));
         }
         let fenced = directories.iter();
@@ -146,8 +161,12 @@ impl Loader {
             plan: Plan {
                 cluster,
                 groups,
+                partitions: split.partitions(),
+                omits_history: directories.is_empty()
+                    && backup.as_ref().is_some_and(|it| it.header.omits_history),
                 fenced: fenced.collect(),
             },
+            split,
             control,
             directories,
             backup,
@@ -157,21 +176,11 @@ impl Loader {
     /// Writes everything but the directory's format, and closes all files.
     fn write(mut self, dir: &DataDir, resume_sessions: bool) -> Result<Restored, Error> {
         let target = Target::open(dir)?;
-        let (mut new_groups, mut states) = (Vec::new(), Vec::new());
-        for (group, choice) in &self.plan.groups[1..] {
-            let mut new = target.begin(*group)?;
-            let message = &mut |row: StoredRow| new.put(row);
-            let replica = choice
-                .as_ref()
-                .map(|it| chosen(&self.directories, *group, it));
-            states.push(match (replica.transpose()?, &mut self.backup) {
-                (Some(Some(replica)), _) => replica.partition(message)?,
-                (Some(None), Some(backup)) => backup.partition(*group, message)?,
-                _ => PartitionState::default(),
-            });
-            new.write_batch()?;
-            new_groups.push(new);
-        }
+        let new_groups = Group::all(self.plan.partitions)
+            .skip(1)
+            .map(|group| target.begin(group));
+        let mut new_groups = new_groups.collect::<Result<Vec<_>, _>>()?;
+        let mut states = self.load_partitions(&mut new_groups)?;
 
         let choices = self.plan.groups.iter().flat_map(|(_, choice)| choice);
         let highest = choices.map(|it| it.index).max().unwrap_or(0);
@@ -192,10 +201,21 @@ impl Loader {
                 .map_err(Error::io(dir.path()))
         };
         let node = NodeId(draw()?);
+        self.control.split(self.plan.partitions, index);
         (self.control).restore(node, u128::from(draw()?) << 64 | u128::from(draw()?));
 
         let mut contents = Contents::default();
-        for (new, state) in new_groups.into_iter().zip(states) {
+        let mut history = NewHistory::begin(
+            dir.path(),
+            &self.split,
+            &self.plan,
+            &self.control,
+            &mut states,
+            index,
+        )?;
+        history.copy(&self.directories, self.backup.as_mut(), &states)?;
+        let gaps = history.finish(&mut states, &mut contents)?;
+        for (new, state) in new_groups.into_iter().zip(self.split.apply(states)) {
             contents.add_partition(&state);
             new.finish(&state, node, index)?;
         }
@@ -206,8 +226,33 @@ impl Loader {
         Ok(Restored {
             cluster,
             contents,
+            gaps,
             is_clock_wrong: by_clock.is_none(),
         })
+    }
+
+    /// Loads the state of each old partition, and streams its queued messages into the new ones.
+    fn load_partitions(&mut self, new: &mut [NewGroup<'_>]) -> Result<Vec<PartitionState>, Error> {
+        let mut states = Vec::new();
+        for (parent, (group, choice)) in (0..).map(PartitionId).zip(&self.plan.groups[1..]) {
+            let message = &mut |row: StoredRow| {
+                let position = PartitionState::message_of_row(&row.0).unwrap_or_default();
+                let child = self.split.place_message(parent, position, &row.1);
+                new[usize::from(child.0)].put(row)
+            };
+            let replica = choice
+                .as_ref()
+                .map(|it| chosen(&self.directories, *group, it));
+            states.push(match (replica.transpose()?, &mut self.backup) {
+                (Some(Some(replica)), _) => replica.partition(message)?,
+                (Some(None), Some(backup)) => backup.partition(*group, message)?,
+                _ => PartitionState::default(),
+            });
+            for child in self.split.children(parent) {
+                new[usize::from(child.0)].write_batch()?;
+            }
+        }
+        Ok(states)
     }
 }
 

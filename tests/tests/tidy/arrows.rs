@@ -28,7 +28,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("client", &["codec", "framing", "tls"]),
     ("state", &["access", "codec", "router"]),
     ("inbox", &["codec", "session", "state"]),
-    ("backup", &["state"]),
+    ("backup", &["history", "state"]),
     ("task", &[]),
     ("rpc", &["dial", "state", "task", "tls"]),
     ("raft", &["failpoint", "rpc", "state", "storage", "task"]),
@@ -51,7 +51,15 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     (
         "restore",
-        &["backup", "cluster", "failpoint", "raft", "state", "storage"],
+        &[
+            "backup",
+            "cluster",
+            "failpoint",
+            "history",
+            "raft",
+            "state",
+            "storage",
+        ],
     ),
     (
         "broker",

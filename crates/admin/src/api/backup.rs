@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use crate::error::ApiError;
-use crate::extract::OptionalBody;
+use crate::extract::{OptionalBody, Query};
 use crate::route::Route;
 use crate::state::SharedState;
 
@@ -25,6 +25,7 @@ const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::post("/backup", take)
+            .with_query()
             .scopes(&[Admin])
             .audited("backup")
             .doc("takeBackup", "Download a backup of the cluster. If it fails after the response has begun, the connection is aborted.")
@@ -49,7 +50,19 @@ pub struct StoredBackup {
     pub started_ms: Option<u64>,
 }
 
-async fn take(State(state): State<SharedState>) -> Result<Response, ApiError> {
+/// The options of a backup.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct BackupQuery {
+    /// `false` leaves out message history. The backlogs of sinks are always included.
+    history: Option<bool>,
+}
+
+async fn take(
+    State(state): State<SharedState>,
+    Query(query): Query<BackupQuery>,
+) -> Result<Response, ApiError> {
     let backup = state.formed_cluster()?.backup().await.map_err(|error| {
         let status = match error {
             BackupError::Busy(_) => StatusCode::CONFLICT,
@@ -58,6 +71,7 @@ async fn take(State(state): State<SharedState>) -> Result<Response, ApiError> {
         };
         ApiError::new(status, error.to_string())
     })?;
+    let backup = backup.omitting_history(query.history == Some(false));
     // The task ends when the body is dropped, which closes the channel.
     let (output, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
     let task = tokio::spawn(backup.run(output));

@@ -25,7 +25,7 @@ use progress_bar::ProgressBar;
 /// After a signal, the command has this long to remove its partial file.
 const CLEAN_UP_WITHIN: Duration = Duration::from_secs(3);
 
-/// Where the backup goes.
+/// Where the backup goes, and what it holds.
 #[derive(Args, Debug)]
 pub(super) struct BackupArgs {
     /// The file to write or replace; - is standard output. In a directory, the file is named after the time
@@ -34,6 +34,9 @@ pub(super) struct BackupArgs {
     /// If FILE is a directory: keep the newest COUNT backups there, and remove older ones
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
+    /// Leave out message history. After a restore, it then begins anew
+    #[arg(long)]
+    no_history: bool,
 }
 
 impl BackupArgs {
@@ -41,7 +44,7 @@ impl BackupArgs {
         let started = Instant::now();
         let interrupt = Interrupt::listen(Some(CLEAN_UP_WITHIN))?;
         let mut destination = Destination::open(&self.file, self.keep)?;
-        let download = Download::start(node, interrupt);
+        let download = Download::start(node, self.no_history, interrupt);
         let (header, bytes) = copy(download, &mut destination)?;
         let stored = destination.commit()?;
         let started_ms = Some(header.started_ms);
@@ -98,7 +101,15 @@ fn verify(input: impl Read) -> Result<(Header, u64), Error> {
     let mut reader = Reader::open_with_progress(input, |progress| bar.collecting(progress))?;
     while reader.next_section()?.is_some() {
         while reader.next_row()?.is_some() {
-            bar.downloading(reader.offset());
+            bar.downloading(reader.offset(), reader.offset());
+        }
+    }
+    let (rows_bytes, mut history_bytes) = (reader.offset(), 0);
+    while reader.next_piece()?.is_some() {
+        // Each row of a piece is a block of messages.
+        while let Some((_, block)) = reader.next_row()? {
+            history_bytes += block.len() as u64;
+            bar.downloading(rows_bytes + history_bytes, reader.offset());
         }
     }
     Ok((reader.header().clone(), reader.offset()))

@@ -20,6 +20,8 @@ pub(super) struct DirectorySummary {
     partitions: u16,
     #[serde(flatten)]
     contents: Contents,
+    /// The parts of history that the node had yet to copy from other replicas.
+    history_holes: usize,
     /// The groups that have a replica here.
     groups: Vec<ReplicaSummary>,
 }
@@ -48,6 +50,7 @@ impl DirectorySummary {
             data_format: found.data_format,
             partitions: found.partitions,
             contents: found.contents,
+            history_holes: found.history_holes,
             groups: groups.collect(),
         })
     }
@@ -68,5 +71,11 @@ impl DirectorySummary {
         println!("partitions         {}", self.partitions);
         println!("replicas           {}", replicas.join(", "));
         print_contents(&self.contents);
+        if self.history_holes > 0 {
+            println!(
+                "\nThe node had yet to copy {} parts of the history from other replicas.",
+                self.history_holes
+            );
+        }
     }
 }

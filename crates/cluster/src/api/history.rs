@@ -47,7 +47,7 @@ impl Cluster {
     }
 
     /// The place in the log that a message id names. `partition` is where the caller reads; `None` accepts an id of any partition. The
-    /// message need not exist.
+    /// message need not exist. After a restore to more partitions, it may be in any partition that accepts its id.
     ///
     /// # Errors
     /// The id is from another cluster or partition.
@@ -60,10 +60,12 @@ impl Cluster {
         if mark != self.mark() || own >= self.partitions() {
             return Err(ForeignId::Cluster);
         }
-        if partition.is_some_and(|it| it.0 != own) {
+        // An id from before a split is valid in every child of its partition.
+        let partition = partition.unwrap_or(PartitionId(own));
+        if MessageId::new(partition.0, position, self.mark()) != id {
             return Err(ForeignId::Partition);
         }
-        Ok((PartitionId(own), Position(position)))
+        Ok((partition, Position(position)))
     }
 
     /// The history rules as this node knows them.

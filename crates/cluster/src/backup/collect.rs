@@ -9,7 +9,7 @@ use futures::future::{join_all, try_join_all};
 use magpie_backup::{Group, Header, Progress, Section, Writer};
 use magpie_state::control::ControlCommand;
 use magpie_state::partition::OutboxNumbers;
-use magpie_state::{NodeId, PartitionId};
+use magpie_state::{NodeId, PartitionId, Position};
 use tokio::sync::watch;
 
 use super::BackupError;
@@ -27,15 +27,23 @@ pub(super) struct Attempt<'a> {
     /// The nodes that failed in earlier attempts. Their replicas are the last choice.
     pub(super) failed_nodes: &'a [NodeId],
     pub(super) started_ms: u64,
+    pub(super) omits_history: bool,
     pub(super) progress: &'a watch::Sender<Progress>,
+}
+
+/// The result of an attempt.
+pub(super) struct Collected {
+    /// It has written all sections.
+    pub(super) writer: Writer<Spool>,
+    /// The last position in each partition's section.
+    pub(super) ends: Vec<Position>,
 }
 
 /// The node whose replica is read, by Raft group.
 type Chosen = HashMap<u32, NodeId>;
 
 impl Attempt<'_> {
-    /// Returns the spool file with the complete backup.
-    pub(super) async fn run(mut self) -> Result<Spool, BackupError> {
+    pub(super) async fn run(mut self) -> Result<Collected, BackupError> {
         self.progress.send_replace(Progress {
             groups: u32::from(self.cluster.partitions()) + 1,
             ..Progress::default()
@@ -101,7 +109,7 @@ impl Attempt<'_> {
     }
 
     /// Copies the pinned rows into a new spool file, one group after the other, and checks the outbox numbers.
-    async fn copy(&mut self, chosen: &Chosen) -> Result<Spool, BackupError> {
+    async fn copy(&mut self, chosen: &Chosen) -> Result<Collected, BackupError> {
         let (cluster, progress) = (self.cluster, self.progress);
         let header = cluster.inner.membership.state(|state| Header {
             release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -109,6 +117,7 @@ impl Attempt<'_> {
             cluster: state.cluster().unwrap_or_default(),
             partitions: state.settings().partitions,
             started_ms: self.started_ms,
+            omits_history: self.omits_history,
         });
         let mut writer = Spool::create(cluster, header).await?;
         let mut numbers = OutboxNumbers::default();
@@ -121,9 +130,9 @@ impl Attempt<'_> {
                 format!("records from partition {source} to partition {target} were missed");
             return Err(self.unavailable(problem));
         }
-        let spool = spool::blocking(move || writer.finish()).await?;
-        progress.send_modify(|progress| progress.bytes = spool.bytes());
-        Ok(spool)
+        let partitions = writer.sections().skip(1);
+        let ends = partitions.map(|it| Position::end_of(it.index)).collect();
+        Ok(Collected { writer, ends })
     }
 
     /// Runs a step on all sources concurrently.

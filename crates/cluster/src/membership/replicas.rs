@@ -9,7 +9,7 @@ use magpie_state::PartitionId;
 use tokio::time::Instant;
 
 use super::Membership;
-use crate::partitions::archive::Archive;
+use crate::partitions::archive::history_dir;
 use crate::partitions::clock;
 use crate::partitions::groups::{CONTROL, group_of};
 use crate::partitions::replica_task::{self, Partition};
@@ -48,7 +48,7 @@ impl Membership {
 
     async fn start_replica(&self, partition: PartitionId) -> Result<(), Fatal> {
         let inner = &self.inner;
-        let dir = Archive::dir(&inner.config.data_dir, partition);
+        let dir = history_dir(&inner.config.data_dir, partition);
         let history = on_disk(move || magpie_history::Store::open(dir)).await?;
         let (observer, hold) = (inner.feed_of)(partition);
         let group = RaftGroup::start(GroupParts {
@@ -135,7 +135,7 @@ impl Membership {
             retired.remove(&partition);
             if is_removed_from_group {
                 // This comes first: files that outlived the log would miss later erasures.
-                let dir = Archive::dir(&self.inner.config.data_dir, partition);
+                let dir = history_dir(&self.inner.config.data_dir, partition);
                 on_disk(move || magpie_history::Store::destroy(&dir)).await?;
                 magpie_raft::erase(&self.inner.log, &self.inner.store, group_of(partition))
                     .await

@@ -55,11 +55,6 @@ pub(crate) struct AnySeries {
 type Applied = (u64, Bytes, Vec<u32>);
 
 impl Archive {
-    /// The directory of a partition's history files.
-    pub(crate) fn dir(data_dir: &Path, partition: PartitionId) -> PathBuf {
-        data_dir.join("history").join(partition.to_string())
-    }
-
     /// Starts archiving, until the replica stops.
     pub(crate) fn start(group: Partition, store: Store) -> Arc<Self> {
         let archive = Arc::new(Self {
@@ -220,6 +215,12 @@ impl Archive {
     }
 }
 
+/// The directory of a partition's history files.
+#[must_use]
+pub fn history_dir(data_dir: &Path, partition: PartitionId) -> PathBuf {
+    data_dir.join("history").join(partition.to_string())
+}
+
 fn earliest(a: Span, b: Span) -> Span {
     Span {
         above: a.above.min(b.above),
@@ -249,7 +250,9 @@ fn append(rules: &[AnySeries], entries: &[Applied], upto: Position) {
     }
 }
 
-const fn entry_of(archived: Archived<'_>, position: Position) -> Entry<'_> {
+/// A message of the log as history stores it.
+#[must_use]
+pub const fn entry_of(archived: Archived<'_>, position: Position) -> Entry<'_> {
     Entry {
         topic: archived.topic,
         position: position.0,

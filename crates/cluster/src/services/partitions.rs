@@ -105,6 +105,13 @@ impl proto::partitions_server::Partitions for PartitionService {
         self.answer(request).await
     }
 
+    async fn history_export(
+        &self,
+        request: Request<proto::HistoryExportRequest>,
+    ) -> Result<Response<proto::HistoryExportReply>, Status> {
+        self.answer(request).await
+    }
+
     async fn history_status(
         &self,
         request: Request<proto::HistoryStatusRequest>,

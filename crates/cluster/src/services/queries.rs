@@ -35,6 +35,7 @@ questions! {
     TopicMembershipsRequest -> TopicMembershipsReply: topic_memberships, crate::sessions::topic_memberships::serve;
     HistoryReadRequest -> HistoryReadReply: history_read, crate::history::read::serve;
     HistoryCopyRequest -> HistoryCopyReply: history_copy, crate::history::repair::serve;
+    HistoryExportRequest -> HistoryExportReply: history_export, crate::history::export::serve;
     HistoryStatusRequest -> HistoryStatusReply: history_status, crate::history::serve_status;
     SinkStatusRequest -> SinkStatusReply: sink_status, crate::history::sinks::status::serve;
     NeededRequest -> NeededReply: needed, crate::backlog::undelivered::serve;

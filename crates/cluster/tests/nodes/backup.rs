@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use magpie_backup::{Contents, Error, Group, Reader};
+use magpie_backup::{Contents, Error, Reader};
 use magpie_cluster::BackupError;
 use magpie_state::{Epoch, PublishHead};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use crate::history::{self, numbered, publish, set_rule};
 use crate::node::sessions::{
     attach, detach, detached, key_led_by, separate_nodes, stop, submit, with_will,
 };
@@ -55,22 +56,10 @@ impl Running {
         while let Some(chunk) = self.output.recv().await {
             file.extend_from_slice(&chunk);
         }
-        let contents = contents_of(&file);
+        let contents = Reader::open(&file[..]).and_then(|mut it| Contents::of_backup(&mut it));
         assert_eq!(outcome.is_ok(), contents.is_ok(), "{outcome:?}");
         contents
     }
-}
-
-fn contents_of(file: &[u8]) -> Result<Contents, Error> {
-    let mut reader = Reader::open(file)?;
-    let mut contents = Contents::default();
-    while let Some(section) = reader.next_section()? {
-        match section.group {
-            Group::Control => contents.add_control(&reader.load()?),
-            Group::Partition(_) => contents.add_partition(&reader.load()?),
-        }
-    }
-    Ok(contents)
 }
 
 /// Stores twelve sessions and retained messages, spread over the partitions.
@@ -222,5 +211,59 @@ async fn an_older_data_format_is_backed_up_but_records_no_time() {
     assert_holds(&Running::start(&nodes[0]).await.finish().await.unwrap(), 12);
     let refusal = nodes[0].cluster.record_backup(1).await.unwrap_err();
     assert!(refusal.to_string().contains("magpie ctl upgrade"));
+    stop(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_is_copied_without_a_pin_and_can_be_left_out() {
+    const MESSAGES: u32 = 20_000;
+    let nodes = history::nodes(3).await;
+    set_rule(&nodes[0], "chat/#", 3600, 1 << 30).await;
+    for first in (0..MESSAGES).step_by(2000) {
+        publish(&nodes[0], "chat/1", &numbered(first..first + 2000)).await;
+    }
+    // With this capacity, the backup advances only as the test reads it.
+    let (sender, mut output) = mpsc::channel(1);
+    let coordinator = tokio::spawn(nodes[1].cluster.backup().await.unwrap().run(sender));
+    let mut file = Vec::new();
+    while !Reader::open(&file[..])
+        .and_then(|mut it| it.next_piece())
+        .is_ok_and(|it| it.is_some())
+    {
+        file.extend_from_slice(&output.recv().await.unwrap());
+    }
+    assert!(!coordinator.is_finished());
+    for node in &nodes {
+        let status = node.cluster.backup_status();
+        assert_eq!((status.pinned, status.spool_bytes), (0, 0));
+    }
+    // This message is newer than the partition's section.
+    publish(&nodes[0], "chat/1", &numbered(0..1)).await;
+    while let Some(chunk) = output.recv().await {
+        file.extend_from_slice(&chunk);
+    }
+    coordinator.await.unwrap().unwrap();
+    let contents = Contents::of_backup(&mut Reader::open(&file[..]).unwrap()).unwrap();
+    assert_eq!(
+        (contents.history_rules, contents.history_messages),
+        (1, MESSAGES as usize)
+    );
+
+    let (sender, output) = mpsc::channel(10_000);
+    let coordinator = nodes[0]
+        .cluster
+        .backup()
+        .await
+        .unwrap()
+        .omitting_history(true)
+        .run(sender);
+    let contents = Running {
+        coordinator,
+        output,
+    }
+    .finish()
+    .await
+    .unwrap();
+    assert_eq!((contents.history_rules, contents.history_messages), (1, 0));
     stop(&nodes).await;
 }

@@ -15,14 +15,14 @@ use crate::node::{Node, PATIENCE, assert_committed, client, head, message, nodes
 const PARTITION: PartitionId = PartitionId(0);
 
 /// Nodes that trim their logs, and so flush their history, several times a second.
-async fn nodes(count: usize) -> Vec<Node> {
+pub(crate) async fn nodes(count: usize) -> Vec<Node> {
     nodes_with(count, |config| {
         (config.partitions, config.log_retain) = (1, Duration::from_millis(200));
     })
     .await
 }
 
-async fn set_rule(node: &Node, filter: &str, retention_s: u64, bytes_max: u64) {
+pub(crate) async fn set_rule(node: &Node, filter: &str, retention_s: u64, bytes_max: u64) {
     let change = HistoryChange::Set {
         filter: filter.to_owned(),
         retention_s,
@@ -32,7 +32,7 @@ async fn set_rule(node: &Node, filter: &str, retention_s: u64, bytes_max: u64) {
     node.cluster.change_history(change).await.unwrap();
 }
 
-async fn publish(node: &Node, topic: &str, payloads: &[String]) {
+pub(crate) async fn publish(node: &Node, topic: &str, payloads: &[String]) {
     let (publisher, mut records) = (client("publisher"), BytesMut::new());
     let head = PublishHead {
         published_ms: wall_ms(),
@@ -55,7 +55,7 @@ async fn publish(node: &Node, topic: &str, payloads: &[String]) {
     assert_committed(&outcome.await.unwrap());
 }
 
-fn numbered(numbers: std::ops::Range<u32>) -> Vec<String> {
+pub(crate) fn numbered(numbers: std::ops::Range<u32>) -> Vec<String> {
     numbers.map(|number| format!("{number:0200}")).collect()
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::Series;
 use crate::cursor::{Cursor, merge};
 use crate::run::{Run, RunWriter};
-use crate::{Entry, Error, Selection, Span, Summary, entries};
+use crate::{Entry, Error, Order, Selection, Span, Summary, entries};
 
 /// The number of neighbours in a merge.
 const MERGE_WIDTH: usize = 8;
@@ -38,8 +38,7 @@ pub struct Suspects<'a> {
 pub struct Fill {
     series: Arc<Series>,
     writer: RunWriter,
-    span: Span,
-    last: Option<(Vec<u8>, u64)>,
+    order: Order,
 }
 
 impl Series {
@@ -155,8 +154,7 @@ impl Series {
         Ok(Fill {
             series: Arc::clone(self),
             writer: self.writer(span)?,
-            span,
-            last: None,
+            order: Order::of(span),
         })
     }
 
@@ -171,15 +169,7 @@ impl Series {
     ) -> Result<u64, Error> {
         let Fill { mut writer, .. } = self.fill(hole)?;
         let damaged = self.contents.lock().damaged.clone();
-        let mut cursors = Vec::new();
-        for run in &damaged {
-            match Cursor::of_run(run, Selection::of(hole)) {
-                Ok(cursor) => cursors.push(cursor.skipping_damage()),
-                Err(Error::Damaged { .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        let saved = self.copy(cursors, &mut writer, keep)?;
+        let saved = self.copy(Cursor::of_damaged(damaged.iter(), hole)?, &mut writer, keep)?;
         self.install(writer, None)?;
         self.collect_garbage()?;
         Ok(saved)
@@ -231,20 +221,18 @@ impl Fill {
     /// # Errors
     /// [`Error::Malformed`], [`Error::Io`].
     pub fn push(&mut self, block: &[u8]) -> Result<(), Error> {
-        let entries = entries(block)?;
-        let mut last = self
-            .last
-            .as_ref()
-            .map(|(topic, position)| (&topic[..], *position));
-        for entry in &entries {
-            if !self.span.contains(entry.position) || last >= Some(entry.key()) {
-                return Err(Error::Malformed);
-            }
-            last = Some(entry.key());
-            self.writer.push(entry)?;
-        }
-        self.last = last.map(|(topic, position)| (topic.to_vec(), position));
-        Ok(())
+        entries(block)?
+            .iter()
+            .try_for_each(|entry| self.push_entry(entry))
+    }
+
+    /// As [`push`](Self::push), for one entry.
+    ///
+    /// # Errors
+    /// [`Error::Malformed`], [`Error::Io`].
+    pub fn push_entry(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
+        self.order.check(entry)?;
+        self.writer.push(entry)
     }
 
     /// Makes the run durable and visible.

@@ -202,7 +202,6 @@ impl Sinks {
     }
 
     /// The sinks of a partition that takes over some of this one's topics. Only one such partition keeps the counters, so that the sums stay.
-    #[allow(dead_code, reason = "for the split of partitions")]
     pub(super) fn inherit(&self, keeps_counters: bool) -> Self {
         let mut sinks = self.sinks.clone();
         for sink in sinks.iter_mut().filter(|_| !keeps_counters) {
@@ -217,6 +216,12 @@ impl SinkProgress {
     #[must_use]
     pub const fn series_id(&self) -> u64 {
         1 << 63 | self.id
+    }
+
+    /// The id of the sink whose backlog a series is; `None` for the series of a history rule.
+    #[must_use]
+    pub const fn sink_of_series(series: u64) -> Option<u64> {
+        series.checked_sub(1 << 63)
     }
 
     /// Whether it has yet to deliver history.

@@ -181,9 +181,10 @@ impl UnfinishedDataDir {
 
 /// Refuses a directory that holds anything but the remains of an unfinished restore. Returns whether it has such remains.
 fn check_empty(path: &Path) -> Result<bool, Error> {
-    const WRITTEN: [&str; 7] = [
+    const WRITTEN: [&str; 8] = [
         RESTORING_DIR,
         "log",
+        "history",
         "db",
         "db.new",
         "db.old",

@@ -29,11 +29,16 @@ pub(super) struct Download {
 
 impl Download {
     /// Sends the request. If the node refuses it, the first read fails.
-    pub(super) fn start(node: &NodeHttp, interrupt: Interrupt) -> Self {
+    pub(super) fn start(node: &NodeHttp, omits_history: bool, interrupt: Interrupt) -> Self {
         let (sender, chunks) = mpsc::sync_channel(CHUNKS_AHEAD);
         let node = node.within(TOTAL_MAX);
+        let path = if omits_history {
+            "/backup?history=false"
+        } else {
+            "/backup"
+        };
         std::thread::spawn(move || {
-            if let Err(error) = receive(&node, &sender) {
+            if let Err(error) = receive(&node, path, &sender) {
                 // The receiver is gone if the command has already failed.
                 let _ = sender.send(Err(error));
             }
@@ -70,8 +75,12 @@ impl Download {
     }
 }
 
-fn receive(node: &NodeHttp, chunks: &SyncSender<anyhow::Result<Bytes>>) -> anyhow::Result<()> {
-    let mut body = node.download("/backup")?;
+fn receive(
+    node: &NodeHttp,
+    path: &str,
+    chunks: &SyncSender<anyhow::Result<Bytes>>,
+) -> anyhow::Result<()> {
+    let mut body = node.download(path)?;
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let count = body.read(&mut buffer);

@@ -28,14 +28,14 @@ impl ProgressBar {
 
     /// The node is collecting the rows.
     pub(super) fn collecting(&mut self, progress: Progress) {
-        self.total_bytes = progress.bytes;
+        self.total_bytes = progress.bytes + progress.history_bytes;
         let (done, total) = (progress.groups_done.into(), progress.groups.into());
         self.draw("collecting ", done, total, progress.bytes);
     }
 
-    /// So many bytes of the backup have arrived.
-    pub(super) fn downloading(&mut self, bytes: u64) {
-        self.draw("downloading", bytes, self.total_bytes, bytes);
+    /// So many bytes of the backup have arrived. `done` is the same with history at its size before compression.
+    pub(super) fn downloading(&mut self, done: u64, bytes: u64) {
+        self.draw("downloading", done, self.total_bytes, bytes);
     }
 
     fn draw(&mut self, phase: &str, done: u64, total: u64, bytes: u64) {

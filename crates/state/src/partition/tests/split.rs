@@ -463,3 +463,37 @@ fn every_child_has_the_history_rules_with_its_parents_floor() {
         CHILDREN
     );
 }
+
+#[test]
+fn every_child_continues_a_sink_at_its_parents_cursor_and_one_keeps_the_counters() {
+    let rule = SinkRule {
+        id: 1,
+        filters: vec![filter("#")],
+        reads_history: true,
+        is_suspended: false,
+    };
+    let rules = SinkRules {
+        revision: 1,
+        rules: vec![rule],
+    };
+    let step = SinkStep {
+        sink: 1,
+        from: SinkCursor::after(0),
+        to: SinkCursor::after(2),
+        delivered: 7,
+        rejected: 0,
+        dead_letter: None,
+    };
+    let mut old = Old::new();
+    for command in [SinkCommand::Rules(rules), SinkCommand::Step(step)] {
+        old.replicas[0].apply(&PartitionCommand::Sinks(Box::new(command)));
+    }
+    let series = old.replicas[0].state.series();
+    let new = old.split();
+    assert_eq!(those(&new, |it| it.state.series() == series), CHILDREN);
+    let sinks = CHILDREN.map(|it| new[it].state.sink(1).unwrap());
+    assert_eq!(
+        sinks.map(|it| (it.cursor.done, it.delivered)),
+        [(2, 7), (2, 0), (2, 0)]
+    );
+}

@@ -1,0 +1,159 @@
+//! The last part of a backup: each partition's history and sink backlogs, up to the end of its section.
+//!
+//! Pages go from a replica straight to the client, one at a time. What expires or is erased meanwhile is left out.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use magpie_backup::{Piece, Writer};
+use magpie_state::partition::SinkProgress;
+use magpie_state::{NodeId, PartitionId, Position, Version};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::{BackupError, send, spool};
+use crate::api::Cluster;
+use crate::proto::{HistoryExportReply, HistoryExportRequest, HistorySeries};
+
+/// The timeout of one replica's answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// How long a page is retried, while replicas restart or repair a file. Clients give up after 60 s of silence.
+const RETRY_FOR: Duration = Duration::from_secs(25);
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// The series that a backup has yet to copy.
+pub(super) struct Export {
+    cluster: Cluster,
+    /// Each with its partition, and the last position to copy.
+    series: Vec<(PartitionId, Position, HistorySeries)>,
+    /// The node that answered last. It is asked first, so that a stalled one does not delay every page.
+    source: NodeId,
+}
+
+impl Export {
+    /// Lists the series of all partitions, whose sections end at `ends`.
+    pub(super) async fn list(
+        cluster: Cluster,
+        ends: Vec<Position>,
+        omits_history: bool,
+    ) -> Result<Self, BackupError> {
+        let mut this = Self {
+            source: cluster.node_id(),
+            series: Vec::new(),
+            cluster,
+        };
+        if !this.cluster.allows(Version::FOURTH) {
+            return Ok(this);
+        }
+        for (partition, end) in (0..).map(PartitionId).zip(ends) {
+            let listed = this
+                .ask(partition, request(partition, None, 0, end.0))
+                .await?
+                .series;
+            let wanted = listed
+                .into_iter()
+                .filter(|it| is_backlog(it) || !omits_history);
+            this.series.extend(wanted.map(|it| (partition, end, it)));
+        }
+        // Backlogs shrink as their sinks deliver them, so they come first.
+        this.series.sort_by_key(|(.., it)| !is_backlog(it));
+        Ok(this)
+    }
+
+    /// The size of the series before compression.
+    pub(super) fn bytes(&self) -> u64 {
+        self.series.iter().map(|(.., it)| it.bytes).sum()
+    }
+
+    /// Sends all series and then the manifest. Returns their size.
+    pub(super) async fn send(
+        mut self,
+        mut writer: Writer<Vec<u8>>,
+        output: &mpsc::Sender<Bytes>,
+    ) -> Result<u64, BackupError> {
+        let mut sent = 0;
+        for (partition, end, HistorySeries { id, .. }) in std::mem::take(&mut self.series) {
+            let piece = |above, upto, dropped_ms| Piece {
+                partition,
+                series: id,
+                above,
+                upto,
+                dropped_ms,
+            };
+            let (mut next, mut floor, mut floor_ms) =
+                (request(partition, Some(id), 0, end.0), 0, 0);
+            while next.above < end.0 {
+                let page = self.ask(partition, next.clone()).await?;
+                (floor, floor_ms) = (page.floor.max(floor), page.floor_ms.max(floor_ms));
+                let above = next.above.max(page.floor);
+                let begins = (next.after.is_none() && above < page.upto)
+                    .then(|| piece(above, page.upto, None));
+                next = match page.next {
+                    Some(after) => HistoryExportRequest {
+                        after: Some(after),
+                        ..request(partition, Some(id), above, page.upto)
+                    },
+                    None => request(partition, Some(id), page.upto, end.0),
+                };
+                let ends = (next.above >= end.0).then(|| piece(0, floor, Some(floor_ms)));
+                let compress = move || {
+                    begins.map_or(Ok(()), |piece| writer.piece(piece))?;
+                    if !page.entries.is_empty() {
+                        writer.entries(&page.entries)?;
+                    }
+                    ends.map_or(Ok(()), |piece| writer.piece(piece))?;
+                    Ok(writer.continue_in(Vec::new()))
+                };
+                let frames;
+                (frames, writer) = spool::blocking(compress).await?;
+                sent += send(output, frames).await?;
+            }
+        }
+        let end = spool::blocking(move || writer.finish()).await?;
+        Ok(sent + send(output, end).await?)
+    }
+
+    /// Asks the replicas of a partition in turn, until one answers.
+    async fn ask(
+        &mut self,
+        partition: PartitionId,
+        request: HistoryExportRequest,
+    ) -> Result<HistoryExportReply, BackupError> {
+        let (membership, deadline) = (&self.cluster.inner.membership, Instant::now() + RETRY_FOR);
+        while Instant::now() < deadline {
+            let placed = membership.state(|state| state.placement().get(&partition).cloned());
+            let mut replicas = placed.unwrap_or_default();
+            replicas.sort_by_key(|node| *node != self.source);
+            for node in replicas {
+                let asking = membership.asking();
+                if let Some(reply) = asking.node(node, request.clone(), ANSWER_WITHIN).await {
+                    self.source = node;
+                    return Ok(reply);
+                }
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+        Err(BackupError::Unavailable(format!(
+            "no reachable replica has all history and sink backlogs of partition {partition}"
+        )))
+    }
+}
+
+const fn is_backlog(series: &HistorySeries) -> bool {
+    SinkProgress::sink_of_series(series.id).is_some()
+}
+
+fn request(
+    partition: PartitionId,
+    series: Option<u64>,
+    above: u64,
+    upto: u64,
+) -> HistoryExportRequest {
+    HistoryExportRequest {
+        partition: partition.0.into(),
+        series,
+        above,
+        upto,
+        after: None,
+    }
+}

@@ -1,0 +1,82 @@
+//! Serves history and the backlogs of sinks to the coordinator of a backup.
+//!
+//! A replica keeps nothing between two pages. So a backup holds back neither merges nor expiry, and can continue on another replica.
+
+use std::ops::ControlFlow;
+
+use magpie_failpoint::wall_ms;
+use magpie_history::{BlockWriter, Selection, Span, scan};
+use magpie_state::Position;
+use tonic::Status;
+
+use super::repair::cursor_at;
+use super::{archive_of, blocking, follow, unavailable};
+use crate::partitions::groups::Groups;
+use crate::proto;
+
+/// The size of one reply, unless a single message is larger.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// Lists the series of the local replica, or serves one page. Fails if the replica has a hole there.
+pub(crate) async fn serve(
+    groups: &Groups,
+    request: proto::HistoryExportRequest,
+) -> Result<proto::HistoryExportReply, Status> {
+    let archive = archive_of(groups, request.partition)?;
+    follow(&archive, Position(request.upto).index()).await?;
+    let mut reply = proto::HistoryExportReply {
+        upto: request.upto,
+        ..proto::HistoryExportReply::default()
+    };
+    let Some(id) = request.series else {
+        let listed = archive.all().into_iter().map(|it| proto::HistorySeries {
+            id: it.spec.id,
+            bytes: it.series.view().runs().map(|run| run.bytes).sum::<u64>()
+                + it.series.buffered_bytes() as u64,
+        });
+        reply.series = listed.collect();
+        return Ok(reply);
+    };
+    let keep = |_: &magpie_history::Entry<'_>| true;
+    let find = || archive.all().into_iter().find(|it| it.spec.id == id);
+    // The floor is read after the view, whose own floor cannot be higher then.
+    let (Some(view), Some(later)) = (find().map(|it| it.series.view()), find()) else {
+        // The rule or the sink was removed during the backup.
+        (reply.floor, reply.floor_ms) = (request.upto, wall_ms());
+        return Ok(reply);
+    };
+    let rule = archive.rules().into_iter().find(|it| it.rule.id == id);
+    reply.floor = Position::end_of(later.spec.floor).0;
+    reply.floor_ms = rule.map_or(0, |it| it.floor.time_ms);
+    let mut span = Span {
+        above: request.above.max(reply.floor),
+        upto: request.upto,
+    };
+    if request.after.is_none() {
+        // One piece for each run keeps the sizes of the files, and the periods after which they expire.
+        span.upto = view.first_piece(span).map_or(span.upto, |piece| piece.upto);
+        reply.upto = span.upto;
+    }
+    let read = move || {
+        let selection = Selection {
+            after: request
+                .after
+                .as_ref()
+                .map(|it| (&it.topic[..], it.position)),
+            ..Selection::of(span)
+        };
+        let mut block = BlockWriter::default();
+        reply.next = scan(&[view], selection, |entry| {
+            if keep(entry) {
+                block.push(entry);
+            }
+            match block.bytes().len() >= PAGE_BYTES {
+                true => ControlFlow::Break(cursor_at(entry)),
+                false => ControlFlow::Continue(()),
+            }
+        })?;
+        reply.entries = block.finish().into();
+        Ok(reply)
+    };
+    blocking(read).await.map_err(unavailable)
+}
