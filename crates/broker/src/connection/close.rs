@@ -167,6 +167,7 @@ impl Driver {
             | MailboxEvent::Finish(_)
             | MailboxEvent::RulesChanged
             | MailboxEvent::Stalled
+            | MailboxEvent::StartsStored
             | MailboxEvent::Memberships(_)
             | MailboxEvent::ChangeSubscription(_)
             | MailboxEvent::Forwarded { .. }

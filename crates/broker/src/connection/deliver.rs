@@ -15,6 +15,13 @@ use super::Driver;
 impl Driver {
     /// Returns whether there was a message to pass.
     pub(super) fn hand_over_deliveries(&mut self, now: Instant) -> bool {
+        if self
+            .persistent
+            .as_ref()
+            .is_some_and(|it| it.unstored_starts > 0)
+        {
+            return false;
+        }
         let mut has_any = false;
         while self.end.is_none()
             && !self.write_failed

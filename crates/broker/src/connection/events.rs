@@ -58,6 +58,11 @@ impl Driver {
                 self.change_subscription(change, reply_to, now);
             }
             MailboxEvent::Memberships(update) => self.queue_memberships(update, now),
+            MailboxEvent::StartsStored => {
+                if let Some(persistent) = &mut self.persistent {
+                    persistent.unstored_starts -= 1;
+                }
+            }
             MailboxEvent::RulesChanged => self.check_subscriptions(now),
             MailboxEvent::Watched { number, watched } => {
                 self.subscribing.watched(number, watched);

@@ -1,17 +1,22 @@
 //! Keeps the connection's subscriptions and permissions in step with its user's topic memberships.
 //!
-//! Nothing is committed for a membership here: the user's partition updates the stored session. The client is not notified, and gets no
-//! retained messages.
+//! The user's partition updates the stored session; the connection only commits where it began each subscription. The client is not notified,
+//! and gets no retained messages.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use magpie_codec::{QoS, RetainHandling, SubscriptionOptions, TopicFilter};
 use magpie_session::{Eviction, Subscription, SubscriptionChange, SubscriptionState};
+use magpie_state::{Position, Record, StoredSubscription, TopicMembershipRecord};
 
 use super::Driver;
 use crate::auth::memberships::UserMemberships;
-use crate::mailbox::MembershipUpdate;
+use crate::mailbox::{MailboxEvent, MembershipUpdate};
+use crate::task;
+
+/// The most subscriptions in one record. Each may have a position in every partition.
+const STARTED_MAX: usize = 64;
 
 impl Driver {
     /// Queues an update. Of two, the older one is dropped, which makes its sender retry.
@@ -61,6 +66,7 @@ impl Driver {
         let Some(memberships) = permissions.and_then(|it| it.memberships().cloned()) else {
             return;
         };
+        let mut started = Vec::new();
         for (filter, qos) in memberships.subscriptions() {
             let (Some(permissions), Some(session)) =
                 (&mut self.permissions, self.session.session())
@@ -75,20 +81,49 @@ impl Driver {
                 continue;
             }
             if permissions.may_subscribe(&self.node.access, filter, qos) {
-                self.start_membership(filter, qos, present, now);
+                started.extend(self.start_membership(filter, qos, present, now));
             }
         }
+        self.store_starts(memberships.revision, &started);
         self.session
             .exempt_subscriptions(memberships.subscriptions().len());
     }
 
+    /// Commits where the connection began these subscriptions, which is later than the stored session has it. Deliveries pause meanwhile:
+    /// until the commit, a resumed session would still deliver the messages in between.
+    fn store_starts(&mut self, revision: Position, started: &[StoredSubscription]) {
+        let Some(persistent) = &mut self.persistent else {
+            return;
+        };
+        for some in started.chunks(STARTED_MAX) {
+            persistent.unstored_starts += 1;
+            let client = persistent.client.clone();
+            let record = Record::TopicMembership(Box::new(TopicMembershipRecord::Started {
+                client: client.clone(),
+                epoch: persistent.epoch,
+                revision,
+                subscriptions: some.to_vec(),
+            }));
+            let (cluster, handle) = (self.node.cluster.clone(), Arc::clone(&self.handle));
+            task::spawn(async move {
+                match cluster.commit(&client, record).await {
+                    // A closed connection needs no result.
+                    Ok(true) => drop(handle.mailbox.post(MailboxEvent::StartsStored)),
+                    Ok(false) => handle.mailbox.evict(Eviction::TakenOver),
+                    Err(_) => handle.mailbox.evict(Eviction::Busy),
+                }
+            });
+        }
+    }
+
+    /// Returns the subscription if messages are queued for it from now on, and were not before.
     fn start_membership(
         &mut self,
         filter: &TopicFilter,
         qos: QoS,
         present: Option<SubscriptionState>,
         now: Instant,
-    ) {
+    ) -> Option<StoredSubscription> {
         let state = SubscriptionState {
             options: SubscriptionOptions {
                 qos,
@@ -108,12 +143,17 @@ impl Driver {
             context.insert_now(&subscription, &mut self.inbox),
             &mut self.permissions,
         ) {
-            (Some(watch), Some(permissions)) => {
+            (Some((watch, new)), Some(permissions)) => {
                 permissions.membership_watch = permissions.membership_watch.and(watch);
                 self.session.set_subscription(filter, Some(state));
+                let was_queueing = present.is_some_and(|it| it.options.qos > QoS::AtMostOnce);
+                (qos > QoS::AtMostOnce && !was_queueing).then_some(new)
             }
             // Messages that are not offered would count as done. They stay queued until a connection can insert all subscriptions.
-            _ => self.session.handle_close(Eviction::QuotaExceeded, now),
+            _ => {
+                self.session.handle_close(Eviction::QuotaExceeded, now);
+                None
+            }
         }
     }
 

@@ -43,6 +43,8 @@ pub(crate) enum MailboxEvent {
     ChangeSubscription(Box<(SubscriptionChange, OutcomeSender)>),
     /// The topic memberships of the client's user changed.
     Memberships(Box<MembershipUpdate>),
+    /// The stored session knows where the connection began the subscriptions of new memberships.
+    StartsStored,
     /// The result of the attach.
     Attached {
         ticket: Ticket,

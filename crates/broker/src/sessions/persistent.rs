@@ -29,6 +29,8 @@ pub(crate) struct PersistentSession {
     pub(crate) qos2: PendingQos2,
     /// The Session Expiry Interval of the CONNECT, while the stored one is longer or the session is marked as restored.
     pub(crate) lower_expiry_s: Option<u32>,
+    /// The number of pending commits of where memberships' subscriptions began. Deliveries wait for them.
+    pub(crate) unstored_starts: u32,
 }
 
 /// QoS 2 state to commit at the end of the burst, with the tickets that wait for it.
@@ -48,6 +50,7 @@ impl PersistentSession {
             incarnation,
             qos2: PendingQos2::default(),
             lower_expiry_s: None,
+            unstored_starts: 0,
         }
     }
 

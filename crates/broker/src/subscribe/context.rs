@@ -103,13 +103,13 @@ impl SubscribeContext<'_> {
         inserting
     }
 
-    /// Inserts a subscription that needs no commit. It gets every message once the returned watch is in effect. Returns `None` if the node's
-    /// table is full.
+    /// Inserts a subscription that needs no commit. It gets every message once the returned watch is in effect. Also returns where it begins,
+    /// or `None` if the node's table is full.
     pub(crate) fn insert_now(
         self,
         subscription: &Subscription,
         inbox: &mut Inbox,
-    ) -> Option<Watch> {
+    ) -> Option<(Watch, StoredSubscription)> {
         let watch = self.cluster.watch([&subscription.filter]);
         let inserted = self
             .insert(
@@ -125,7 +125,7 @@ impl SubscribeContext<'_> {
             basis: Basis::Own,
         };
         inbox.handle_subscribed(&*self.handle.mailbox, &new, inserted.replaced);
-        Some(watch)
+        Some((watch, new))
     }
 
     /// Whether the client's user has a topic membership with this filter. Its subscription ends only with the membership.

@@ -136,6 +136,17 @@ impl PartitionState {
                 sessions.membership_changed(&change, &start.since, revision, changed);
             }
             TopicMembershipRecord::Changed { .. } => {}
+            TopicMembershipRecord::Started {
+                client,
+                epoch,
+                revision,
+                subscriptions,
+            } => {
+                let (sessions, changed) = (&mut self.sessions, &mut self.changed);
+                let started =
+                    sessions.memberships_started(&client, epoch, revision, &subscriptions, changed);
+                outcome.refused.extend(started.is_err().then_some(ordinal));
+            }
             TopicMembershipRecord::Synchronize {
                 client,
                 epoch,

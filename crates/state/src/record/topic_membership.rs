@@ -11,7 +11,7 @@ use crate::wire::{
     finish, put_count, put_text, read_bool, read_client, read_epoch, read_filter, read_list,
     read_qos, read_text, read_u8, read_u64,
 };
-use crate::{ClientId, DecodeError, Epoch, PartitionId, Position};
+use crate::{ClientId, DecodeError, Epoch, PartitionId, Position, StoredSubscription};
 
 /// One user's membership of one Topic Filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,11 +119,24 @@ pub enum TopicMembershipRecord {
         /// Where new subscriptions begin, for all partitions that they can match.
         since: Vec<(PartitionId, Position)>,
     },
+    /// Moves the start of stored subscriptions to where their connection began them. The connection skips the messages in between, so a
+    /// resumed session must skip them too, or it would deliver them after later ones.
+    Started {
+        /// Client Identifier of the session.
+        client: ClientId,
+        /// The epoch of the connection; a superseded one changes nothing.
+        epoch: Epoch,
+        /// The revision of the connection's memberships.
+        revision: Position,
+        /// The subscriptions, with the QoS of their memberships.
+        subscriptions: Vec<StoredSubscription>,
+    },
 }
 
 const CHANGE: u8 = 1;
 const CHANGED: u8 = 2;
 const SYNCHRONIZE: u8 = 3;
+const STARTED: u8 = 4;
 
 impl TopicMembershipRecord {
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -172,6 +185,19 @@ impl TopicMembershipRecord {
                 covered.iter().for_each(|it| put_text(out, it.as_str()));
                 put_places(out, since);
             }
+            Self::Started {
+                client,
+                epoch,
+                revision,
+                subscriptions,
+            } => {
+                out.put_u8(STARTED);
+                put_text(out, &client.0);
+                out.put_u64_le(epoch.0);
+                out.put_u64_le(revision.0);
+                put_count(out, subscriptions.len());
+                subscriptions.iter().for_each(|it| it.encode(out));
+            }
         }
     }
 
@@ -201,6 +227,12 @@ impl TopicMembershipRecord {
                 })?,
                 covered: read_list(buf, "topic filters", |buf| read_filter(buf, "topic filter"))?,
                 since: read_places(buf)?,
+            },
+            STARTED => Self::Started {
+                client: read_client(buf)?,
+                epoch: read_epoch(buf)?,
+                revision: read_position(buf)?,
+                subscriptions: read_list(buf, "subscriptions", StoredSubscription::decode)?,
             },
             _ => return Err(DecodeError::new("membership record", "unknown")),
         })

@@ -128,6 +128,39 @@ impl Sessions {
         self.remove_uncovered(number, changed);
     }
 
+    /// Applies a [`Started`](crate::TopicMembershipRecord::Started) record.
+    pub(in super::super) fn memberships_started(
+        &mut self,
+        client: &ClientId,
+        epoch: Epoch,
+        revision: Position,
+        started: &[StoredSubscription],
+        changed: &mut Changed,
+    ) -> Result<(), Superseded> {
+        if let Some(number) = self.synchronizable(client, epoch, revision)? {
+            // The connection may have read a join that is still in the outbox.
+            let session = self.table.at(number);
+            let missing = started.iter().filter_map(|it| {
+                let (known, qos) = (session.subscription(it.filter.as_str()), it.options.qos);
+                let is_stored = known.is_some_and(|known| known.is_active_membership(qos));
+                (!is_stored).then(|| member_subscription(known, &it.filter, qos, it.since.clone()))
+            });
+            let missing: Vec<_> = missing.collect();
+            self.put_subscriptions(number, &missing, changed);
+        }
+        let number = self.acting(client, epoch)?;
+        let session = self.table.at_mut(number);
+        changed.insert(key(&session.client));
+        for it in started {
+            if let Ok(at) = session.position_of(it.filter.as_str()) {
+                for (partition, position) in &it.since {
+                    session.subscriptions[at].begin_behind(*partition, *position);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Removes the client's own subscriptions that no remaining membership allows.
     fn remove_uncovered(&mut self, number: u32, changed: &mut Changed) {
         let session = self.table.at(number);
