@@ -19,6 +19,7 @@ mod outputs;
 mod oversized;
 mod pacing;
 mod reading;
+mod replay;
 mod share_pause;
 mod subscription_change;
 mod timer;
@@ -332,6 +333,9 @@ impl Driver {
                 Arc::clone(handle),
                 question,
             ));
+        }
+        if let Some(read) = self.inbox.poll_replay(&*handle.mailbox) {
+            self.read_replay(read);
         }
     }
 

@@ -57,6 +57,8 @@ pub(crate) struct NodeContext {
     pub(crate) dropped_publishes: DroppedPublishes,
     pub(crate) rates: ConnectRates,
     pub(crate) spent_budgets: SpentBudgets,
+    /// One permit for each page of history that may be read for replays at a time.
+    pub(crate) replay_reads: tokio::sync::Semaphore,
     /// Set when the listeners are opened, if one of them uses TLS.
     tls: OnceLock<Tls>,
     pub(crate) access: Arc<Access>,
@@ -107,6 +109,9 @@ impl NodeContext {
                 listener.max_connect_rate_per_address,
             ),
             spent_budgets: SpentBudgets::default(),
+            replay_reads: tokio::sync::Semaphore::new(
+                config.history.concurrent_replay_reads.into(),
+            ),
             tls: OnceLock::new(),
             access: Arc::new(access),
             connections: AtomicUsize::new(0),

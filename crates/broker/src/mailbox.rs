@@ -150,7 +150,8 @@ impl Mailbox {
         contents.closed || contents.eviction.is_some()
     }
 
-    /// Takes the pending events and deliveries, or registers the task's waker. Deliveries wake the task only if it `wants_deliveries`.
+    /// Takes the pending events and deliveries, or registers the task's waker. Deliveries wake the task only if it `wants_deliveries`, or a
+    /// replay has to sift them.
     pub(crate) fn poll_take(
         &self,
         cx: &Context<'_>,
@@ -171,7 +172,8 @@ impl Mailbox {
         if found {
             return Poll::Ready(());
         }
-        contents.waits_for_deliveries = wants_deliveries && inbox.is_drained();
+        contents.waits_for_deliveries =
+            wants_deliveries && inbox.is_drained() || inbox.is_sifting();
         match &mut contents.waker {
             Some(waker) => waker.clone_from(cx.waker()),
             empty @ None => *empty = Some(cx.waker().clone()),

@@ -32,6 +32,8 @@ pub(crate) struct Metrics {
     pub(crate) rate_exceeded: Counter,
     pub(crate) mailbox_overflows: Counter,
     pub(crate) retain_ignored: Counter,
+    pub(crate) replayed: Counter,
+    pub(crate) replay_gaps: Counter,
     pub(crate) subscriptions: Gauge,
     pub(crate) filters: Gauge,
     pub(crate) mailbox_messages: Gauge,
@@ -142,6 +144,8 @@ impl Metrics {
             tls_reloads: counter!("magpie_tls_reloads_total", "outcome" => "loaded"),
             failed_tls_reloads: counter!("magpie_tls_reloads_total", "outcome" => "failed"),
             accept_errors: counter!("magpie_accept_errors_total"),
+            replayed: counter!("magpie_replay_messages_total"),
+            replay_gaps: counter!("magpie_replay_gaps_total"),
             slow_closes: counter!("magpie_slow_closes_total"),
             received: PerQoS::register(
                 "magpie_messages_received_total",
@@ -300,6 +304,14 @@ fn describe() {
     describe_gauge!(
         "magpie_history_reads",
         "Reads for pages and lists of history that are running or waiting; history.concurrent_reads run at a time."
+    );
+    describe_counter!(
+        "magpie_replay_messages_total",
+        "Messages read from history for $from/ subscriptions."
+    );
+    describe_counter!(
+        "magpie_replay_gaps_total",
+        "Pages of replays before which messages may be missing, because history no longer has them or the permission was lost."
     );
     describe_gauge!("magpie_connections", "Open client connections.");
     describe_counter!("magpie_connects_total", "Accepted network connections.");

@@ -15,6 +15,7 @@
 //! messages are read after the insertion, so none is missed. Only persistent sessions commit their subscriptions.
 
 mod context;
+pub(crate) mod replay;
 mod resumed;
 mod watch;
 
@@ -25,7 +26,7 @@ use magpie_cluster::{Cluster, Error};
 use magpie_codec::{ReasonCode, TopicFilter};
 use magpie_inbox::{Inbox, RetainedRead};
 use magpie_session::{Answer, Session, Subscription, Ticket};
-use magpie_state::{Basis, Record};
+use magpie_state::{Basis, ClientId, Record, Replay, ReplayChange, ReplayRecord};
 
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
@@ -300,20 +301,21 @@ impl Subscribing {
                     has_changed,
                     commit,
                     retained,
+                    replays,
                 } = inserting;
                 *step = Step::Settling {
                     reasons,
                     new,
                     has_changed,
                 };
-                if commit.is_some() || !retained.is_empty() {
+                if commit.is_some() || !retained.is_empty() || !replays.is_empty() {
                     let may_owe = subscriptions.iter().any(|it| it.replaces);
                     let owed = if may_owe {
                         inbox.owed_copies()
                     } else {
                         HashSet::new()
                     };
-                    context.settle(commit, retained, owed);
+                    context.settle(commit, retained, owed, replays);
                     return None;
                 }
                 self.settled(context, inbox, Settled::at_once())
@@ -330,7 +332,12 @@ impl Subscribing {
                         filters: filters.clone(),
                         inflight: session.map_or_else(Vec::new, Inbox::unbound),
                     };
-                    context.settle(Some(record), RetainedRead::default(), HashSet::new());
+                    context.settle(
+                        Some(record),
+                        RetainedRead::default(),
+                        HashSet::new(),
+                        Vec::new(),
+                    );
                     return None;
                 }
                 self.settled(context, inbox, Settled::at_once())
@@ -397,6 +404,10 @@ impl Subscribing {
                 }
                 let answer = Answer::Subscribed(with_denied(reasons, denied));
                 let retained = if is_kept {
+                    settled
+                        .replays
+                        .into_iter()
+                        .for_each(|it| inbox.start_replay(it));
                     settled.retained
                 } else {
                     RetainedRead::default()
@@ -500,6 +511,7 @@ async fn settle(
     mut commit: Option<Record>,
     mut retained: RetainedRead,
     owed: HashSet<TopicFilter>,
+    mut replays: Vec<Replay>,
 ) {
     let Some(client) = handle.client() else {
         return;
@@ -509,21 +521,49 @@ async fn settle(
         retained.require(&cluster.settle_retained(&filters).await);
     }
     // The read precedes the commit, which records whether retained messages are still to be delivered.
-    let error = inbox_reads::retained(&cluster, client, &mut retained)
+    let mut error = inbox_reads::retained(&cluster, client, &mut retained)
         .await
         .err();
+    for replay in &mut replays {
+        if error.is_none() {
+            error = replay::resolve(&cluster, replay).await.err();
+        }
+    }
     if let Some(Record::Subscribe { subscriptions, .. }) = &mut commit {
         retained.mark_owed(subscriptions, &owed);
     }
     let committed = match (error, commit) {
-        // The subscription fails if its retained messages cannot be read.
+        // The subscription fails if its retained messages or its starting point cannot be read.
         (Some(error), _) => Err(error),
-        (None, Some(record)) => cluster.commit(client, record).await,
+        (None, Some(record)) => commit_with(&cluster, client, record, &replays).await,
         (None, None) => Ok(true),
     };
     // A closed connection needs no result; the commit stays with its session.
     let _ = handle.mailbox.post(MailboxEvent::Settled(Box::new(Settled {
         committed,
         retained,
+        replays,
     })));
+}
+
+/// Commits a record, and then the replays that begin with its subscriptions.
+async fn commit_with(
+    cluster: &Cluster,
+    client: &ClientId,
+    record: Record,
+    replays: &[Replay],
+) -> Result<bool, Error> {
+    let (&Record::Subscribe { epoch, .. }, false) = (&record, replays.is_empty()) else {
+        return cluster.commit(client, record).await;
+    };
+    if !cluster.commit(client, record).await? {
+        return Ok(false);
+    }
+    let record = Record::Replay(Box::new(ReplayRecord {
+        client: client.clone(),
+        epoch,
+        change: ReplayChange::Begin(replays.to_vec()),
+    }));
+    let committed = cluster.commit(client, record).await;
+    committed.map_err(|_| Error::Unknown("a subscription may be stored without its replay"))
 }

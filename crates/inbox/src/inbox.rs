@@ -18,6 +18,7 @@ use crate::origin::{Deal, Origin, Positions};
 use crate::overlap::{self, FurtherCopies};
 use crate::question::{Answer, DealtRead, LogRead, Page, Question};
 use crate::queue::{Queue, QueueLock};
+use crate::replays::Replays;
 use crate::retained_read::RetainedRead;
 use crate::weight::{Weight, compact};
 
@@ -42,12 +43,12 @@ const DEALT_ROOM: Weight = Weight {
 #[derive(Debug, Default)]
 pub struct Inbox {
     /// Deliveries taken from the queue all at once, so that a burst needs the lock only once.
-    batch: VecDeque<Delivery>,
-    is_batch_compact: bool,
+    pub(crate) batch: VecDeque<Delivery>,
+    pub(crate) is_batch_compact: bool,
     /// The weight of the deliveries passed to the session since the last exchange.
-    freed: Weight,
+    pub(crate) freed: Weight,
     /// The messages from a log that were completed since the last exchange.
-    finished: Positions,
+    pub(crate) finished: Positions,
     /// The session is persistent.
     pub(crate) lasts: bool,
     /// Messages may be waiting in a log. While this is false, `poll_question` does not take the lock.
@@ -59,6 +60,8 @@ pub struct Inbox {
     pub(crate) history: History,
     /// Present while retained messages are being delivered.
     pub(crate) copies: Option<Box<Copies>>,
+    /// Present once the session has had a `$from/` subscription.
+    pub(crate) replays: Option<Box<Replays>>,
     pub(crate) further_copies: FurtherCopies,
 }
 
@@ -87,7 +90,10 @@ impl Inbox {
             has_unread |= lanes.is_some_and(|lanes| lanes.finish(partition, position));
         }
         self.has_unread |= has_unread;
-        let takes = wants_deliveries && self.is_drained() && !queue.deliveries.is_empty();
+        let takes = wants_deliveries
+            && self.is_drained()
+            && !queue.deliveries.is_empty()
+            && !self.is_sifting();
         if takes {
             mem::swap(&mut queue.deliveries, &mut self.batch);
             (queue.compacted, self.is_batch_compact) = (0, false);
@@ -148,6 +154,10 @@ impl Inbox {
             copy @ Origin::Retained(..) => {
                 self.copies.as_mut()?.finish(copy);
                 Some(Done::Copy)
+            }
+            replayed @ Origin::Replayed(..) => {
+                self.replays.as_mut()?.finish(replayed);
+                None
             }
             Origin::Dealt(deal) => queue
                 .with_queue(|queue| queue.deals.as_mut()?.finish(deal, self.lasts))
@@ -324,6 +334,7 @@ impl Inbox {
     pub fn handle_unsubscribed(&mut self, filter: &TopicFilter) {
         self.version = self.version.wrapping_add(1);
         self.history.end(filter);
+        self.end_replay(filter);
     }
 
     /// Drops the unsent messages that match one of the `ended` filters, and no subscription that `session` still has. They count as done.
@@ -349,7 +360,9 @@ impl Inbox {
         }
         let mut stays = |delivery: &Delivery| {
             let origin = Origin::from(delivery.token);
-            if !topics.contains(&delivery.message.topic) || matches!(origin, Origin::Dealt(_)) {
+            if !topics.contains(&delivery.message.topic)
+                || matches!(origin, Origin::Dealt(_) | Origin::Replayed(..))
+            {
                 return true;
             }
             self.freed += Weight::of(delivery);

@@ -2,10 +2,11 @@
 
 use magpie_codec::{PacketId, QoS};
 use magpie_session::Token;
-use magpie_state::{Inflight, MembershipId, PartitionId, Position, Stage};
+use magpie_state::{Inflight, MembershipId, PartitionId, Position, REPLAYED, Stage};
 
 /// Marks in the stored number of a partition, far above the real ones. They are part of the data format.
 const RETAINED: u16 = 0x8000;
+const PARITY: u16 = 0x2000;
 const NOWHERE: u16 = u16::MAX;
 
 /// Where a delivery comes from.
@@ -15,6 +16,8 @@ pub enum Origin {
     Log(PartitionId, Position),
     /// A copy of a retained message, which came at that place of the log.
     Retained(PartitionId, Position),
+    /// History, in a step of this [parity](magpie_state::StoredReplays::parity).
+    Replayed(PartitionId, Position, bool),
     /// A share group has dealt it.
     Dealt(Deal),
     /// It came the direct way, and cannot be read again.
@@ -63,7 +66,10 @@ impl Origin {
     /// Where its message was published.
     pub(crate) const fn in_log(self) -> Option<(PartitionId, Position)> {
         match self {
+            // A notice of a gap was never published.
+            Self::Replayed(_, position, _) if position.index() == 0 => None,
             Self::Log(partition, position)
+            | Self::Replayed(partition, position, _)
             | Self::Retained(partition, position)
             | Self::Dealt((partition, _, position)) => Some((partition, position)),
             Self::Nowhere => None,
@@ -73,11 +79,16 @@ impl Origin {
     /// The reverse of [`place`](Self::place), of what no group has dealt.
     pub(crate) const fn at(partition: PartitionId, position: Position) -> Self {
         match partition.0 {
+            ..REPLAYED => Self::Log(partition, position),
             NOWHERE => Self::Nowhere,
             number if number & RETAINED != 0 => {
                 Self::Retained(PartitionId(number & !RETAINED), position)
             }
-            _ => Self::Log(partition, position),
+            number => Self::Replayed(
+                PartitionId(number & !(REPLAYED | PARITY)),
+                position,
+                number & PARITY != 0,
+            ),
         }
     }
 
@@ -88,6 +99,10 @@ impl Origin {
                 (partition, position)
             }
             Self::Retained(partition, position) => (PartitionId(partition.0 | RETAINED), position),
+            Self::Replayed(partition, position, parity) => {
+                let mark = if parity { REPLAYED | PARITY } else { REPLAYED };
+                (PartitionId(partition.0 | mark), position)
+            }
             Self::Nowhere => (PartitionId(NOWHERE), Position::START),
         }
     }

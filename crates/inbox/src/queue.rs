@@ -22,7 +22,7 @@ use crate::weight::{Compactor, SLICE_BYTES_MIN, SLICES_MAX, Weight, compact};
 /// queued. A progress report could also count a message as done that is neither queued nor recorded as missed.
 #[derive(Debug)]
 pub struct Queue {
-    limit: Weight,
+    pub(crate) limit: Weight,
     /// The weight of `deliveries`, plus those that the [`Inbox`](crate::Inbox) has taken and not yet reported as passed to the session.
     pub(crate) held: Weight,
     pub(crate) deliveries: VecDeque<Delivery>,

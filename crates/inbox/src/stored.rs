@@ -19,6 +19,7 @@ use crate::lanes::Lanes;
 use crate::origin::{Origin, position_in};
 use crate::overlap::SentAs;
 use crate::queue::QueueLock;
+use crate::replays::Replays;
 use crate::weight::Weight;
 
 impl Inbox {
@@ -42,6 +43,7 @@ impl Inbox {
     ) -> Session {
         let (mut restored, mut open, mut deals) = (Vec::new(), HashSet::new(), None::<Box<Deals>>);
         let (mut copies_sent, mut copies_done, mut copies_open) = (HashSet::new(), Vec::new(), 0);
+        let mut replayed = Vec::new();
         for inflight in &stored.inflight {
             let origin = Origin::of(inflight);
             let item = resends.message_of(origin);
@@ -67,6 +69,9 @@ impl Inbox {
                 }
                 Origin::Log(..) | Origin::Nowhere => {}
                 Origin::Dealt(deal) => deals.get_or_insert_default().restore(deal, is_done),
+                // One that was not found is read again, if history still has it.
+                Origin::Replayed(..) if stage.is_none() && !is_done => {}
+                Origin::Replayed(..) => replayed.push((origin, stage.is_some())),
                 Origin::Retained(..) => {
                     // One that was not found comes again as any other retained message.
                     let is_sent = inflight.stage != Stage::Published || item.is_some();
@@ -84,6 +89,7 @@ impl Inbox {
                 stage,
             }));
         }
+        self.replays = Replays::restore(stored, replayed);
         self.copies = Copies::restore(stored, copies_sent, copies_done, copies_open);
         for it in &stored.subscriptions {
             self.history.begin(&it.filter, it.since.clone());
@@ -124,9 +130,14 @@ impl Inbox {
             Some((cursors?, queue.unsettled_deals()))
         })?;
         let copies = self.copies.iter().flat_map(|copies| copies.done());
+        let replayed = self.replays.iter().flat_map(|replays| replays.done());
         // No cursor tells of these, so they would come again. They have no packet id any more.
-        let done = (deals.into_iter().map(Origin::Dealt).chain(copies))
-            .map(|origin| origin.stored(PacketId::MIN, QoS::ExactlyOnce, Stage::Done));
+        let done = (deals
+            .into_iter()
+            .map(Origin::Dealt)
+            .chain(copies)
+            .chain(replayed))
+        .map(|origin| origin.stored(PacketId::MIN, QoS::ExactlyOnce, Stage::Done));
         let inflight = session?.inflight().filter_map(stored).chain(done).collect();
         Some(SessionProgress { cursors, inflight })
     }
@@ -162,16 +173,16 @@ pub struct Resends {
 }
 
 impl Resends {
-    /// The positions of the messages that were not found so far, ascending; with `only_copies`, those of retained ones.
+    /// The positions of the messages that were not found so far, ascending, if their origin `is_wanted`.
     #[must_use]
     pub fn missing(
         &self,
         stored: &StoredSession,
-        only_copies: bool,
+        is_wanted: impl Fn(&Origin) -> bool,
     ) -> BTreeMap<PartitionId, Vec<Position>> {
         let unacknowledged = (stored.inflight.iter()).filter(|it| it.stage == Stage::Published);
         let mut places: Vec<_> = (unacknowledged.map(Origin::of))
-            .filter(|origin| !only_copies || matches!(origin, Origin::Retained(..)))
+            .filter(is_wanted)
             .filter_map(Origin::in_log)
             .filter(|place| !self.found.contains_key(place))
             .collect();
@@ -239,10 +250,13 @@ pub(crate) fn send_again(
     let is_dealt = matches!(origin, Origin::Dealt(_));
     let brought_it = stored.subscriptions.iter().filter(|it| {
         let is_older = |(partition, position)| position_in(&it.since, partition) < position;
-        // A copy is for a subscription that is newer than its message.
-        origin.in_log().is_some_and(is_older) != is_copy
-            && it.filter.is_shared() == is_dealt
-            && it.filter.matches(&item.message.topic)
+        let is_its_time = match origin {
+            // With an identifier, it was recorded above.
+            Origin::Replayed(..) => it.id.is_none(),
+            // A copy is for a subscription that is newer than its message.
+            _ => origin.in_log().is_some_and(is_older) != is_copy,
+        };
+        is_its_time && it.filter.is_shared() == is_dealt && it.filter.matches(&item.message.topic)
     });
     let as_it_was = |now: &StoredSubscription| {
         let mut earlier = stored.earlier.iter().filter(|it| it.filter == now.filter);
@@ -287,6 +301,8 @@ fn stored(sent: Unacknowledged) -> Option<Inflight> {
             position: Position(u64::from(sent.packet_id.number())),
             ..stored
         }),
-        Origin::Dealt(_) | Origin::Log(..) | Origin::Retained(..) => Some(stored),
+        Origin::Dealt(_) | Origin::Log(..) | Origin::Retained(..) | Origin::Replayed(..) => {
+            Some(stored)
+        }
     }
 }

@@ -348,6 +348,7 @@ impl World {
             cursors: progress.cursors,
             inflight: progress.inflight,
             lost: 0,
+            replays: magpie_state::StoredReplays::default(),
             owner: None,
         }
     }

@@ -226,7 +226,7 @@ impl Connection {
     }
 
     /// Sets whether `$history/` is reserved for requests. A SUBSCRIBE to it is then granted without creating a subscription: answers need none,
-    /// and no other message must pass for one.
+    /// and no other message must pass for one. It also makes `$from/` the prefix of a replay, in SUBSCRIBE and UNSUBSCRIBE.
     pub fn reserve_history(&mut self, is_reserved: bool) {
         if let State::Established(established) = &mut self.state {
             established.reserves_history = is_reserved;

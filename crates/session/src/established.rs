@@ -3,6 +3,7 @@
 //! Each arm calls one function in the file of its subject, which says by its error that the connection ends.
 
 mod deliver;
+mod from;
 mod handshake;
 mod publish;
 mod resume;

@@ -210,6 +210,8 @@ pub struct Subscription {
     /// Whether the session has this subscription already: its options and id are replaced, no message is lost
     /// [MQTT-3.8.4-4], and Retain Handling 1 sends nothing.
     pub replaces: bool,
+    /// The starting point of a replay, if the filter had the prefix `$from/<start>/`.
+    pub from: Option<magpie_codec::Text>,
 }
 
 /// How a delivery of QoS 1 or 2 ended.

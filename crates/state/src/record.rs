@@ -5,6 +5,7 @@ mod key;
 mod lost;
 mod progress;
 mod publish;
+mod replay;
 mod session;
 mod share;
 mod subscription;
@@ -24,6 +25,7 @@ pub(crate) use progress::{
 };
 pub use publish::{Dedup, Publish, PublishHead, encode_publish, published_ms};
 pub(crate) use publish::{is_publish, skim, stamp};
+pub use replay::{REPLAYED, Replay, ReplayChange, ReplayCursor, ReplayRecord, StoredReplays};
 pub use share::ShareSession;
 pub(crate) use share::{put_session, read_membership, read_position, read_session};
 pub(crate) use subscription::put_subscription;
@@ -300,6 +302,8 @@ pub enum Record {
     },
     /// A step in the change of a topic membership. Since version 4.
     TopicMembership(Box<TopicMembershipRecord>),
+    /// Start or advance the replays of a Session. Since version 4.
+    Replay(Box<ReplayRecord>),
     /// Count the queued messages that a Session gives up because its client has connected without permission for them. Since version 4.
     CountLost {
         /// Client Identifier of the session.
@@ -344,6 +348,7 @@ mod kind {
     pub(super) const DELETED: u8 = 42;
     pub(super) const TOPIC_MEMBERSHIP: u8 = 30;
     pub(super) const COUNT_LOST: u8 = 31;
+    pub(super) const REPLAY: u8 = 70;
 }
 
 impl Record {
@@ -361,6 +366,7 @@ impl Record {
             {
                 Version::FOURTH
             }
+            Self::Replay(_) => Version::FOURTH,
             Self::SubscribeAway { .. } => Version::THIRD,
             Self::JoinShare { in_order: true, .. } => Version::THIRD,
             Self::Subscribe { subscriptions, .. }
@@ -411,6 +417,10 @@ impl Record {
                 put_text(out, topic.as_str());
                 put_text(out, owner);
             }
+            Self::Replay(record) => {
+                out.put_u8(kind::REPLAY);
+                record.encode(out);
+            }
             Self::TopicMembership(record) => {
                 out.put_u8(kind::TOPIC_MEMBERSHIP);
                 record.encode(out);
@@ -438,6 +448,7 @@ impl Record {
                 topic: read_topic(buf, "topic name")?,
                 owner: read_text(buf, "owner")?,
             }),
+            kind::REPLAY => ReplayRecord::decode(buf).map(|it| Self::Replay(Box::new(it))),
             kind::TOPIC_MEMBERSHIP => {
                 TopicMembershipRecord::decode(buf).map(|it| Self::TopicMembership(Box::new(it)))
             }

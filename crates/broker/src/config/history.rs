@@ -18,6 +18,11 @@ pub struct HistoryConfig {
     /// The most concurrent reads of pages and lists on this node, over MQTT and HTTP. Each can hold about 2 MiB of messages. A request that waits
     /// 5 s for its turn fails as unavailable. Default 32.
     pub concurrent_reads: usize,
+    /// The most `$from/` subscriptions of one client, 0 to 10000; further ones are refused with 0x97. One with a wildcard counts once per
+    /// partition. Default 2048.
+    pub replays_per_client: u16,
+    /// The most concurrent reads for replays on this node. Further replays wait for their turn. Default 16.
+    pub concurrent_replay_reads: u16,
 }
 
 impl Default for HistoryConfig {
@@ -27,6 +32,8 @@ impl Default for HistoryConfig {
             pending_requests: 32,
             answer_size: ByteSize::kib(256),
             concurrent_reads: 32,
+            replays_per_client: 2048,
+            concurrent_replay_reads: 16,
         }
     }
 }
@@ -37,10 +44,20 @@ impl HistoryConfig {
     }
 
     pub(crate) fn check(&self, problems: &mut Vec<Problem>) {
+        if self.replays_per_client > 10_000 {
+            problems.push(Problem::new(
+                "history.replays_per_client",
+                "must be at most 10000",
+            ));
+        }
         for (key, value) in [
             ("history.pending_requests", self.pending_requests),
             ("history.answer_size", self.answer_bytes()),
             ("history.concurrent_reads", self.concurrent_reads),
+            (
+                "history.concurrent_replay_reads",
+                self.concurrent_replay_reads.into(),
+            ),
         ] {
             if value == 0 {
                 problems.push(Problem::new(key, "must be at least 1"));

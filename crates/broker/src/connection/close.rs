@@ -173,6 +173,7 @@ impl Driver {
             | MailboxEvent::Forwarded { .. }
             | MailboxEvent::Settled(_)
             | MailboxEvent::Read(_)
+            | MailboxEvent::Replayed(_)
             | MailboxEvent::Stored { .. }
             | MailboxEvent::Released { .. } => {}
         }

@@ -15,14 +15,14 @@ use super::Driver;
 impl Driver {
     /// Returns whether there was a message to pass.
     pub(super) fn hand_over_deliveries(&mut self, now: Instant) -> bool {
+        let mut has_any = self.inbox.is_sifting() && self.sift();
         if self
             .persistent
             .as_ref()
             .is_some_and(|it| it.unstored_starts > 0)
         {
-            return false;
+            return has_any;
         }
-        let mut has_any = false;
         while self.end.is_none()
             && !self.write_failed
             && self.can_deliver()

@@ -5,11 +5,12 @@
 
 use std::time::Instant;
 
+use magpie_audit::What;
 use magpie_codec::ReasonCode;
 use magpie_failpoint::fail_point;
 use magpie_inbox::{self as inbox, Gap, QueueLock};
 use magpie_session::{Answer, Eviction, Subscription, Ticket};
-use magpie_state::Basis;
+use magpie_state::{Basis, PartitionId};
 
 use super::Driver;
 use crate::auth::credentials::reason;
@@ -80,6 +81,7 @@ impl Driver {
             MailboxEvent::Resumed(resumed) => self.resumed(&resumed),
             MailboxEvent::Stalled => self.pause_shares(),
             MailboxEvent::Read(answer) => self.take_read(*answer, now),
+            MailboxEvent::Replayed(read) => self.take_replayed(*read),
             MailboxEvent::Stored {
                 tickets,
                 answer,
@@ -147,6 +149,21 @@ impl Driver {
             let (permissions, access) = (&mut self.permissions, &self.node.access);
             let basis_of = |it: &Subscription| match permissions {
                 Some(permissions) => {
+                    // Whether there is a window does not depend on the partition.
+                    let filter = it.filter.as_str();
+                    if it.from.is_some()
+                        && permissions
+                            .history_windows(access, filter, PartitionId(0))
+                            .is_empty()
+                    {
+                        access.refused(
+                            What::Subscribe,
+                            "no rule allows reading its history",
+                            context.handle,
+                            Some(filter),
+                        );
+                        return None;
+                    }
                     permissions.basis_at_insertion(access, &it.filter, it.options.qos)
                 }
                 None => Some(Basis::Own),

@@ -137,6 +137,7 @@ impl Driver {
             options: state.options,
             id: state.id,
             replaces: present.is_some(),
+            from: None,
         };
         let context = Self::subscribe_context(&self.node, &self.handle, self.persistent.as_deref());
         match (

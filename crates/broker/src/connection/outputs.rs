@@ -298,6 +298,7 @@ impl Driver {
             subscribers: &node.subscribers,
             shares: &node.shares,
             handle,
+            replays_max: node.config.history.replays_per_client,
             persistent: persistent.map(|persistent| (&persistent.client, persistent.epoch)),
         }
     }

@@ -236,9 +236,7 @@ impl Driver {
                 return self.received.count(publish.qos, publish.payload.len());
             }
             Packet::Connect(connect) => self.note_connect(connect),
-            Packet::Subscribe(_) => self
-                .session
-                .reserve_history(self.node.cluster.has_history_rules()),
+            Packet::Subscribe(_) | Packet::Unsubscribe(_) => self.reserve_history(packet),
             _ => {}
         }
         let traces = &self.node.access.traces;

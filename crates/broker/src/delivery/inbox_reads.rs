@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_cluster::{Cluster, Error, Fetch, Fetched};
-use magpie_inbox::{Answer, LogRead, Page, Question, Resends, RetainedRead};
+use magpie_inbox::{Answer, LogRead, Origin, Page, Question, Resends, RetainedRead};
 use magpie_state::ClientId;
 use magpie_state::partition::StoredSession;
 use tracing::debug;
@@ -81,7 +81,7 @@ pub(crate) async fn retained(
 /// Reads the messages that a stored session has sent but that its client has not acknowledged.
 pub(crate) async fn resends(cluster: &Cluster, stored: &StoredSession) -> Result<Resends, Error> {
     let mut resends = Resends::default();
-    for (partition, positions) in resends.missing(stored, false) {
+    for (partition, positions) in resends.missing(stored, |_| true) {
         if partition.0 < cluster.partitions() {
             for item in cluster.fetch_at(partition, positions).await? {
                 resends.insert(partition, item);
@@ -89,7 +89,9 @@ pub(crate) async fn resends(cluster: &Cluster, stored: &StoredSession) -> Result
         }
     }
     // A retained message may be older than the log.
-    for (partition, mut positions) in resends.missing(stored, true) {
+    for (partition, mut positions) in
+        resends.missing(stored, |it| matches!(it, Origin::Retained(..)))
+    {
         for filter in Resends::filters_of_copies(stored) {
             let (mut after, mut has_more) =
                 (None, cluster.partitions_of(filter).contains(&partition));

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use magpie_auth::{Identity, Refusal};
 use magpie_cluster::{Attached, DirectOutcome, Error, Submitted, Watch};
 use magpie_codec::{ReasonCode, TopicFilter};
-use magpie_inbox::{Answer, Resends, RetainedRead};
+use magpie_inbox::{Answer, ReplayRead, Resends, RetainedRead};
 use magpie_session::{Eviction, SubscriptionChange, Ticket};
-use magpie_state::{PartitionId, Position, StoredSubscription};
+use magpie_state::{PartitionId, Position, Replay, StoredSubscription};
 use tokio::sync::oneshot;
 
 use crate::auth::memberships::UserMemberships;
@@ -60,6 +60,8 @@ pub(crate) enum MailboxEvent {
     Stalled,
     /// The result of a read that the inbox requested.
     Read(Box<Answer>),
+    /// The next pages of the replays are read.
+    Replayed(Box<ReplayRead>),
     /// The result of committing QoS 2 delivery state. After a failure, the connection must close.
     Stored {
         tickets: Vec<Ticket>,
@@ -117,6 +119,8 @@ pub(crate) struct Settled {
     pub(crate) committed: Result<bool, Error>,
     /// The first of the messages that were retained when the subscriptions were inserted, in the order of the filters.
     pub(crate) retained: RetainedRead,
+    /// The replays to start.
+    pub(crate) replays: Vec<Replay>,
 }
 
 impl Settled {
@@ -124,6 +128,7 @@ impl Settled {
         Self {
             committed: Ok(true),
             retained: RetainedRead::default(),
+            replays: Vec::new(),
         }
     }
 }

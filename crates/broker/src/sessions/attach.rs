@@ -24,6 +24,7 @@ use crate::delivery::inbox_reads;
 use crate::handle::Handle;
 use crate::mailbox::{AttachResult, MailboxEvent};
 use crate::sessions::{memberships, suspension};
+use crate::subscribe::replay;
 use crate::watched_filters::WatchedFilters;
 
 /// How long a new connection waits for an older one of the same client to process the packets that it has already received.
@@ -163,6 +164,7 @@ async fn resume(
     let (suspended, ended) =
         suspension::on_resume(node, handle, client, epoch, session, &policy).await?;
     let mut resends = inbox_reads::resends(&node.cluster, session).await?;
+    replay::find_resends(&node.cluster, session, &mut resends).await?;
     resends.retain(|item| {
         let subject = identity.as_ref().map(|identity| &identity.subject);
         let topic = item.message.topic.as_str();

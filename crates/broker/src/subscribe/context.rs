@@ -7,8 +7,11 @@ use magpie_cluster::{Cluster, Watch};
 use magpie_codec::{QoS, ReasonCode, RetainHandling, TopicFilter};
 use magpie_inbox::{Inbox, QueueLock, RetainedRead};
 use magpie_session::{Subscription, SubscriptionState};
-use magpie_state::{Basis, ClientId, Epoch, PartitionId, Position, Record, StoredSubscription};
+use magpie_state::{
+    Basis, ClientId, Epoch, PartitionId, Position, Record, Replay, StoredSubscription,
+};
 
+use super::replay;
 use crate::delivery::share_groups::ShareGroups;
 use crate::delivery::subscribers::{Inserted, Subscribers};
 use crate::handle::Handle;
@@ -22,6 +25,8 @@ pub(crate) struct SubscribeContext<'a> {
     pub(crate) subscribers: &'a Subscribers,
     pub(crate) shares: &'a Arc<ShareGroups>,
     pub(crate) handle: &'a Arc<Handle>,
+    /// The setting `history.replays_per_client`.
+    pub(crate) replays_max: u16,
     /// The client and epoch to commit under, if the session is persistent.
     pub(crate) persistent: Option<(&'a ClientId, Epoch)>,
 }
@@ -34,6 +39,7 @@ pub(super) struct Inserting {
     pub(super) has_changed: bool,
     pub(super) commit: Option<Record>,
     pub(super) retained: RetainedRead,
+    pub(super) replays: Vec<Replay>,
 }
 
 impl SubscribeContext<'_> {
@@ -50,13 +56,18 @@ impl SubscribeContext<'_> {
             has_changed: false,
             commit: None,
             retained: RetainedRead::default(),
+            replays: Vec::new(),
         };
         let mut stored = Vec::new();
         for (subscription, mut watched) in subscriptions.iter().zip(watched) {
             let basis = basis_of(subscription);
-            if basis.is_none() && watched.is_ok() {
+            let replay = match basis {
+                Some(_) => self.replay_of(subscription, inbox, &inserting.replays),
+                None => Err(ReasonCode::NotAuthorized),
+            };
+            if let (Err(reason), Ok(_)) = (&replay, &watched) {
                 self.cluster.unwatch(&subscription.filter);
-                watched = Err(ReasonCode::NotAuthorized);
+                watched = Err(*reason);
             }
             let inserted = match self.insert(subscription, watched) {
                 Ok(inserted) => inserted,
@@ -91,6 +102,7 @@ impl SubscribeContext<'_> {
             if wants_retained(subscription) {
                 inserting.retained.add(&new);
             }
+            inserting.replays.extend(replay.ok().flatten());
             stored.push(new);
         }
         if let (Some((client, epoch)), false) = (self.persistent, stored.is_empty()) {
@@ -101,6 +113,34 @@ impl SubscribeContext<'_> {
             });
         }
         inserting
+    }
+
+    /// The replay that a subscription starts, beside those that are `planned` for the same packet. Libraries subscribe again after every
+    /// reconnect, so a repeated starting point starts none.
+    fn replay_of(
+        self,
+        subscription: &Subscription,
+        inbox: &mut Inbox,
+        planned: &[Replay],
+    ) -> Result<Option<Replay>, ReasonCode> {
+        let filter = &subscription.filter;
+        let Some(start) = subscription
+            .from
+            .as_ref()
+            .filter(|start| !inbox.has_replayed(filter, start))
+        else {
+            return Ok(None);
+        };
+        let replay = replay::plan(self.cluster, inbox.next_replay_number(), filter, start)?;
+        let others = inbox
+            .replays()
+            .filter(|it| it.filter != *filter)
+            .chain(planned);
+        let cursors: usize = others.chain([&replay]).map(|it| it.cursors.len()).sum();
+        match cursors > usize::from(self.replays_max) {
+            true => Err(ReasonCode::QuotaExceeded),
+            false => Ok(Some(replay)),
+        }
     }
 
     /// Inserts a subscription that needs no commit. It gets every message once the returned watch is in effect. Also returns where it begins,
@@ -168,9 +208,12 @@ impl SubscribeContext<'_> {
         commit: Option<Record>,
         retained: RetainedRead,
         owed: HashSet<TopicFilter>,
+        replays: Vec<Replay>,
     ) {
         let (cluster, handle) = (self.cluster.clone(), Arc::clone(self.handle));
-        task::spawn(super::settle(cluster, handle, commit, retained, owed));
+        task::spawn(super::settle(
+            cluster, handle, commit, retained, owed, replays,
+        ));
     }
 
     /// Posts `Settled` once the share groups among these filters have committed the leave.

@@ -57,6 +57,7 @@ pub(crate) fn resume(
             options: state.options,
             id: state.id,
             replaces: false,
+            from: None,
         };
         match context.insert(&subscription, Ok(Vec::new())) {
             Ok(_) => filters.push((subscription.filter, state.options)),

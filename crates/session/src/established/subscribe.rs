@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use magpie_codec::{
-    AckProperties, Packet, PacketId, PacketType, QoS, ReasonCode, SubAck, Subscribe,
-    SubscriptionOptions, Text, TopicFilter, UnsubAck, Unsubscribe,
+    AckProperties, Packet, PacketId, PacketType, QoS, ReasonCode, RetainHandling, SubAck,
+    Subscribe, SubscriptionOptions, Text, TopicFilter, UnsubAck, Unsubscribe,
 };
 
 use super::Established;
@@ -108,7 +108,17 @@ impl Established {
             } else if self.reserves_history && history_topic(filter.as_str()).is_some() {
                 Err(ReasonCode::granted(QoS::AtMostOnce))
             } else {
-                self.ask_for(filter, options, packet.subscription_id)
+                self.split_from(&filter).and_then(|(filter, from)| {
+                    if from.is_some() {
+                        // History has the retained messages of its time.
+                        options.retain_handling = RetainHandling::DoNotSend;
+                    }
+                    let subscription = self.ask_for(filter, options, packet.subscription_id)?;
+                    Ok(Subscription {
+                        from,
+                        ..subscription
+                    })
+                })
             };
             requests.push(request);
         }
@@ -182,6 +192,7 @@ impl Established {
             options,
             id,
             replaces,
+            from: None,
         })
     }
 
@@ -235,12 +246,12 @@ impl Established {
             self.acknowledge_subscribes(outputs);
             return Ok(());
         }
-        self.ask_to_end(
-            Asker::Client(packet.packet_id),
-            packet.filters,
-            now,
-            outputs,
-        );
+        let filters = packet
+            .filters
+            .into_iter()
+            .map(|it| self.unsubscribed_by(it))
+            .collect();
+        self.ask_to_end(Asker::Client(packet.packet_id), filters, now, outputs);
         Ok(())
     }
 
@@ -411,6 +422,7 @@ impl Established {
             mut options,
             id,
             replaces: _,
+            from: _,
         } = subscription;
         let reason = carried_by(PacketType::SubAck, reason);
         let granted = match reason {

@@ -392,6 +392,10 @@ impl PartitionState {
                 let position = Position::at(index, ordinal);
                 self.apply_membership_record(position, stream, *record, outcome);
             }
+            Record::Replay(record) => {
+                let is_refused = self.sessions.change_replays(*record, changed).is_err();
+                outcome.refused.extend(is_refused.then_some(ordinal));
+            }
             Record::CountLost {
                 client,
                 epoch,

@@ -22,6 +22,7 @@ mod owners;
 mod presence;
 mod progress;
 mod recipients;
+mod replays;
 mod restore;
 mod row;
 mod session;
@@ -195,6 +196,7 @@ impl Sessions {
             cursors,
             inflight,
             lost: session.lost(),
+            replays: session.replays().cloned().unwrap_or_default(),
             is_restored: session.is_restored,
             owner: session.owner(),
             last_seen_ms: self.last_seen_ms(session),

@@ -10,7 +10,9 @@ use crate::wire::{
     put_count, put_life, put_text, read_epoch, read_life, read_list, read_text, read_u8, read_u32,
     read_u64,
 };
-use crate::{ClientId, Cursor, DecodeError, Epoch, Inflight, NodeLife, StoredSubscription};
+use crate::{
+    ClientId, Cursor, DecodeError, Epoch, Inflight, NodeLife, StoredReplays, StoredSubscription,
+};
 
 /// A Session as its partition holds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +41,8 @@ pub struct StoredSession {
     pub owner: Option<Text>,
     /// When the client was last known to be connected, in Unix milliseconds. Since version 4.
     pub last_seen_ms: Option<u64>,
+    /// Its `$from/` subscriptions. Since version 4.
+    pub replays: StoredReplays,
 }
 
 /// A Session in a list of them.
@@ -76,7 +80,12 @@ impl StoredSession {
         let mut out = BytesMut::new();
         out.put_u64_le(self.session.0);
         out.put_u32_le(self.session_expiry_s);
-        out.put_u8(u8::from(self.attached.is_some()) | u8::from(self.is_restored) << 1);
+        let has_replays = !self.replays.all.is_empty();
+        out.put_u8(
+            u8::from(self.attached.is_some())
+                | u8::from(self.is_restored) << 1
+                | u8::from(has_replays) << 2,
+        );
         if let Some((epoch, holder)) = self.attached {
             out.put_u64_le(epoch.0);
             put_life(&mut out, holder);
@@ -84,6 +93,9 @@ impl StoredSession {
         put_count(&mut out, self.subscriptions.len());
         for subscription in &self.subscriptions {
             subscription.encode(&mut out);
+        }
+        if has_replays {
+            self.replays.encode(&mut out);
         }
         put_cursors(&mut out, &self.cursors);
         put_inflight(&mut out, &self.inflight);
@@ -116,6 +128,10 @@ impl StoredSession {
                 _ => Some((read_epoch(buf)?, read_life(buf, "holder")?)),
             },
             subscriptions: read_list(buf, "subscriptions", StoredSubscription::decode)?,
+            replays: match flags & 4 {
+                0 => StoredReplays::default(),
+                _ => StoredReplays::decode(buf)?,
+            },
             cursors: read_cursors(buf)?,
             inflight: read_inflight(buf)?,
             lost: read_u64(buf, "lost messages")?,

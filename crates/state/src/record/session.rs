@@ -192,6 +192,7 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
         }
         Record::Lost { .. }
         | Record::Publish(_)
+        | Record::Replay(_)
         | Record::TopicMembership(_)
         | Record::JoinShare { .. }
         | Record::LeaveShare { .. }

@@ -114,6 +114,7 @@ mod tests {
             earlier: Vec::new(),
             cursors: Vec::new(),
             lost: 0,
+            replays: magpie_state::StoredReplays::default(),
             last_seen_ms: None,
             owner: None,
         };
@@ -153,6 +154,7 @@ mod tests {
             earlier: Vec::new(),
             cursors: Vec::new(),
             lost: 0,
+            replays: magpie_state::StoredReplays::default(),
             last_seen_ms: None,
             owner: None,
         };
@@ -181,6 +183,7 @@ mod tests {
             earlier: Vec::new(),
             cursors: Vec::new(),
             lost: 0,
+            replays: magpie_state::StoredReplays::default(),
             last_seen_ms: None,
             owner: None,
         };

@@ -5,7 +5,7 @@ use magpie_codec::{Text, TopicFilter};
 use super::Sessions;
 use super::session::{Rare, Session, Subscription};
 use crate::partition::Split;
-use crate::{ShareSession, StoredSubscription};
+use crate::{ReplayCursor, ShareSession, StoredSubscription};
 
 impl Sessions {
     /// Forgets the Packet Identifiers of deliveries, which the clients may have completed and reused since. Their messages are sent again.
@@ -35,6 +35,7 @@ impl Sessions {
                 inflight: _,
                 will: _,
                 lost: _,
+                replays: _,
             }) = rare.as_deref()
             {
                 session.set_inflight(Vec::new());
@@ -67,7 +68,21 @@ impl Sessions {
                     inflight,
                     will: _,
                     lost: _,
+                    replays,
                 } = &mut **rare;
+                for replay in &mut replays.all {
+                    let inherited = replay.cursors.iter().flat_map(|cursor| {
+                        let children = split.children(cursor.partition);
+                        children.map(|partition| ReplayCursor {
+                            partition,
+                            ..cursor.clone()
+                        })
+                    });
+                    replay.cursors = inherited
+                        .filter(|it| split.matches(&replay.filter, it.partition))
+                        .collect();
+                    replay.cursors.sort_unstable_by_key(|it| it.partition);
+                }
                 debug_assert!(inflight.is_empty(), "the restore has cleared them");
             }
             for subscription in subscriptions {

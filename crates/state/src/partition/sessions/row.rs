@@ -4,7 +4,8 @@ use bytes::{BufMut, Bytes};
 
 use super::session::{Attachment, DelayedWill, Expiry, Rare, Session, Subscription, Will};
 use crate::record::{
-    StoredSubscription, put_cursors, put_inflight, put_subscription, read_cursors, read_inflight,
+    StoredReplays, StoredSubscription, put_cursors, put_inflight, put_subscription, read_cursors,
+    read_inflight,
 };
 use crate::wire::{
     finish, put_bytes, put_count, put_life, put_text, read_bytes, read_epoch, read_flags,
@@ -26,6 +27,7 @@ const ANNOUNCED: u8 = 1;
 /// Since version 4. The fields of these follow the flags.
 const PREVIOUS_EXPIRY: u8 = 2;
 const EARLIER_OPTIONS: u8 = 4;
+const REPLAYS: u8 = 8;
 const MEMBERSHIP_REVISION: u8 = 32;
 /// Since version 4. The time is the first field after the flags.
 const LAST_SEEN: u8 = 64;
@@ -84,6 +86,7 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
         | flag(session.last_seen_ms > 0, LAST_SEEN)
         | flag(previous.is_some(), PREVIOUS_EXPIRY)
         | flag(revision > Position::START, MEMBERSHIP_REVISION)
+        | flag(session.replays().is_some(), REPLAYS)
         | flag(!earlier.is_empty(), EARLIER_OPTIONS);
     if more != 0 {
         out.put_u8(more);
@@ -101,6 +104,9 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     if !earlier.is_empty() {
         put_count(&mut out, earlier.len());
         earlier.iter().for_each(|it| it.encode(&mut out));
+    }
+    if let Some(replays) = session.replays() {
+        replays.encode(&mut out);
     }
     out
 }
@@ -144,23 +150,29 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
     session.cursors = read_cursors(buf)?.into();
     let mut inflight = read_inflight(buf)?;
     inflight.shrink_to_fit();
-    if !buf.is_empty() {
-        decode_more(&mut session, buf)?;
-    }
     if delayed.is_some() || !inflight.is_empty() || lost > 0 {
         session.rare = Some(Box::new(Rare {
             inflight,
             will: delayed,
             lost,
+            replays: StoredReplays::default(),
         }));
+    }
+    if !buf.is_empty() {
+        decode_more(&mut session, buf)?;
     }
     Ok(session)
 }
 
 /// Reads the fields that versions after the first have added.
 fn decode_more(session: &mut Session, buf: &mut Bytes) -> Result<(), DecodeError> {
-    let known =
-        ANNOUNCED | RESTORED | LAST_SEEN | MEMBERSHIP_REVISION | PREVIOUS_EXPIRY | EARLIER_OPTIONS;
+    let known = ANNOUNCED
+        | RESTORED
+        | LAST_SEEN
+        | MEMBERSHIP_REVISION
+        | PREVIOUS_EXPIRY
+        | EARLIER_OPTIONS
+        | REPLAYS;
     let flags = read_flags(buf, "more session flags", known)?;
     session.is_announced = flags & ANNOUNCED != 0;
     session.is_restored = flags & RESTORED != 0;
@@ -187,6 +199,9 @@ fn decode_more(session: &mut Session, buf: &mut Bytes) -> Result<(), DecodeError
             let at = at.map_err(|_| DecodeError::new("earlier options", "no subscription"))?;
             session.subscriptions[at].earlier.push(&earlier);
         }
+    }
+    if flags & REPLAYS != 0 {
+        session.rare.get_or_insert_default().replays = StoredReplays::decode(buf)?;
     }
     finish(buf, "session")
 }

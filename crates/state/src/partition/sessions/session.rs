@@ -6,7 +6,8 @@ use magpie_codec::{SubscriptionOptions, Text, TopicFilter};
 
 use super::cursors;
 use super::earlier::Earlier;
-use crate::record::StoredSubscription;
+use super::replays::is_replayed;
+use crate::record::{StoredReplays, StoredSubscription};
 use crate::{Basis, ClientId, Cursor, Epoch, Inflight, NodeLife, PartitionId, Position};
 
 /// Time on the partition's clock that never comes.
@@ -87,6 +88,8 @@ pub(super) struct Rare {
     pub(super) will: Option<DelayedWill>,
     /// Messages that limits have taken from it.
     pub(super) lost: u64,
+    /// Since version 4.
+    pub(super) replays: StoredReplays,
 }
 
 #[derive(Debug)]
@@ -169,9 +172,33 @@ impl Session {
         will
     }
 
+    pub(super) fn replays(&self) -> Option<&StoredReplays> {
+        self.rare
+            .as_ref()
+            .map(|rare| &rare.replays)
+            .filter(|it| !it.all.is_empty())
+    }
+
+    /// Drops the replays whose subscriptions have ended.
+    pub(super) fn forget_ended_replays(&mut self) {
+        if let Some(mut rare) = self.rare.take() {
+            rare.replays
+                .all
+                .retain(|it| self.position_of(it.filter.as_str()).is_ok());
+            // An empty list is not in the row, so it must be as a loaded one.
+            rare.replays.parity &= !rare.replays.all.is_empty();
+            self.rare = Some(rare);
+            self.drop_rare();
+        }
+    }
+
     fn drop_rare(&mut self) {
         if let Some(rare) = &mut self.rare {
-            if rare.inflight.is_empty() && rare.will.is_none() && rare.lost == 0 {
+            if rare.inflight.is_empty()
+                && rare.will.is_none()
+                && rare.lost == 0
+                && rare.replays.all.is_empty()
+            {
                 self.rare = None;
             } else {
                 rare.inflight.shrink_to_fit();
@@ -198,6 +225,9 @@ impl Session {
             self.set_inflight(inflight);
         }
         let says_something = |cursor: &Cursor| {
+            if is_replayed(cursor.partition) {
+                return self.replays().is_some();
+            }
             let concerned = self.subscriptions.iter();
             let since = concerned.filter_map(|it| it.since(cursor.partition)).min();
             since.is_some_and(|since| cursor.floor > since || !cursor.done.is_empty())

@@ -145,5 +145,6 @@ impl Sessions {
             }
         }
         session.subscriptions = all.into();
+        session.forget_ended_replays();
     }
 }

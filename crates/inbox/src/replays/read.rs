@@ -1,0 +1,149 @@
+//! One step of a connection's replays: which pages of history to read, and what to store before they are sent.
+
+use std::sync::Arc;
+
+use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
+use magpie_state::{ClientId, LogMessage, Position, Replay, ReplayChange, ReplayCursor};
+
+/// The most messages in a step. A node's death repeats this many at QoS 1.
+const MESSAGES_MAX: u32 = 1000;
+/// A step ends with the page that reaches this many bytes.
+const BYTES_MAX: usize = 256 << 10;
+/// A step ends when it has capacity for fewer messages than this.
+const MESSAGES_MIN: u32 = 100;
+
+/// Collects the pages of one step. For each part in turn, its driver reads up to [`limit`](Self::limit) messages and calls
+/// [`handle_page`](Self::handle_page). A part without a page is read in a later step.
+#[derive(Debug)]
+pub struct ReplayRead {
+    /// The pages that may be read.
+    pub parts: Vec<ReplayPart>,
+    /// An earlier connection has stored this step. Every part needs a page then.
+    pub is_resumed: bool,
+    pub(super) parity: bool,
+    /// The cursors after the previous step.
+    advanced: Vec<(u32, ReplayCursor)>,
+    messages: u32,
+    bytes: usize,
+}
+
+/// One page of one replay in one partition.
+#[derive(Debug)]
+pub struct ReplayPart {
+    pub(super) number: u32,
+    /// See [`Replay::filter`].
+    pub filter: TopicFilter,
+    /// See [`Replay::start`].
+    pub start: Text,
+    /// The page has no earlier messages, in Unix milliseconds.
+    pub from_ms: u64,
+    /// See [`Replay::rules`].
+    pub rules: Vec<u64>,
+    /// Where the page begins.
+    pub cursor: ReplayCursor,
+    /// The page, once it is read.
+    pub page: Option<ReplayPage>,
+}
+
+/// The result of reading a [`ReplayPart`].
+#[derive(Debug)]
+pub struct ReplayPage {
+    /// By topic, and the oldest of a topic first.
+    pub items: Vec<LogMessage>,
+    /// Where the page ended, if the round has more messages.
+    pub next: Option<(TopicName, Position)>,
+    /// The end of the log, at a read index that was taken for this page.
+    pub upto: Position,
+    /// Tells the client that messages before this page may be missing; from [`ReplayPart::notice`].
+    pub notice: Option<LogMessage>,
+}
+
+impl ReplayRead {
+    pub(super) const fn new(
+        parity: bool,
+        is_resumed: bool,
+        advanced: Vec<(u32, ReplayCursor)>,
+        parts: Vec<ReplayPart>,
+    ) -> Self {
+        Self {
+            parts,
+            is_resumed,
+            parity,
+            advanced,
+            messages: 0,
+            bytes: 0,
+        }
+    }
+
+    /// The most messages to read for a part; `None` if the step is full.
+    #[must_use]
+    pub fn limit(&self, at: usize) -> Option<u32> {
+        if self.is_resumed {
+            return Some(self.parts[at].cursor.open);
+        }
+        let left = MESSAGES_MAX.saturating_sub(self.messages);
+        (left >= MESSAGES_MIN && self.bytes < BYTES_MAX).then_some(left)
+    }
+
+    /// Takes the page of a part.
+    pub fn handle_page(&mut self, at: usize, page: ReplayPage) {
+        let open = self.limit(at).unwrap_or(MESSAGES_MAX);
+        self.messages += u32::try_from(page.items.len()).unwrap_or(MESSAGES_MAX);
+        self.bytes += page
+            .items
+            .iter()
+            .map(|it| it.message.bytes())
+            .sum::<usize>();
+        let part = &mut self.parts[at];
+        part.cursor.open = open;
+        if part.cursor.upto.is_none() {
+            (part.cursor.upto, part.cursor.is_last) = (Some(page.upto), page.next.is_none());
+        }
+        part.page = Some(page);
+    }
+
+    /// The change that a persistent session must commit before the pages are sent.
+    #[must_use]
+    pub fn change(&self) -> Option<ReplayChange> {
+        let read = self.parts.iter().filter(|it| it.page.is_some());
+        let mut cursors = self.advanced.clone();
+        cursors.extend(read.map(|it| (it.number, it.cursor.clone())));
+        let parity = self.parity;
+        (!self.is_resumed && !cursors.is_empty()).then_some(ReplayChange::Step { parity, cursors })
+    }
+}
+
+impl ReplayPart {
+    /// The page that begins at one of a replay's cursors.
+    #[must_use]
+    pub fn of(replay: &Replay, at: usize) -> Self {
+        let cursor = replay.cursors[at].clone();
+        Self {
+            number: replay.number,
+            filter: replay.filter.clone(),
+            start: replay.start.clone(),
+            from_ms: if cursor.above == Position::START {
+                replay.from_ms
+            } else {
+                0
+            },
+            rules: replay.rules.clone(),
+            cursor,
+            page: None,
+        }
+    }
+
+    /// Makes a message of the broker deliverable with this part's page. Its position lies before the first log entry, so it is no other
+    /// message's.
+    #[must_use]
+    pub fn notice(&self, message: Message) -> LogMessage {
+        LogMessage {
+            position: Position(1 + u64::from(self.number % u32::from(u16::MAX))),
+            publisher: ClientId(Text::from_static("")),
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            published_ms: 0,
+            message: Arc::new(message),
+        }
+    }
+}

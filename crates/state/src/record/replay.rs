@@ -1,0 +1,242 @@
+//! The replays of a persistent session (`$from/` subscriptions), and how far each has got. Since version 4.
+//!
+//! A connection sends history in steps of a few pages. It commits each step before it sends it, and begins the next one when the client has
+//! acknowledged everything. So the next connection reads the open step again, and skips what the session lists as sent.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use magpie_codec::{Text, TopicFilter, TopicName};
+
+use super::read_position;
+use crate::wire::{
+    put_count, put_place, put_text, read_bool, read_client, read_epoch, read_filter, read_flags,
+    read_list, read_place, read_text, read_topic, read_u8, read_u32, read_u64,
+};
+use crate::{ClientId, DecodeError, Epoch, PartitionId, Position};
+
+/// Marks the partition number of a replayed message in a session's inflight list and cursors.
+pub const REPLAYED: u16 = 0x4000;
+
+/// The replays of one session.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StoredReplays {
+    /// Alternates with each step. A replayed message in flight carries it, which tells the open step from the one before.
+    pub parity: bool,
+    /// At most one for each subscription. A finished replay stays until its subscription ends, so that a repeated SUBSCRIBE is recognized.
+    pub all: Vec<Replay>,
+}
+
+/// The replay of one subscription.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Replay {
+    /// Distinguishes it from the session's other replays, and from an earlier one of the same filter.
+    pub number: u32,
+    /// The subscription's filter, without the prefix.
+    pub filter: TopicFilter,
+    /// The starting point as the client wrote it.
+    pub start: Text,
+    /// The starting time in Unix milliseconds, for cursors that have no position yet; 0 for all of history.
+    pub from_ms: u64,
+    /// The ids of the history rules that it reads. Other topics are delivered live from the start.
+    pub rules: Vec<u64>,
+    /// One for each partition that the filter can match, ascending.
+    pub cursors: Vec<ReplayCursor>,
+}
+
+/// A replay's progress in one partition. It reads in rounds; each covers a range of positions, topic by topic.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ReplayCursor {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The messages up to here are replayed, or precede the starting point.
+    pub above: Position,
+    /// The end of the current round; `None` before its first page.
+    pub upto: Option<Position>,
+    /// The end of the round's previous page.
+    pub after: Option<(TopicName, Position)>,
+    /// Live messages follow the current round.
+    pub is_last: bool,
+    /// The most messages of the page that begins here, if it belongs to the open step; otherwise 0.
+    pub open: u32,
+}
+
+/// Changes the replays of a session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplayRecord {
+    /// Client Identifier of the session.
+    pub client: ClientId,
+    /// The epoch of the connection; a superseded one changes nothing.
+    pub epoch: Epoch,
+    /// The change.
+    pub change: ReplayChange,
+}
+
+/// The content of a [`ReplayRecord`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReplayChange {
+    /// Starts replays of stored subscriptions. Each replaces an earlier one of its filter.
+    Begin(Vec<Replay>),
+    /// The previous step is acknowledged, and the next one opens.
+    Step {
+        /// See [`StoredReplays::parity`].
+        parity: bool,
+        /// The cursors that have changed, each with the number of its replay. A later entry wins.
+        cursors: Vec<(u32, ReplayCursor)>,
+    },
+}
+
+const BEGIN: u8 = 1;
+const STEP: u8 = 2;
+
+impl ReplayRecord {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        put_text(out, &self.client.0);
+        out.put_u64_le(self.epoch.0);
+        match &self.change {
+            ReplayChange::Begin(replays) => {
+                out.put_u8(BEGIN);
+                put_replays(out, replays);
+            }
+            ReplayChange::Step { parity, cursors } => {
+                out.put_slice(&[STEP, u8::from(*parity)]);
+                put_count(out, cursors.len());
+                for (number, cursor) in cursors {
+                    out.put_u32_le(*number);
+                    cursor.encode(out);
+                }
+            }
+        }
+    }
+
+    pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        Ok(Self {
+            client: read_client(buf)?,
+            epoch: read_epoch(buf)?,
+            change: match read_u8(buf, "replay record")? {
+                BEGIN => ReplayChange::Begin(read_replays(buf)?),
+                STEP => ReplayChange::Step {
+                    parity: read_bool(buf, "replay step")?,
+                    cursors: read_list(buf, "replay cursors", |buf| {
+                        Ok((read_u32(buf, "replay")?, ReplayCursor::decode(buf)?))
+                    })?,
+                },
+                _ => return Err(DecodeError::new("replay record", "unknown")),
+            },
+        })
+    }
+}
+
+impl StoredReplays {
+    /// Applies a change. Cursors of a replay that has ended or was replaced are ignored.
+    pub fn apply(&mut self, change: ReplayChange) {
+        match change {
+            ReplayChange::Begin(replays) => {
+                for replay in replays {
+                    self.all.retain(|it| it.filter != replay.filter);
+                    self.all.push(replay);
+                }
+            }
+            ReplayChange::Step { parity, cursors } => {
+                self.parity = parity;
+                for (number, cursor) in cursors {
+                    if let Some(replay) = self.all.iter_mut().find(|it| it.number == number)
+                        && let Some(at) = replay.cursor_of(cursor.partition)
+                    {
+                        replay.cursors[at] = cursor;
+                    }
+                }
+            }
+        }
+    }
+
+    pub(crate) fn encode(&self, out: &mut impl BufMut) {
+        out.put_u8(self.parity.into());
+        put_replays(out, &self.all);
+    }
+
+    pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        Ok(Self {
+            parity: read_bool(buf, "replay step")?,
+            all: read_replays(buf)?,
+        })
+    }
+}
+
+impl Replay {
+    /// The index of a partition's cursor.
+    #[must_use]
+    pub fn cursor_of(&self, partition: PartitionId) -> Option<usize> {
+        self.cursors
+            .binary_search_by_key(&partition, |it| it.partition)
+            .ok()
+    }
+}
+
+impl ReplayCursor {
+    /// Whether the last round is read to its end.
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        self.is_last && self.open == 0 && self.upto == Some(self.above)
+    }
+
+    fn encode(&self, out: &mut impl BufMut) {
+        put_place(out, (self.partition, self.above));
+        out.put_u32_le(self.open);
+        out.put_u8(
+            u8::from(self.upto.is_some())
+                | u8::from(self.after.is_some()) << 1
+                | u8::from(self.is_last) << 2,
+        );
+        if let Some(upto) = self.upto {
+            out.put_u64_le(upto.0);
+        }
+        if let Some((topic, position)) = &self.after {
+            put_text(out, topic.as_str());
+            out.put_u64_le(position.0);
+        }
+    }
+
+    fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        const WHAT: &str = "replay cursor";
+        let (partition, above) = read_place(buf)?;
+        let (open, flags) = (read_u32(buf, WHAT)?, read_flags(buf, WHAT, 7)?);
+        Ok(Self {
+            partition,
+            above,
+            upto: (flags & 1 != 0).then(|| read_position(buf)).transpose()?,
+            after: match flags & 2 {
+                0 => None,
+                _ => Some((read_topic(buf, WHAT)?.compact(), read_position(buf)?)),
+            },
+            is_last: flags & 4 != 0,
+            open,
+        })
+    }
+}
+
+fn put_replays(out: &mut impl BufMut, replays: &[Replay]) {
+    put_count(out, replays.len());
+    for replay in replays {
+        out.put_u32_le(replay.number);
+        put_text(out, replay.filter.as_str());
+        put_text(out, &replay.start);
+        out.put_u64_le(replay.from_ms);
+        put_count(out, replay.rules.len());
+        replay.rules.iter().for_each(|id| out.put_u64_le(*id));
+        put_count(out, replay.cursors.len());
+        replay.cursors.iter().for_each(|it| it.encode(out));
+    }
+}
+
+fn read_replays(buf: &mut Bytes) -> Result<Vec<Replay>, DecodeError> {
+    const WHAT: &str = "replay";
+    read_list(buf, WHAT, |buf| {
+        Ok(Replay {
+            number: read_u32(buf, WHAT)?,
+            filter: read_filter(buf, WHAT)?.compact(),
+            start: read_text(buf, WHAT)?.compact(),
+            from_ms: read_u64(buf, WHAT)?,
+            rules: read_list(buf, WHAT, |buf| read_u64(buf, WHAT))?,
+            cursors: read_list(buf, WHAT, ReplayCursor::decode)?,
+        })
+    })
+}
