@@ -6,6 +6,7 @@ mod groups;
 mod log;
 mod memory;
 mod random;
+mod replays;
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -42,6 +43,7 @@ struct World {
     /// The logs hold the messages up to this one only for sessions that last.
     trimmed: u64,
     subscriptions: Vec<StoredSubscription>,
+    replays: magpie_state::StoredReplays,
     room: usize,
     ahead_max: usize,
     queue: RefCell<Queue>,
@@ -58,6 +60,7 @@ impl World {
             passed: 0,
             trimmed: 0,
             subscriptions: Vec::new(),
+            replays: magpie_state::StoredReplays::default(),
             room,
             ahead_max: 0,
             queue: queue(room, usize::MAX),
@@ -322,7 +325,7 @@ impl World {
     fn restore(&mut self, progress: SessionProgress) {
         let stored = self.stored(progress);
         let mut resends = Resends::default();
-        for (partition, positions) in resends.missing(&stored, false) {
+        for (partition, positions) in resends.missing(&stored, |_| true) {
             for position in positions.iter().filter(|it| it.index() > self.trimmed) {
                 resends.insert(partition, self.log[position.index() as usize - 1].clone());
             }
@@ -348,7 +351,7 @@ impl World {
             cursors: progress.cursors,
             inflight: progress.inflight,
             lost: 0,
-            replays: magpie_state::StoredReplays::default(),
+            replays: self.replays.clone(),
             owner: None,
         }
     }

@@ -211,7 +211,7 @@ pub struct Subscription {
     /// [MQTT-3.8.4-4], and Retain Handling 1 sends nothing.
     pub replaces: bool,
     /// The starting point of a replay, if the filter had the prefix `$from/<start>/`.
-    pub from: Option<magpie_codec::Text>,
+    pub from: Option<Text>,
 }
 
 /// How a delivery of QoS 1 or 2 ended.

@@ -15,6 +15,7 @@ mod operators;
 mod passwords;
 mod people;
 mod probes;
+mod replay;
 mod rights;
 mod search;
 mod sessions;

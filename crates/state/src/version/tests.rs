@@ -25,6 +25,7 @@ use crate::{
 mod fourth;
 mod history;
 mod order;
+mod replays;
 mod second;
 mod sinks;
 mod third;

@@ -1,0 +1,74 @@
+//! The start of a membership's subscription, in the connection and in the stored session.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use magpie_codec::{QoS, ReasonCode, Text, TopicFilter};
+use magpie_state::{MembershipChange, MembershipOptions, VisibleHistory};
+
+use crate::authentication::{now_s, token, with_tokens};
+use crate::client::{Greeting, TestClient, text};
+use crate::node::TestNode;
+
+const QOS1: QoS = QoS::AtLeastOnce;
+
+pub(crate) async fn join(node: &TestNode, user: &'static str, filter: &'static str) {
+    let changes = [MembershipChange {
+        user: Text::from_static(user),
+        filter: TopicFilter::from_static(filter),
+        options: Some(MembershipOptions {
+            qos: QOS1,
+            may_publish: false,
+            history: VisibleHistory::Joined,
+        }),
+    }];
+    node.cluster
+        .change_memberships(&changes, Duration::from_secs(60))
+        .await
+        .unwrap();
+}
+
+async fn connect(node: &TestNode, user: &'static str) -> TestClient {
+    let claims = format!(r#"{{"sub":"{user}","exp":{},"acl":null}}"#, now_s() + 600);
+    let greeting = Greeting {
+        user: Some((user, token(&claims))),
+        ..Greeting::durable()
+    };
+    TestClient::greet(node.address, user, greeting).await.0
+}
+
+/// An unacknowledged older message holds the session's floor below the join, as a node's death before its next report does.
+#[tokio::test]
+async fn a_resumed_session_delivers_nothing_that_its_connection_skipped_at_the_join() {
+    let (node, _secret) = with_tokens().await;
+    let (mut writer, mut phone) = (connect(&node, "writer").await, connect(&node, "ann").await);
+    phone.subscribe("chat/a", QOS1).await;
+    writer.publish("chat/a", QOS1, "unacknowledged").await;
+    phone.next_unacknowledged().await;
+    let partition_of = |topic: &str| magpie_state::partition_of(topic, node.cluster.partitions());
+    let mut topics = (0..).map(|number| format!("group/{number}"));
+    let topic = topics
+        .find(|it| partition_of(it) == partition_of("chat/a"))
+        .unwrap();
+    let is_joined = Cell::new(false);
+    let joining = async {
+        join(&node, "ann", "group/#").await;
+        is_joined.set(true);
+    };
+    let publishing = async {
+        while !is_joined.get() {
+            writer.publish(&topic, QOS1, "during the join").await;
+        }
+    };
+    tokio::join!(joining, publishing);
+    writer.publish(&topic, QOS1, "after the join").await;
+    while text(&phone.next().await) != "after the join" {}
+    phone.disconnect(ReasonCode::Success, None).await;
+
+    writer.publish(&topic, QOS1, "while offline").await;
+    let mut phone = connect(&node, "ann").await;
+    assert_eq!(
+        phone.next_payloads(2).await,
+        ["unacknowledged", "while offline"]
+    );
+}

@@ -1,0 +1,239 @@
+//! Random publishing, reads, acknowledgements and reconnects during a replay, against the log.
+
+use std::collections::BTreeMap;
+
+use magpie_state::{Replay, ReplayChange, ReplayCursor};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+
+const FILTER: &str = "t/#";
+/// History does not keep the last one.
+const TOPICS: [&str; 5] = ["t/a", "t/b", "t/c", "t/d", "t/live"];
+
+#[derive(Debug, Clone)]
+enum Step {
+    Commit(usize),
+    Offer(usize),
+    ReadLane,
+    /// Starts a step of the replay, or takes it one stage further: read (or failed), committed, answered.
+    Replay {
+        fails: bool,
+    },
+    Take(usize),
+    Acknowledge,
+    Reconnect,
+    Crash,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        8 => (0..TOPICS.len()).prop_map(Step::Commit),
+        5 => (1..4usize).prop_map(Step::Offer),
+        3 => Just(Step::ReadLane),
+        20 => prop::bool::weighted(0.1).prop_map(|fails| Step::Replay { fails }),
+        8 => (1..6usize).prop_map(Step::Take),
+        16 => Just(Step::Acknowledge),
+        1 => Just(Step::Reconnect),
+        1 => Just(Step::Crash),
+    ]
+}
+
+struct Run {
+    world: World,
+    /// The most messages in a page.
+    page: usize,
+    /// The step under way, and the number of its stages that are complete.
+    read: Option<(ReplayRead, u8)>,
+    received: Vec<u64>,
+    has_crashed: bool,
+}
+
+impl Run {
+    fn round(&mut self) {
+        let World {
+            inbox,
+            queue,
+            passed,
+            ..
+        } = &mut self.world;
+        inbox.exchange(queue.get_mut(), false);
+        if inbox.is_sifting() {
+            let passed = Position::end_of(*passed);
+            let session = self.world.session();
+            let World { inbox, queue, .. } = &mut self.world;
+            inbox.sift(queue, &session, |_| passed, |_, it| is_kept(&it.message));
+        }
+    }
+
+    fn replay(&mut self, fails: bool) {
+        let world = &mut self.world;
+        self.read = match self.read.take() {
+            None => world.inbox.poll_replay(&world.queue).map(|read| (read, 0)),
+            Some((mut read, 0)) => {
+                for at in (0..read.parts.len()).skip(usize::from(fails && !read.is_resumed)) {
+                    read.handle_page(at, page_of(world, &read.parts[at], self.page));
+                }
+                Some((read, 1))
+            }
+            Some((read, 1)) => {
+                read.change()
+                    .into_iter()
+                    .for_each(|it| world.replays.apply(it));
+                Some((read, 2))
+            }
+            Some((read, _)) => {
+                let session = world.session();
+                world
+                    .inbox
+                    .handle_replayed(&world.queue, read, &client(), &session, now());
+                None
+            }
+        };
+    }
+
+    fn take(&mut self, step: &Step) {
+        self.round();
+        let world = &mut self.world;
+        match *step {
+            Step::Commit(topic) => world.commit(TOPICS[topic], 1),
+            Step::Offer(count) => world.offer(count),
+            Step::ReadLane => {
+                if let Some(question) = world.ask() {
+                    world.answer(world.read(question, 3)).unwrap();
+                }
+            }
+            Step::Replay { fails } => self.replay(fails),
+            Step::Take(most) => self.received.extend(world.take(most)),
+            Step::Acknowledge => {
+                if let Some(first) = world.unacknowledged().first() {
+                    world.acknowledge(*first);
+                }
+            }
+            Step::Reconnect | Step::Crash if !world.inbox.lasts => {}
+            Step::Reconnect | Step::Crash => {
+                let is_crash = matches!(step, Step::Crash);
+                if is_crash {
+                    world.crash()
+                } else {
+                    world.reconnect()
+                }
+                world.activate();
+                (self.read, self.has_crashed) = (None, self.has_crashed || is_crash);
+            }
+        }
+    }
+}
+
+fn is_kept(message: &Message) -> bool {
+    message.topic.as_str() != "t/live"
+}
+
+fn page_of(world: &World, part: &ReplayPart, most: usize) -> ReplayPage {
+    let key = |it: &LogMessage| (it.message.topic.to_string(), it.position);
+    let (cursor, upto) = (&part.cursor, Position::end_of(world.end()));
+    let after = cursor
+        .after
+        .as_ref()
+        .map(|(topic, position)| (topic.to_string(), *position));
+    let mut items = world.log.clone();
+    items.retain(|it| {
+        let is_in_round = cursor.above < it.position && it.position <= cursor.upto.unwrap_or(upto);
+        home(it) == cursor.partition && is_kept(&it.message) && is_in_round && Some(key(it)) > after
+    });
+    items.sort_by_key(key);
+    let next = (items.len() > most).then(|| {
+        (
+            items[most - 1].message.topic.clone(),
+            items[most - 1].position,
+        )
+    });
+    items.truncate(most);
+    ReplayPage {
+        items,
+        next,
+        upto,
+        notice: None,
+    }
+}
+
+/// A replay begins after `stored` messages. If the client `was_subscribed`, they are also queued for it.
+fn begin(mut world: World, stored: usize, was_subscribed: bool, page: usize) -> Run {
+    if was_subscribed {
+        world.subscribe(FILTER, options(QOS1), None);
+    }
+    (0..stored).for_each(|number| world.publish(TOPICS[number % 4], 1));
+    world.subscribe(FILTER, options(QOS1), None);
+    let cursor = |partition| ReplayCursor {
+        partition: PartitionId(partition),
+        ..ReplayCursor::default()
+    };
+    let replay = Replay {
+        number: world.inbox.next_replay_number(),
+        filter: TopicFilter::from_static(FILTER),
+        start: Text::from_static("all"),
+        from_ms: 0,
+        rules: Vec::new(),
+        cursors: (0..PARTITIONS).map(cursor).collect(),
+    };
+    world
+        .replays
+        .apply(ReplayChange::Begin(vec![replay.clone()]));
+    world.inbox.start_replay(replay);
+    Run {
+        world,
+        page,
+        read: None,
+        received: Vec::new(),
+        has_crashed: false,
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(34), failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn every_message_comes_once_and_in_the_order_of_its_topic(
+        is_persistent: bool,
+        was_subscribed: bool,
+        room in 1..20usize,
+        stored in 0..30usize,
+        page in 1..6usize,
+        steps in prop::collection::vec(step(), 0..300),
+    ) {
+        let world = if is_persistent { World::lasting(room, 8) } else { World::clean(room) };
+        let mut run = begin(world, stored, was_subscribed, page);
+        let rest = [Step::Offer(9), Step::ReadLane, Step::Replay { fails: false }, Step::Take(9), Step::Acknowledge];
+        steps.iter().chain(rest.iter().cycle().take(3000)).for_each(|step| run.take(step));
+        if run.has_crashed {
+            let mut seen = HashSet::new();
+            run.received.retain(|number| seen.insert(*number));
+        }
+        let by_topic = |numbers: Vec<u64>| {
+            let mut topics = BTreeMap::<_, Vec<_>>::new();
+            for number in numbers {
+                topics.entry(run.world.log[number as usize - 1].message.topic.to_string()).or_default().push(number);
+            }
+            topics
+        };
+        prop_assert_eq!(by_topic(run.received.clone()), by_topic((1..=run.world.end()).collect()));
+        prop_assert!(!run.world.inbox.is_sifting());
+        prop_assert_eq!(run.world.queue.borrow().held(), Weight::default());
+        prop_assert_eq!(run.world.queue.borrow().limit.messages, room);
+    }
+}
+
+#[test]
+fn live_messages_do_not_pile_up_behind_a_stalled_replay() {
+    let mut run = begin(World::clean(2), 20, false, 2);
+    for _ in 0..100 {
+        run.take(&Step::Replay { fails: false });
+    }
+    for _ in 0..100 {
+        run.world.publish("t/a", 1);
+        run.round();
+        run.round();
+    }
+    assert_eq!(run.world.queue.borrow().at_risk().count(), 0);
+}
