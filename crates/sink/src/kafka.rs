@@ -24,6 +24,7 @@ use rustls::ClientConfig;
 use tokio::sync::{Mutex, OnceCell};
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::record::record;
 pub(crate) use self::target::Target;
 use crate::{Destination, Event, Invalid, Mechanism, Outcome, Sasl, trust};
 
@@ -192,7 +193,7 @@ impl Connections {
 fn record_batches(events: &[&Event]) -> Vec<Vec<Record>> {
     let (mut batches, mut batch, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
     for event in events {
-        let record = record::record(event);
+        let record = record(event);
         let bytes = record.approximate_size() + RECORD_OVERHEAD_BYTES;
         if !batch.is_empty() && batch_bytes + bytes > RECORD_BATCH_BYTES {
             batches.push(mem::take(&mut batch));

@@ -73,7 +73,7 @@ impl Sender {
     /// Checks the destination without delivering a message. An HTTP receiver gets an empty batch; Kafka is asked for the topic and a leader.
     ///
     /// # Errors
-    /// What is wrong, for the operator.
+    /// A description of the problem, for the operator.
     pub async fn probe(&self) -> Result<(), String> {
         let timeout = self.timeout.min(PROBE_TIMEOUT_MAX);
         let outcome = match &*self.client {

@@ -22,7 +22,7 @@ const RESERVED: [&str; 11] = [
     "webhook-timestamp",
 ];
 
-/// What all requests to a receiver share.
+/// The URL, headers and keys that all requests to a receiver share.
 pub(crate) struct Target {
     pub(super) uri: Uri,
     pub(super) headers: HeaderMap,

@@ -11,7 +11,7 @@ use crate::event::user_properties_json;
 
 const CONTENT_TYPE: &str = "content-type";
 
-pub(super) fn record(event: &Event) -> Record {
+pub(crate) fn record(event: &Event) -> Record {
     let message = &*event.message;
     let mut headers = Headers::default();
     headers.set(ID_PROPERTY, event.id.to_string());

@@ -1,0 +1,85 @@
+//! Validation, storage and redaction of destinations.
+
+use serde_json::{Value, json};
+
+use super::SECRET;
+use crate::Destination;
+
+const HTTP: &str = "http://example.test/hook";
+const KAFKA: &str = "kafka://a.test:9092,[::1]:9093/my.topic-1";
+
+fn parse(json: Value) -> Destination {
+    serde_json::from_value(json).unwrap()
+}
+
+#[test]
+fn an_invalid_destination_names_its_field_and_quotes_no_secret() {
+    let sasl = |password| json!({"mechanism": "PLAIN", "username": "u", "password": password});
+    let cases = [
+        ("url", json!({})),
+        ("url", json!({"url": "example.test/hook?hunter2"})),
+        ("url", json!({"url": "ftp://example.test"})),
+        ("url", json!({"url": "http:///hook"})),
+        ("url", json!({"url": "http://example.test:99999/"})),
+        ("url", json!({"url": "http://example.test/a b"})),
+        ("url", json!({"url": "http://u:hunter2@example.test/"})),
+        ("url", json!({"url": HTTP.repeat(100)})),
+        ("url", json!({"url": "kafka://u:hunter2@a.test:9092/t"})),
+        ("url", json!({"url": "kafka://a.test/t"})),
+        ("url", json!({"url": "kafka://a.test:9092,/t"})),
+        ("url", json!({"url": "kafka://a.test:9092"})),
+        ("url", json!({"url": "kafka://a.test:9092/a/b"})),
+        ("batch", json!({"url": HTTP, "batch": 0})),
+        ("batch", json!({"url": KAFKA, "batch": 10_001})),
+        ("timeout_ms", json!({"url": HTTP, "timeout_ms": 99})),
+        ("secrets", json!({"url": HTTP, "secrets": ["hunter2"]})),
+        ("secrets", json!({"url": HTTP, "secrets": ["whsec_AAAA"]})),
+        ("secrets", json!({"url": HTTP, "secrets": vec![SECRET; 3]})),
+        ("secrets", json!({"url": KAFKA, "secrets": [SECRET]})),
+        ("headers", json!({"url": KAFKA, "headers": {"a": "b"}})),
+        ("ca", json!({"url": HTTP, "ca": "hunter2"})),
+        ("ca", json!({"url": KAFKA, "ca": "hunter2"})),
+        ("tls", json!({"url": HTTP, "tls": true})),
+        ("sasl", json!({"url": HTTP, "sasl": sasl("hunter2")})),
+        ("sasl", json!({"url": KAFKA, "sasl": sasl("")})),
+        ("sasl", json!({"url": KAFKA, "sasl": sasl("hunter2\0")})),
+    ];
+    let headers = [
+        json!({"a": "hunter2\r\nb: c"}),
+        json!({"a b": "hunter2"}),
+        json!({"Content-Length": "1"}),
+        json!({"a": "1", "A": "2"}),
+        json!({"a": "x".repeat(64 << 10)}),
+    ];
+    let headers = headers.map(|it| ("headers", json!({"url": HTTP, "headers": it})));
+    for (field, json) in cases.into_iter().chain(headers) {
+        let destination = parse(json);
+        let invalid = destination.validate().expect_err(&destination.url);
+        assert_eq!(invalid.field, field, "{destination:?}");
+        let shown = format!("{invalid} {destination:?}");
+        assert!(!shown.contains("hunter2"), "{shown}");
+    }
+}
+
+#[test]
+fn usual_urls_are_valid() {
+    for url in [HTTP, KAFKA, "HTTPS://example.test", "http://[::1]:80?a=b"] {
+        assert_eq!(parse(json!({"url": url})).validate(), Ok(()), "{url}");
+    }
+}
+
+/// Clusters and backups hold this form.
+#[test]
+fn the_stored_form_never_changes_and_only_it_has_the_secrets() {
+    let stored = r#"{"url":"https://h/p?hunter2","batch":5,"secrets":["hunter2"],"headers":{"a":"hunter2"},"ca":"pem","tls":true,"sasl":{"mechanism":"scram-sha-512","username":"u","password":"hunter2"},"timeout_ms":500}"#;
+    let destination = Destination::from_bytes(stored.as_bytes()).unwrap();
+    assert_eq!(destination.to_bytes(), stored.as_bytes());
+    let redacted = json!({
+        "url": "https://h/p?...", "batch": 5, "secrets": 1, "headers": ["a"], "ca": true, "tls": true,
+        "sasl_mechanism": "scram-sha-512", "sasl_username": "u", "timeout_ms": 500,
+    });
+    assert_eq!(json!(destination.redacted()), redacted);
+    let unreadable = Destination::from_bytes(br#"{"batch":"hunter2"}"#).unwrap_err();
+    let shown = format!("{destination:?} {:?} {unreadable}", destination.sasl);
+    assert!(!shown.contains("hunter2"), "{shown}");
+}
