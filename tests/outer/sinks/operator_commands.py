@@ -1,0 +1,37 @@
+"""`magpie ctl sink`, as an operator runs it."""
+
+import base64
+import json
+import os
+import subprocess
+
+from report import check
+
+
+class Operator:
+    def __init__(self, magpie, cluster):
+        self.magpie, self.node, self.home = magpie, cluster.nodes[0], cluster.home
+
+    def run(self, *arguments):
+        command = [self.magpie, "ctl", "--http", f"{self.node.host}:{self.node.http}", "--token-file", self.home / "token", *arguments]
+        return subprocess.run(list(map(str, command)), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60, check=False)
+
+    def sink(self, *arguments):
+        done = self.run("sink", *arguments)
+        check(done.returncode == 0, f"ctl sink {arguments[0]}: {done.stderr}")
+        return done.stdout
+
+    def refused(self, expected, *arguments):
+        done = self.run("sink", *arguments)
+        check(done.returncode != 0 and expected in done.stderr, f"ctl sink {arguments[0]} did not fail with {expected!r}: {done.stdout}{done.stderr}")
+
+    def status(self, name):
+        return next(sink for sink in json.loads(self.sink("list", "--json"))["sinks"] if sink["name"] == name)
+
+    def file(self, name, *lines):
+        (self.home / name).write_text("".join(f"{line}\n" for line in lines))
+        return self.home / name
+
+
+def new_secret():
+    return "whsec_" + base64.b64encode(os.urandom(32)).decode()
