@@ -35,7 +35,7 @@ def ids_and_sessions(options):
             run(magpie, *ctl_of(node), "backup", backup)
             used = [*queued.values(), *chat(node, "lost").values()]
         for flags, present in (((), False), (("--resume-sessions",), True)):
-            with restored(magpie, backup, *flags, count=1, environment={"MAGPIE_CLUSTER__LOG_RETAIN": "1s"}) as new:
+            with restored(magpie, backup, *flags, "--partitions", 8 if present else 24, count=1, environment={"MAGPIE_CLUSTER__LOG_RETAIN": "1s"}) as new:
                 (node,) = new.nodes
                 check("are undone" in new.plan, f"no warning about revocations: {new.plan}")
                 fresh = chat(node, "new")
@@ -44,7 +44,7 @@ def ids_and_sessions(options):
                 wait_for_messages(node, "only the queued messages are left", 64)
                 node.kill()
                 # The logs of this source are trimmed, and its indexes are those of a restore.
-                with restored(magpie, "--from-data-dir", node.directory, "--yes", *flags, count=1) as again:
+                with restored(magpie, "--from-data-dir", node.directory, "--yes", *flags, "--partitions", 48, count=1) as again:
                     check(fetch(again.nodes[0], 64, present) == queued | fresh, "a second restore changed the messages or their ids")
                 node.start()
                 new.wait_ready()

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import subprocess
+import urllib.parse
 import urllib.request
 
 from clients import Paho, properties
@@ -45,11 +46,11 @@ def groups_of(node):
     return {group["group"]: group for group in node.status()["groups"]}
 
 
-def wait_replicated(nodes):
-    """Waits until each of at most three nodes votes in the control group and in all 8 partitions."""
+def wait_replicated(nodes, partitions=8):
+    """Waits until each of at most three nodes votes in the control group and in all partitions."""
     def is_voter(node):
         groups = groups_of(node).values()
-        return len(groups) == 9 and all(len(group["voters"]) == len(nodes) for group in groups)
+        return len(groups) == partitions + 1 and all(len(group["voters"]) == len(nodes) for group in groups)
 
     wait_until("every node has a replica of every group", PATIENCE_S, lambda: all(map(is_voter, nodes)), 0.2)
 
@@ -69,8 +70,7 @@ def wait_caught_up(survivors, nodes):
 
 def stored_messages(node):
     """The numbers of messages that a single node has not trimmed yet, and that it keeps for sessions."""
-    lines = http(node.http, "/metrics", token=node.token)[1].splitlines()
-    return tuple(sum(float(line.split()[-1]) for line in lines if line.startswith(f"magpie_messages_{kind}{{")) for kind in ("young", "kept"))
+    return total(node, "magpie_messages_young"), total(node, "magpie_messages_kept")
 
 
 def publish(node, topic, payload, **fields):
@@ -80,6 +80,24 @@ def publish(node, topic, payload, **fields):
     request = urllib.request.Request(f"http://{node.host}:{node.http}/api/v1/publish", body, headers)
     with urllib.request.urlopen(request, timeout=30) as response:
         return json.loads(response.read())["id"]
+
+
+def history_of(node, topic):
+    """The messages in the history of a topic, oldest first."""
+    messages, query = [], "from=0"
+    while query:
+        status, body = http(node.http, f"/api/v1/messages/{urllib.parse.quote(topic, safe='')}?limit=1000&{query}", token=node.token, seconds=30)
+        check(status == 200, f"the history of {topic} on {node.name}: {status} {body}")
+        page = json.loads(body)
+        messages += page["messages"]
+        query = page["next"] and f"after={page['next']}"
+    return messages
+
+
+def total(node, metric):
+    """The sum of a metric over its labels."""
+    lines = http(node.http, "/metrics", token=node.token)[1].splitlines()
+    return sum(float(line.split()[-1]) for line in lines if line.startswith((f"{metric}{{", f"{metric} ")))
 
 
 def phone(node, user=None):

@@ -1,5 +1,6 @@
 """A cluster is lost under the durability suite's load, with a share group added. Its oracle then judges the restored cluster."""
 
+import base64
 import functools
 import signal
 import subprocess
@@ -10,7 +11,7 @@ import packets
 from durable_clients import Client, Publisher, Subscriber
 from durable_rig import Rig, told
 from nodes import Cluster
-from operating import PATIENCE_S, ctl_of, groups_of, restored, run, sources_in, wait_caught_up, wait_replicated
+from operating import PATIENCE_S, ctl_of, groups_of, history_of, restored, run, sources_in, total, wait_caught_up, wait_replicated
 from report import Failure, check, wait_until
 from wire_client import SUBACK, Wire
 
@@ -72,10 +73,29 @@ class Load(Rig):
         cancelled = {will for will, due in list(self.wills.due.items()) if due == 0}
         for worker in self.workers:
             worker.wanted = False
+        self.history = {topic: history_of(self.cluster.nodes[0], topic) for topic in self.topics()}
         # A DISCONNECT has no acknowledgement, so this allows for its commit.
         time.sleep(2)
         self.cancelled_wills, self.last_retained = cancelled, dict(self.retained.last)
         self.due_wills = {will for will, due in list(self.wills.due.items()) if due == 1} | set(self.parked)
+
+    def topics(self):
+        return {sent.topic for sent in list(self.oracle.sent.values()) if sent.topic.startswith("t/")}
+
+    def judge_history(self, node, is_promised):
+        """Each topic's history must continue the one from before the loss, with the same ids, and have all promised messages."""
+        wrong, found = [], set()
+        for topic in self.topics():
+            before, messages = self.history.get(topic, []), history_of(node, topic)
+            if messages[: len(before)] != before:
+                wrong.append(("history", f"{topic} on {node.name} does not begin as before"))
+            for message in messages:
+                payload = message["payload"].encode() if "payload" in message else base64.b64decode(message["payload_base64"])
+                publisher, number = payload.split(b" ", 2)[:2]
+                found.add((publisher.decode(), int(number)))
+        promised = {key for key, sent in list(self.oracle.sent.items()) if sent.acknowledged and sent.topic.startswith("t/") and is_promised(key, sent)}
+        check(promised and any(self.history.values()), "there is no history to compare")
+        return wrong + [("history", f"{node.name} lacks {key}") for key in promised - found]
 
     def move_to(self, cluster, is_promised):
         """Replaces the clients by ones without state that never subscribe, and checks that every promised message reaches them."""
@@ -116,6 +136,8 @@ class Load(Rig):
         # Only messages from before the restore may be repeated at QoS 2.
         wrong += [(kind, words) for kind, words in oracle.judge()[1] if kind != "doubles" or " of pub10" in words]
         wrong += [("wills", f"the cancelled will {will} was published") for will in self.cancelled_wills if self.wills.came[will]]
+        wrong += self.judge_history(cluster.nodes[0], lambda key, sent: key not in old or is_promised(sent))
+        wrong += [("history", f"{node.name} reports a loss") for node in cluster.nodes if total(node, "magpie_history_losses_total")]
         told(wrong)
         check(not wrong, f"{len(wrong)} promises are broken")
         return f"{queued} queued deliveries and {len(self.due_wills)} wills arrived"
@@ -162,7 +184,17 @@ def two_of_five(options, cluster):
     return Loss(["--from-data-dir", *(node.directory for node in survivors), backup, "--yes"], began, now)
 
 
-def lose_and_restore(count, before_the_loss, options):
+def wait_history_copied(nodes):
+    """Waits until every node has history files, and no hole between them."""
+    def has_copied(node):
+        return total(node, "magpie_history_bytes") > 0 and total(node, "magpie_history_holes") == 0
+
+    # The holes of the newest replica reach the metric within this time.
+    time.sleep(2)
+    wait_until("the nodes that joined copy the history", PATIENCE_S, lambda: all(map(has_copied, nodes)), 0.2)
+
+
+def lose_and_restore(count, before_the_loss, options, partitions=8):
     old = Cluster(options.magpie, count)
     for node in old.nodes:
         node.environment = TRIMMING if options.long else {}
@@ -170,6 +202,7 @@ def lose_and_restore(count, before_the_loss, options):
     with old.keeping_home():
         try:
             with old:
+                run(options.magpie, *ctl_of(old.nodes[0]), "history", "set", "t/#", "--for", "1d")
                 load.start()
                 time.sleep(40 if options.long else 2)
                 load.note_promises()
@@ -178,12 +211,13 @@ def lose_and_restore(count, before_the_loss, options):
                 for node in old.nodes:
                     node.process.kill()
             load.stop()
-            with restored(options.magpie, *loss.arguments, environment=old.nodes[0].environment) as new:
+            with restored(options.magpie, *loss.arguments, "--partitions", partitions, environment=old.nodes[0].environment) as new:
                 is_backup = {number: source.endswith("backup") for number, source in sources_in(new.plan).items()}
                 expected = {kind for kind, at in ((True, loss.backup_at), (False, loss.directories_at)) if at}
                 check(set(is_backup.values()) == expected, f"unexpected sources: {new.plan}")
                 # The nodes that joined must have everything without the restored one.
-                wait_replicated(new.nodes)
+                wait_replicated(new.nodes, partitions)
+                wait_history_copied(new.nodes)
                 new.nodes.pop(0).kill()
                 new.wait_ready()
                 return load.move_to(new, lambda sent: sent.acknowledged < (loss.backup_at if is_backup[partition_of(sent.topic)] else loss.directories_at))
@@ -195,4 +229,5 @@ CASES = {
     "under load: from a backup during which a node is killed": functools.partial(lose_and_restore, 3, backup_while_a_node_dies),
     "under load: from one survivor of three": functools.partial(lose_and_restore, 3, one_of_three),
     "under load: from two survivors of five, and a backup": functools.partial(lose_and_restore, 5, two_of_five),
+    "under load: 8 partitions restored to 32": functools.partial(lose_and_restore, 3, backup_while_a_node_dies, partitions=32),
 }

@@ -12,12 +12,15 @@ use serde_json::{Value, json};
 
 use crate::common::{Process, free_ports, magpie, run, shell};
 
-/// Starts a cluster of one, and returns it with its HTTP address and its MQTT port.
-fn node(home: &Path) -> (Process, String, String) {
+/// Starts a cluster of one with these variables, and returns it with its HTTP address and its MQTT port.
+pub(crate) fn node_in(data_dir: &Path, variables: &[(&str, &str)]) -> (Process, String, String) {
     let ports = free_ports(3);
     let address = |offset: u16| format!("127.0.0.1:{}", ports + offset);
     let mut command = magpie(&["start", "--allow-anonymous", "--partitions", "2"]);
-    command.arg("--data-dir").arg(home.join("data"));
+    command
+        .arg("--data-dir")
+        .arg(data_dir)
+        .envs(variables.iter().copied());
     command.args(["--mqtt-listen", &address(0), "--http-listen", &address(1)]);
     command.args(["--cluster-listen", &address(2)]);
     let mut node = Process::start(command);
@@ -32,7 +35,7 @@ fn node(home: &Path) -> (Process, String, String) {
 }
 
 /// Runs a shell line in `home`, in which `magpie` is the binary and `ctl` talks to `http`. Returns the exit code and all output.
-fn sh(home: &Path, http: &str, line: &str) -> (i32, String) {
+pub(crate) fn sh(home: &Path, http: &str, line: &str) -> (i32, String) {
     let binary = env!("CARGO_BIN_EXE_magpie");
     let mut command = shell(&format!("magpie() {{ '{binary}' \"$@\"; }}; {line}"));
     command.current_dir(home).env("MAGPIE_HTTP_LISTEN", http);
@@ -53,7 +56,7 @@ fn names(directory: &Path) -> Vec<String> {
 fn a_backup_is_written_verified_recorded_and_pruned() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
-    let (_node, http, mqtt) = node(home);
+    let (_node, http, mqtt) = node_in(&home.join("data"), &[]);
     let ok = |line: &str| {
         let (code, text) = sh(home, &http, line);
         assert_eq!(code, 0, "{line}: {text}");

@@ -16,6 +16,7 @@ mod imports;
 #[path = "../../../../tests/ports.rs"]
 mod ports;
 mod reference;
+mod restore;
 mod start;
 mod tls;
 mod warnings;
