@@ -38,6 +38,15 @@ pub trait KeyValue: Send + Sync + 'static {
     /// [`Error::KeyValue`], [`Error::Io`]: what is durable is then unknown.
     fn flush(&self) -> Result<(), Error>;
 
+    /// Rewrites the store now. When this returns, no file holds a value that was deleted or replaced before the call. Blocks; reads and
+    /// changes continue meanwhile. A store without files does nothing.
+    ///
+    /// # Errors
+    /// [`Error::Io`], also if the disk has no space for the copy; [`Error::KeyValue`]. The store keeps its content.
+    fn rewrite(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Whether a write found the disk full, although room was kept for it. Nothing works any more until the store is opened anew.
     fn has_found_no_room(&self) -> bool;
 

@@ -27,6 +27,7 @@ mod record;
 mod recovery;
 mod reserve;
 mod scan;
+mod scrub;
 mod segment;
 mod slots;
 mod space;
@@ -142,6 +143,8 @@ struct OpenLog {
     space: space::Watched,
     /// Set by the committer when a write finds the disk full, and cleared by the keeper.
     write_hit_full_disk: AtomicBool,
+    /// The callers that wait for the next [scrub](Log::scrub).
+    scrubs: Mutex<Vec<Done>>,
 }
 
 impl Log {
@@ -181,6 +184,7 @@ impl Log {
             metrics: metrics::Counters::default(),
             space: space::Watched::default(),
             write_hit_full_disk: AtomicBool::new(false),
+            scrubs: Mutex::default(),
         });
         for spare in found.spares {
             shared.spares.add(spare);

@@ -109,15 +109,6 @@ impl SledStore {
     pub(crate) fn complete_dir(dir: &Path) -> PathBuf {
         Directories::complete(dir)
     }
-
-    /// Rewrites the store now. When this returns, no file holds a value that was deleted or replaced before the call. Blocks; reads and
-    /// changes continue meanwhile.
-    ///
-    /// # Errors
-    /// [`Error::Io`], also if the disk has no space for the copy; [`Error::KeyValue`]. The store keeps its content.
-    pub fn rewrite(&self) -> Result<(), Error> {
-        rewrite::run(&self.shared)
-    }
 }
 
 impl Drop for SledStore {
@@ -192,6 +183,10 @@ impl KeyValue for SledStore {
     fn flush(&self) -> Result<(), Error> {
         // A rewrite that replaces this database meanwhile has made the same changes durable in its copy.
         self.shared.database().flush()
+    }
+
+    fn rewrite(&self) -> Result<(), Error> {
+        rewrite::run(&self.shared)
     }
 
     fn has_found_no_room(&self) -> bool {

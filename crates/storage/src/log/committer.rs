@@ -223,6 +223,8 @@ impl Committer {
             Action::Drop(first) => {
                 self.encode(record(Kind::Drop, 0, u64::from(*first), 0), &[])?;
             }
+            Action::Seal if self.shared.spares.count() > 0 => self.begin_segment()?,
+            Action::Seal => {}
         }
         Ok(())
     }
@@ -418,6 +420,7 @@ impl Committer {
             Action::Drop(_) => {
                 take_front(places, 1);
             }
+            Action::Seal => {}
         }
     }
 

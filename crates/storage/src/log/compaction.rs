@@ -61,7 +61,12 @@ impl Keeper {
         let total: u64 = sealed.iter().map(|s| u64::from(s.bytes)).sum();
         let live: u64 = sealed.iter().map(|s| s.live_bytes()).sum();
         let little = u64::from(oldest.bytes) / LITTLE_FRACTION;
-        let pays = oldest.live_bytes() <= little || (sealed.len() > 1 && live * 2 < total);
+        let is_scrubbed = self
+            .scrub
+            .as_ref()
+            .is_some_and(|it| oldest.number < it.below);
+        let pays =
+            is_scrubbed || oldest.live_bytes() <= little || (sealed.len() > 1 && live * 2 < total);
         pays.then(|| oldest.clone())
     }
 

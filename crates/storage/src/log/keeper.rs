@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::OpenLog;
 use super::queue::{Action, Operation};
 use super::reserve::Reserve;
+use super::scrub::Scrub;
 use super::segment::Segment;
 use super::space::Space;
 use crate::disk::{Disk, DiskFile};
@@ -39,6 +40,10 @@ pub(super) struct Keeper {
     /// The last attempt to prepare a segment found no room.
     is_full: bool,
     reserve: Reserve,
+    /// No later segment was made of a recycled file. At first, that is unknown of all existing ones.
+    pub(super) last_recycled: u32,
+    /// While it runs, no file is recycled.
+    pub(super) scrub: Option<Scrub>,
 }
 
 impl Keeper {
@@ -54,6 +59,8 @@ impl Keeper {
             free,
             is_full: false,
             reserve,
+            last_recycled: next - 1,
+            scrub: None,
         }
     }
 
@@ -63,12 +70,14 @@ impl Keeper {
             // spares for what is in it.
             let result = unless_closed(self.drop_unneeded())
                 .and_then(|()| self.prepare())
+                .and_then(|()| unless_closed(self.advance_scrub()))
                 .and_then(|()| unless_closed(self.compact()))
                 .and_then(|()| self.watch_space());
             if let Err(error) = result {
                 tracing::error!(%error, "log segment maintenance failed");
                 return self.shared.spares.fail(error);
             }
+            self.finish_scrub();
             if !self.shared.spares.wait_as_keeper(REST) {
                 return;
             }
@@ -84,6 +93,7 @@ impl Keeper {
                 }
                 self.shared.spares.set_full();
                 self.is_full = true;
+                self.abandon_scrub();
                 Ok(())
             }
             result => {
@@ -143,7 +153,10 @@ impl Keeper {
                     remove(disk, &free.path)?;
                     continue;
                 }
-                Some(free) => free,
+                Some(free) => {
+                    self.last_recycled = self.next;
+                    free
+                }
                 None => {
                     let path = dir.join("filling.new");
                     let bytes = self.shared.options.segment_bytes;
@@ -194,7 +207,8 @@ impl Keeper {
         };
         let shared = Arc::clone(&self.shared);
         let disk = &*shared.disk;
-        let wanted = self.free.len() < shared.options.spare_segments
+        let wanted = self.scrub.is_none()
+            && self.free.len() < shared.options.spare_segments
             && segment.bytes == shared.options.segment_bytes;
         let old_path = segment.path.clone();
         // Who still reads from the segment keeps its file from being written over.
@@ -227,6 +241,15 @@ impl Keeper {
                 .map_err(Error::io("sync", &shared.dir))
         })?;
         self.free.extend(kept);
+        Ok(())
+    }
+
+    /// Deletes the files that await recycling. The next drop of a segment makes that durable.
+    pub(super) fn delete_free_files(&mut self) -> Result<(), Error> {
+        let disk = Arc::clone(&self.shared.disk);
+        while let Some(free) = self.free.pop() {
+            self.insist(|| remove(&*disk, &free.path))?;
+        }
         Ok(())
     }
 

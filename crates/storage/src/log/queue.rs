@@ -58,6 +58,8 @@ pub(super) enum Action {
     MoveRegisters(Arc<GroupCell>, u32),
     /// Records that the segments below this number are about to be dropped.
     Drop(u32),
+    /// Seals the active segment and continues in a spare one, if there is one.
+    Seal,
 }
 
 impl Action {
@@ -85,6 +87,7 @@ impl Action {
     fn may_overtake(&self, waiting: &mut HashSet<GroupId>) -> bool {
         let group = match self {
             Self::Drop(_) | Self::MoveRegisters(..) => return true,
+            Self::Seal => return false,
             Self::Purge {
                 is_durable: true, ..
             } => return true,
