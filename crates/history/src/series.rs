@@ -191,7 +191,7 @@ impl Series {
 }
 
 /// Creates a directory and its missing parents durably.
-fn create_dir(dir: &Path) -> Result<(), Error> {
+pub(crate) fn create_dir(dir: &Path) -> Result<(), Error> {
     let Some(parent) = dir.parent().filter(|_| !dir.is_dir()) else {
         return Ok(());
     };
@@ -200,7 +200,7 @@ fn create_dir(dir: &Path) -> Result<(), Error> {
     sync_dir(parent)
 }
 
-fn sync_dir(dir: &Path) -> Result<(), Error> {
+pub(crate) fn sync_dir(dir: &Path) -> Result<(), Error> {
     let dir = if dir.as_os_str().is_empty() {
         Path::new(".")
     } else {

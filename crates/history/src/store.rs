@@ -5,17 +5,23 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
 use crate::run::{Run, remove_file};
+use crate::series::{create_dir, sync_dir};
 use crate::{Error, Series, Span};
+
+/// Begins the name of the empty file that records [`Store::erased`].
+const ERASED: &str = "erased-";
 
 /// The series of one replica. The directory is created with the first run.
 #[derive(Debug)]
 pub struct Store {
     dir: PathBuf,
     series: Mutex<BTreeMap<u64, Arc<Series>>>,
+    erased: AtomicU64,
 }
 
 impl Store {
@@ -49,7 +55,45 @@ impl Store {
             .into_iter()
             .map(|(id, runs)| (id, Arc::new(Series::new(id, dir.clone(), runs))));
         let series = Mutex::new(series.collect());
-        Ok(Self { dir, series })
+        let names = file_names(&dir)?;
+        let marks = names.iter().filter_map(|name| name.strip_prefix(ERASED));
+        let erased = marks.filter_map(|mark| u64::from_str_radix(mark, 16).ok());
+        let erased = AtomicU64::new(erased.max().unwrap_or(0));
+        Ok(Self {
+            dir,
+            series,
+            erased,
+        })
+    }
+
+    /// The position up to which the replica has completed all erasures; 0 if it has completed none.
+    #[must_use]
+    pub fn erased(&self) -> u64 {
+        self.erased.load(Ordering::Acquire)
+    }
+
+    /// Raises [`erased`](Self::erased), durably.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn set_erased(&self, position: u64) -> Result<(), Error> {
+        if position <= self.erased() {
+            return Ok(());
+        }
+        create_dir(&self.dir)?;
+        // The deletion of the runs that the erasures have replaced must be durable first.
+        sync_dir(&self.dir)?;
+        let older = file_names(&self.dir)?;
+        let path = self.dir.join(format!("{ERASED}{position:x}"));
+        // A rename keeps the directory at one such file.
+        match older.iter().find(|name| name.starts_with(ERASED)) {
+            Some(older) => std::fs::rename(self.dir.join(older), &path),
+            None => std::fs::write(&path, []),
+        }
+        .map_err(Error::io(&path))?;
+        sync_dir(&self.dir)?;
+        self.erased.store(position, Ordering::Release);
+        Ok(())
     }
 
     /// The series with this id, which is empty if it is new.

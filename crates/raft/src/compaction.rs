@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::any_driver::Raft;
 use super::config::Config;
 use super::driver::AppliedState;
+use super::group::RaftGroup;
 use super::log_store::LogStore;
 
 pub(super) struct Compaction<M: StateMachine> {
@@ -52,7 +53,9 @@ impl<M: StateMachine> Compaction<M> {
     /// The last index that may be purged now; `None` if there is nothing to purge.
     fn purge_upto(&self) -> Option<u64> {
         let growth = self.store.growth();
-        let wanted = growth.settled(self.config.log_retain_bytes, self.config.log_retain)?;
+        let settled = growth.settled(self.config.log_retain_bytes, self.config.log_retain);
+        let discarded = self.shared.discarded.load(Ordering::Relaxed);
+        let wanted = settled.max((discarded > 0).then_some(discarded))?;
         let held = self.hold.load(Ordering::Relaxed).saturating_sub(1);
         let beyond_hold = growth
             .index_before_bytes(self.config.log_hold_bytes_max)
@@ -70,5 +73,19 @@ impl<M: StateMachine> Compaction<M> {
             // Purge only durable entries. On a full disk, a purge of entries that are still queued would wait behind them and free nothing.
             .min(self.store.durable_next().saturating_sub(1));
         (upto >= self.store.range().start).then_some(upto)
+    }
+}
+
+impl<M: StateMachine> RaftGroup<M> {
+    /// Asks for a checkpoint that includes the index `checkpoint`, and for a purge up to `purge` however short and new the log is. Returns
+    /// whether both are done, and no snapshot is being received or still has the rows that it replaced. Call it again until then.
+    pub async fn discard(&self, purge: u64, checkpoint: u64) -> bool {
+        let shared = &self.inner.shared;
+        shared.discarded.fetch_max(purge, Ordering::Relaxed);
+        if self.checkpointed() < checkpoint {
+            self.checkpoint().await;
+            return false;
+        }
+        self.inner.store.range().start > purge && shared.receiving.try_lock().is_ok()
     }
 }

@@ -77,6 +77,8 @@ pub(super) struct AppliedState<M: StateMachine> {
     purge_bound: AtomicU64,
     /// See [`RaftGroup::set_archived`](crate::RaftGroup::set_archived).
     pub(super) archived: AtomicU64,
+    /// The log is purged up to here without waiting for its size or age. See [`RaftGroup::discard`](crate::RaftGroup::discard).
+    pub(super) discarded: AtomicU64,
     /// The number of snapshots installed since the group started.
     installs: AtomicU64,
     /// The log indexes that snapshots have skipped. It covers the last snapshot, and earlier ones whose range is not purged yet.
@@ -130,6 +132,7 @@ impl<M: StateMachine> Driver<M> {
                 rows: RwLock::new(checkpoint.rows()),
                 purge_bound: AtomicU64::new(machine.purge_bound()),
                 archived: AtomicU64::new(0),
+                discarded: AtomicU64::new(0),
                 installs: AtomicU64::new(0),
                 snapshot_gap: Mutex::default(),
                 state: RwLock::new(State {
