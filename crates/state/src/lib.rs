@@ -26,12 +26,12 @@ pub use ident::{
 pub use log_message::LogMessage;
 pub use machine::{Carry, Row, RowValue, StateMachine};
 pub use record::{
-    Archived, Basis, Binding, Cursor, Dedup, Departure, Inflight, Laggard, LostTopic,
-    MembershipChange, MembershipLimits, MembershipOptions, MembershipStart, Publish, PublishHead,
-    PublishKey, RECORDS_PER_BATCH_MAX, REPLAYED, Record, Replay, ReplayChange, ReplayCursor,
-    ReplayRecord, SessionProgress, ShareSession, Stage, StoredReplays, StoredSubscription,
-    StoredWill, TopicMembership, TopicMembershipRecord, VisibleHistory, encode_publish,
-    published_ms,
+    Archived, Basis, Binding, Cursor, Dedup, Departure, Erasure, Erasures, Inflight, Laggard,
+    LostTopic, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart, Publish,
+    PublishHead, PublishKey, RECORDS_PER_BATCH_MAX, REPLAYED, Record, Replay, ReplayChange,
+    ReplayCursor, ReplayRecord, SessionProgress, ShareSession, Stage, StoredReplays,
+    StoredSubscription, StoredWill, TopicMembership, TopicMembershipRecord, VisibleHistory,
+    encode_publish, published_ms,
 };
 pub use sinks::{
     SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, SINKS_MAX, Sink, SinkChange,

@@ -12,6 +12,7 @@ mod append;
 mod command;
 mod digest;
 mod effects;
+mod erasures;
 mod events;
 mod fences;
 mod history;
@@ -44,6 +45,7 @@ pub use answer::{AppendAnswer, Attached, Outcome, PartitionAnswer, Superseded};
 pub use append::Append;
 pub use command::{Deal, GroupDeals, OrderedDeals, PartitionCommand, TopicDeals};
 pub use digest::Digest;
+pub use erasures::{ERASURE_BYTES_MAX, ErasureProgress, PendingErasure};
 pub use history::{HistoryCommand, HistoryFloor};
 pub use limits::PartitionLimits;
 pub use outbox::OutboxBatch;
@@ -83,6 +85,7 @@ pub struct PartitionState {
     retained: retained::RetainedMessages,
     outbox: outbox::Outbox,
     kept: kept::Kept,
+    erasures: erasures::Pending,
     history: history::History,
     sinks: sinks::Sinks,
     topic_memberships: topic_memberships::TopicMemberships,
@@ -114,6 +117,8 @@ mod table {
     pub(super) const WAITING: u8 = b'w';
     pub(super) const COOLDOWN: u8 = b'Q';
     pub(super) const PUSH_CURSOR: u8 = b'P';
+    /// The row without a position records their progress.
+    pub(super) const ERASURE: u8 = b'E';
     pub(super) const FENCE: u8 = b'f';
     pub(super) const SHARE_GROUP: u8 = b'g';
     pub(super) const SKIPPED: u8 = b'k';
@@ -448,6 +453,8 @@ impl StateMachine for PartitionState {
                 self.tell_lost(told);
             }
             PartitionCommand::Forget { positions } => self.kept.forget(&positions, changed),
+            PartitionCommand::ReleaseErasures { upto } => self.release_erasures(index, upto),
+            PartitionCommand::ForgetErasures { upto } => self.erasures.forget(upto, changed),
             PartitionCommand::Deal { deals } => {
                 for group in &deals {
                     self.share_groups.deal(index, group, changed);

@@ -1,6 +1,7 @@
 //! Records: what a node's stream carries into a partition, in order. A log entry holds a batch of them.
 
 mod archived;
+mod erasure;
 mod key;
 mod lost;
 mod progress;
@@ -16,6 +17,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
 
 pub use archived::Archived;
+pub use erasure::{Erasure, Erasures};
 pub use key::PublishKey;
 pub use lost::LostTopic;
 pub(crate) use lost::{put_lost_topics, read_lost_topics};
@@ -36,7 +38,7 @@ pub use topic_membership::{
 };
 pub use will::StoredWill;
 
-use crate::wire::{put_text, read_text, read_topic, read_u8};
+use crate::wire::{put_text, read_text, read_topic, read_u8, read_u64};
 use crate::{ClientId, DecodeError, Epoch, MembershipId, NodeLife, PartitionId, Position, Version};
 
 /// The most records in one batch; part of the stored format, since an [`Epoch`] and a [`Position`] hold a record's ordinal in 16 bits.
@@ -300,6 +302,14 @@ pub enum Record {
         /// The user whose data is erased.
         owner: Text,
     },
+    /// Erase messages that precede this record. It is [refused](crate::partition::Outcome::refused) while too many erasures are pending.
+    /// Since version 4.
+    Erase {
+        /// The messages.
+        erasure: Erasure,
+        /// The sending node's wall clock, in Unix milliseconds. The deadline counts from it.
+        at_ms: u64,
+    },
     /// A step in the change of a topic membership. Since version 4.
     TopicMembership(Box<TopicMembershipRecord>),
     /// Start or advance the replays of a Session. Since version 4.
@@ -348,6 +358,7 @@ mod kind {
     pub(super) const DELETED: u8 = 42;
     pub(super) const TOPIC_MEMBERSHIP: u8 = 30;
     pub(super) const COUNT_LOST: u8 = 31;
+    pub(super) const ERASE: u8 = 61;
     pub(super) const REPLAY: u8 = 70;
 }
 
@@ -360,7 +371,9 @@ impl Record {
         match self {
             Self::Publish(publish) if publish.message.sender.is_some() => Version::FOURTH,
             Self::Publish(publish) if publish.head().has_more() => Version::SECOND,
-            Self::TopicMembership(_) | Self::CountLost { .. } => Version::FOURTH,
+            Self::TopicMembership(_) | Self::CountLost { .. } | Self::Erase { .. } => {
+                Version::FOURTH
+            }
             Self::Subscribe { subscriptions, .. } | Self::SubscribeAway { subscriptions, .. }
                 if subscriptions.iter().any(|it| it.basis != Basis::Own) =>
             {
@@ -417,6 +430,11 @@ impl Record {
                 put_text(out, topic.as_str());
                 put_text(out, owner);
             }
+            Self::Erase { erasure, at_ms } => {
+                out.put_u8(kind::ERASE);
+                erasure.encode(out);
+                out.put_u64_le(*at_ms);
+            }
             Self::Replay(record) => {
                 out.put_u8(kind::REPLAY);
                 record.encode(out);
@@ -447,6 +465,10 @@ impl Record {
             kind::ERASE_RETAINED => Ok(Self::EraseRetained {
                 topic: read_topic(buf, "topic name")?,
                 owner: read_text(buf, "owner")?,
+            }),
+            kind::ERASE => Ok(Self::Erase {
+                erasure: Erasure::decode(buf)?,
+                at_ms: read_u64(buf, "time of an erasure")?,
             }),
             kind::REPLAY => ReplayRecord::decode(buf).map(|it| Self::Replay(Box::new(it))),
             kind::TOPIC_MEMBERSHIP => {

@@ -45,6 +45,7 @@ impl Version {
     /// that it is a copy for. The digest of an idempotency key leaves out the Message Expiry Interval.
     /// The control group records the time of the last backup.
     /// Members have zones.
+    /// Messages can be erased.
     /// Users may have PBKDF2 hashes of EMQX, and argon2id hashes with salts above 48 bytes.
     /// A share group pauses a stalled member, and nodes redirect its direct messages.
     /// Messages carry their sender.

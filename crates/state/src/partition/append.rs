@@ -401,6 +401,11 @@ impl PartitionState {
                 epoch,
                 messages,
             } => self.sessions.count_lost(&client, epoch, messages, changed),
+            Record::Erase { erasure, at_ms } => {
+                if !self.erase(Position::at(index, ordinal), erasure, at_ms) {
+                    outcome.refused.push(ordinal);
+                }
+            }
             Record::EraseRetained { topic, owner } => {
                 if !self.retained.erase(topic.as_str(), &owner, changed) {
                     outcome.refused.push(ordinal);

@@ -87,6 +87,17 @@ pub enum PartitionCommand {
         /// Positions of the messages.
         positions: Vec<Position>,
     },
+    /// Lets the replicas clear their disks: the log is trimmed past the erasures up to a position, and their messages are no longer kept.
+    /// Since version 4.
+    ReleaseErasures {
+        /// The position of the last erasure.
+        upto: Position,
+    },
+    /// Every replica has cleared its disk of the messages of these erasures. Since version 4.
+    ForgetErasures {
+        /// The position of the last erasure.
+        upto: Position,
+    },
     /// Members of share groups get messages that are in the log. What another deal or the members' going has overtaken does not count.
     Deal {
         /// One entry for each share group that is dealt to.
@@ -216,6 +227,8 @@ const LOSE_WAITING: u8 = 21;
 const DEAL: u8 = 10;
 const DROP_SHARES: u8 = 11;
 const LOSE_AT: u8 = 22;
+const RELEASE_ERASURES: u8 = 61;
+const FORGET_ERASURES: u8 = 62;
 const RAISE: u8 = 23;
 const MAKE_EVENTS: u8 = 24;
 const TELL: u8 = 25;
@@ -237,6 +250,7 @@ impl PartitionCommand {
             // A command of a later version is named here.
             Self::MakeEvents { .. } | Self::Tell | Self::Await { .. } => Version::SECOND,
             Self::Limit(limits) if limits.keys_max < u64::MAX => Version::SECOND,
+            Self::ReleaseErasures { .. } | Self::ForgetErasures { .. } => Version::FOURTH,
             Self::Compare { .. } | Self::DealInOrder { .. } => Version::THIRD,
             Self::ExpireRetained { .. } | Self::Push(_) | Self::ConfirmMemberships { .. } => {
                 Version::FOURTH
@@ -308,6 +322,14 @@ impl PartitionCommand {
             Self::Forget { positions } => {
                 out.put_u8(FORGET);
                 put_positions(&mut out, positions);
+            }
+            Self::ReleaseErasures { upto } => {
+                out.put_u8(RELEASE_ERASURES);
+                out.put_u64_le(upto.0);
+            }
+            Self::ForgetErasures { upto } => {
+                out.put_u8(FORGET_ERASURES);
+                out.put_u64_le(upto.0);
             }
             Self::Deal { deals } => {
                 out.put_u8(DEAL);
@@ -429,6 +451,12 @@ impl PartitionCommand {
             },
             FORGET => Self::Forget {
                 positions: read_positions(buf)?,
+            },
+            RELEASE_ERASURES => Self::ReleaseErasures {
+                upto: read_position(buf)?,
+            },
+            FORGET_ERASURES => Self::ForgetErasures {
+                upto: read_position(buf)?,
             },
             DEAL => Self::Deal {
                 deals: read_list(buf, "deals", read_deals)?,

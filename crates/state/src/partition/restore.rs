@@ -130,6 +130,7 @@ impl PartitionState {
             sessions,
             received,
             fences,
+            erasures,
             digest,
             history,
             sinks,
@@ -154,6 +155,7 @@ impl PartitionState {
         // A stale Packet Identifier would make a client's new message pass for a duplicate.
         *received = received::Received::default();
         *fences = fences::Fences::default();
+        erasures.restore();
         history.restore();
         sinks.restore();
         *digest = None;

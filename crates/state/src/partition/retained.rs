@@ -8,7 +8,9 @@ use magpie_codec::{TopicFilter, TopicName};
 
 use super::{Changed, PartitionLimits, table};
 use crate::wire::read_u64;
-use crate::{DecodeError, Position, Publish, PublishHead, Record, encode_publish};
+use crate::{
+    Archived, DecodeError, Erasure, Position, Publish, PublishHead, Record, encode_publish,
+};
 
 /// The most expired messages that one command removes, to keep `apply` short. Replicas agree on it.
 const EXPIRED_AT_ONCE_MAX: usize = 4096;
@@ -110,6 +112,28 @@ impl RetainedMessages {
             changed.insert(key(topic));
         }
         is_owned
+    }
+
+    /// Removes the messages that an erasure names.
+    pub(super) fn erase_all(&mut self, erasure: &Erasure, changed: &mut Changed) {
+        let topics = match erasure {
+            Erasure::Message(topic, position) => {
+                let known = self.by_topic.get(topic.as_str());
+                let is_that = known.is_some_and(|it| it.position == *position);
+                Vec::from_iter(is_that.then(|| topic.clone()))
+            }
+            Erasure::Topic(topic) => vec![topic.clone()],
+            Erasure::Sender(user) => {
+                let own = self.by_topic.iter().filter(|(_, it)| it.is_of(user));
+                own.map(|(topic, _)| topic.clone()).collect()
+            }
+            Erasure::Leftovers { .. } => Vec::new(),
+        };
+        for topic in topics {
+            if self.remove(topic.as_str()) {
+                changed.insert(key(topic.as_str()));
+            }
+        }
     }
 
     /// Removes the messages that have expired by `now_ms`, the oldest first [MQTT-3.3.2-5].
@@ -252,8 +276,8 @@ impl RetainedMessages {
 
 impl Entry {
     fn is_of(&self, owner: &str) -> bool {
-        self.read()
-            .is_some_and(|it| it.publish.user().is_some_and(|user| &**user == owner))
+        !owner.is_empty()
+            && Archived::of_record(&self.record).is_some_and(|it| it.sender == owner.as_bytes())
     }
 
     fn read(&self) -> Option<Retained> {

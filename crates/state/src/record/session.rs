@@ -201,6 +201,7 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
         | Record::PauseShare { .. }
         | Record::ResumeShare { .. }
         | Record::ShareTooLarge { .. }
+        | Record::Erase { .. }
         | Record::EraseRetained { .. } => unreachable!("encoded elsewhere"),
     }
 }

@@ -1,0 +1,189 @@
+//! The pending erasures of a partition, from their commit until every replica has cleared its disk. ADR 26 has the reasons. Since version 4.
+//!
+//! ```text
+//!   forgotten ≤ released ≤ the newest erasure
+//!   └ every replica is done   └ replicas may clear their disks up to here
+//! ```
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+
+use bytes::{BufMut, Bytes};
+
+use super::{Changed, PartitionState, table};
+use crate::record::read_position;
+use crate::wire::{finish, read_u64};
+use crate::{DecodeError, Erasure, Erasures, Position};
+
+/// The limit on the [memory](Erasure::bytes) of a partition's pending erasures: about 100,000 of them. Replicas agree on it.
+pub const ERASURE_BYTES_MAX: usize = 32 << 20;
+
+/// An erasure that some replica has not completed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PendingErasure {
+    /// The messages that it hides.
+    pub erasure: Erasure,
+    /// When it was requested, in Unix milliseconds.
+    pub at_ms: u64,
+}
+
+/// How far the erasures of a partition have got. The positions are those of erasures.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ErasureProgress {
+    /// Up to here, the log is trimmed and no erased message is kept.
+    pub released: Position,
+    /// The log index from which that holds. A replica needs a checkpoint that includes it.
+    pub released_at: u64,
+    /// Up to here, all replicas have cleared their disks, and the erasures are no longer known.
+    pub forgotten: Position,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Pending {
+    by_position: BTreeMap<Position, PendingErasure>,
+    progress: ErasureProgress,
+    /// Derived from `by_position`, as is `bytes`.
+    index: Erasures,
+    bytes: usize,
+}
+
+impl PartitionState {
+    /// The pending erasures, by which every reader of the log, the kept rows or the history files must filter.
+    #[must_use]
+    pub const fn erasures(&self) -> &Erasures {
+        &self.erasures.index
+    }
+
+    /// The pending erasures above a position, oldest first.
+    pub fn erasures_above(
+        &self,
+        above: Position,
+    ) -> impl DoubleEndedIterator<Item = (Position, &PendingErasure)> {
+        let range = self
+            .erasures
+            .by_position
+            .range((Excluded(above), Unbounded));
+        range.map(|(at, pending)| (*at, pending))
+    }
+
+    /// The pending erasures above one position and up to another.
+    #[must_use]
+    pub fn erasures_between(&self, above: Position, upto: Position) -> Erasures {
+        let range = self.erasures_above(above).take_while(|(at, _)| *at <= upto);
+        range.map(|(at, it)| (at, &it.erasure)).collect()
+    }
+
+    /// How far the erasures have got.
+    #[must_use]
+    pub const fn erasure_progress(&self) -> ErasureProgress {
+        self.erasures.progress
+    }
+
+    /// The position of the newest erasure, pending or not. No later message is erased.
+    #[must_use]
+    pub fn newest_erasure(&self) -> Position {
+        let newest = self.erasures.by_position.keys().next_back();
+        newest.copied().unwrap_or(self.erasures.progress.forgotten)
+    }
+
+    /// The memory of the pending erasures; see [`ERASURE_BYTES_MAX`].
+    #[must_use]
+    pub const fn erasure_bytes(&self) -> usize {
+        self.erasures.bytes
+    }
+
+    /// Applies an erasure. Returns false if too many are pending.
+    pub(super) fn erase(&mut self, at: Position, erasure: Erasure, at_ms: u64) -> bool {
+        // An operator must be able to force the work while the list is full.
+        let factor = if erasure.names_messages() { 1 } else { 2 };
+        if self.erasures.bytes + erasure.bytes() > factor * ERASURE_BYTES_MAX {
+            return false;
+        }
+        self.retained.erase_all(&erasure, &mut self.changed);
+        self.erasures.insert(at, PendingErasure { erasure, at_ms });
+        self.changed.insert(key(at));
+        true
+    }
+
+    /// Applies [`ReleaseErasures`](super::PartitionCommand::ReleaseErasures).
+    pub(super) fn release_erasures(&mut self, index: u64, upto: Position) {
+        let progress = &mut self.erasures.progress;
+        if upto > progress.released && upto.index() <= self.kept.trimmed() {
+            (progress.released, progress.released_at) = (upto, index);
+            self.changed.insert(vec![table::ERASURE]);
+        }
+    }
+}
+
+impl Pending {
+    fn insert(&mut self, at: Position, pending: PendingErasure) {
+        self.bytes += pending.erasure.bytes();
+        self.index.insert(at, &pending.erasure);
+        self.by_position.insert(at, pending);
+    }
+
+    pub(super) fn forget(&mut self, upto: Position, changed: &mut Changed) {
+        if upto <= self.progress.forgotten || upto > self.progress.released {
+            return;
+        }
+        let before = std::mem::take(self);
+        self.progress = ErasureProgress {
+            forgotten: upto,
+            ..before.progress
+        };
+        changed.insert(vec![table::ERASURE]);
+        for (at, pending) in before.by_position {
+            if at > upto {
+                self.insert(at, pending);
+            } else {
+                changed.insert(key(at));
+            }
+        }
+    }
+
+    /// The new cluster's replicas do the work of the pending erasures again, and have missed no earlier one.
+    pub(super) fn restore(&mut self) {
+        self.progress = ErasureProgress::default();
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
+        let progress = (self.progress.released_at > 0).then(|| vec![table::ERASURE]);
+        self.by_position.keys().map(|at| key(*at)).chain(progress)
+    }
+
+    pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        if key.is_empty() {
+            out.put_u64_le(self.progress.released.0);
+            out.put_u64_le(self.progress.released_at);
+            out.put_u64_le(self.progress.forgotten.0);
+            return Some(out);
+        }
+        let at = Position(u64::from_le_bytes(key.try_into().ok()?));
+        let pending = self.by_position.get(&at)?;
+        out.put_u64_le(pending.at_ms);
+        pending.erasure.encode(&mut out);
+        Some(out)
+    }
+
+    pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
+        if key.is_empty() {
+            self.progress = ErasureProgress {
+                released: read_position(&mut value)?,
+                released_at: read_u64(&mut value, "log index")?,
+                forgotten: read_position(&mut value)?,
+            };
+        } else {
+            let at_ms = read_u64(&mut value, "time of an erasure")?;
+            let erasure = Erasure::decode(&mut value)?;
+            self.insert(read_position(&mut key)?, PendingErasure { erasure, at_ms });
+        }
+        finish(&value, "erasure")
+    }
+}
+
+fn key(at: Position) -> Vec<u8> {
+    let mut key = vec![table::ERASURE];
+    key.put_u64_le(at.0);
+    key
+}
