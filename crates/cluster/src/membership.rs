@@ -14,6 +14,7 @@ mod addresses;
 mod announce;
 mod consistency_check;
 mod control_leader;
+mod every_node;
 mod failover;
 mod failure_detector;
 mod follow;

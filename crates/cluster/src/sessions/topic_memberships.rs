@@ -15,13 +15,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use magpie_codec::{Text, TopicFilter};
 use magpie_failpoint::wall_ms;
 use magpie_rpc::{Channels, Purpose};
-use magpie_state::control::{ControlCommand, MemberState};
+use magpie_state::control::ControlCommand;
 use magpie_state::{
-    MembershipChange, MembershipLimits, MembershipStart, NodeId, PartitionId, Position, Record,
+    MembershipChange, MembershipLimits, MembershipStart, PartitionId, Position, Record,
     TopicMembership, TopicMembershipRecord, partition_of, partitions_of,
 };
 use tokio::sync::mpsc;
@@ -40,8 +40,6 @@ use crate::{Error, Event, Exception, proto};
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// How long the local replica gets to catch up before the leader is asked.
 const LOCAL_WITHIN: Duration = Duration::from_millis(200);
-/// The first timeout for a node to apply a change.
-const UPDATE_WITHIN: Duration = Duration::from_secs(6);
 /// The timeout of one read from another node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
@@ -119,38 +117,9 @@ impl TopicMemberships {
             node == self.membership.node()
                 || links.applied(proto::AppliedRequest { index }).await.is_ok()
         };
-        self.on_every_node(applied).await;
+        self.membership.on_every_node(applied).await;
         self.is_enabled_everywhere.store(true, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Repeats `call` for each member of the cluster until it succeeds, or the member is down.
-    async fn on_every_node<F: Future<Output = bool>>(&self, call: impl Fn(NodeId) -> F) {
-        let is_up = |node| {
-            self.membership.state(|state| {
-                state
-                    .members()
-                    .get(&node)
-                    .is_some_and(|it| it.state == MemberState::Up)
-            })
-        };
-        let nodes: Vec<NodeId> = self
-            .membership
-            .state(|state| state.members().keys().copied().collect());
-        let (call, is_up) = (&call, &is_up);
-        let calls = nodes.into_iter().map(|node| async move {
-            let down = async {
-                while is_up(node) {
-                    tokio::time::sleep(RETRY_AFTER).await;
-                }
-            };
-            tokio::select! {
-                biased;
-                () = down => {}
-                () = until_done(|| call(node)) => {}
-            }
-        });
-        join_all(calls).await;
     }
 
     /// The current end of each partition that a new membership can match.
@@ -330,18 +299,6 @@ impl TopicMemberships {
         index.ok_or(Error::NotProposed(
             "a partition has no leader with a quorum",
         ))
-    }
-}
-
-/// Repeats `call` until it succeeds. Each timeout doubles the next one, because a busy node would never finish if it always had to start over.
-async fn until_done<F: Future<Output = bool>>(call: impl Fn() -> F) {
-    let mut within = UPDATE_WITHIN;
-    loop {
-        match tokio::time::timeout(within, call()).await {
-            Ok(true) => return,
-            Ok(false) => tokio::time::sleep(RETRY_AFTER).await,
-            Err(_) => within = within.saturating_mul(2),
-        }
     }
 }
 

@@ -105,7 +105,8 @@ impl TopicMemberships {
         });
         if join_all(sent).await.into_iter().all(|is_sent| is_sent) {
             for users in users.chunks(USERS_MAX) {
-                self.on_every_node(|node| self.update_node(node, users))
+                self.membership
+                    .on_every_node(|node| self.update_node(node, users))
                     .await;
             }
             if propose(group, &PartitionCommand::ConfirmMemberships { upto })
