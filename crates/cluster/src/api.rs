@@ -6,6 +6,7 @@
 
 mod backlog;
 pub(crate) mod backup_slot;
+pub(crate) mod erasure;
 pub(crate) mod history;
 pub(crate) mod query_handler;
 mod retained;
@@ -31,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::backup_slot::BackupSlot;
 use crate::api::query_handler::QueryHandlerSlot;
+use crate::backlog::erasure::recent::RecentErasures;
 use crate::direct::forwarder::Forwarder;
 use crate::direct::link::Links;
 use crate::direct::link::retained_flush::RetainedFlush;
@@ -48,8 +50,8 @@ use crate::stream::{Records, Stream, answer_with};
 use crate::tail::barrier::TailBarrier;
 use crate::tail::{Feeds, Interest, TailParts};
 use crate::{
-    ConfigError, Direct, DirectOutcome, Error, Fatal, Load, NodeLoad, Readiness, ShareTarget,
-    Status, Submission, Submitted, Tail, Upgrade, Watch,
+    Config, ConfigError, Direct, DirectOutcome, Error, Fatal, Load, NodeLoad, Readiness,
+    ShareTarget, Status, Submission, Submitted, Tail, Upgrade, Watch,
 };
 
 /// Handle to the cluster, cheap to clone.
@@ -62,6 +64,7 @@ pub struct Cluster {
 }
 
 pub(crate) struct Subsystems {
+    pub(crate) config: Arc<Config>,
     pub(crate) life: NodeLife,
     pub(crate) membership: Membership,
     pub(crate) tls: Option<Arc<NodeTls>>,
@@ -84,6 +87,7 @@ pub(crate) struct Subsystems {
     pub(crate) channels: Channels,
     pub(crate) questions: QueryHandlerSlot,
     pub(crate) backup: BackupSlot,
+    pub(crate) recent_erasures: RecentErasures,
     /// Timeout for a commit, and for a partition's response.
     pub(crate) publish_deadline: Duration,
     /// Timeout for each wait of a SUBSCRIBE for retained messages of the direct class.

@@ -3,6 +3,7 @@
 //! The caller builds a [`Config`] and passes it to [`Cluster::start`](crate::Cluster::start). This module does not parse the configuration
 //! file, flags or environment variables.
 
+mod erasure;
 mod push;
 pub(crate) mod timing;
 
@@ -76,6 +77,8 @@ pub struct Config {
     pub message_hold_bytes: u64,
     /// Queued messages older than this are dropped, once they are trimmed from the log. Zero means no limit. Default zero.
     pub message_hold_age: Duration,
+    /// The time within which erased messages are removed from all disks. Default 1 h.
+    pub erase_within: Duration,
     /// Age and size limits on the queued messages of particular topics; at most 64 rules. Default none.
     pub retention: Vec<RetentionRule>,
     /// The limit on persistent sessions in the cluster, divided evenly among the partitions. Default 5,000,000.
@@ -179,6 +182,7 @@ impl Default for Config {
             log_retain: Duration::from_secs(60),
             message_hold_bytes: 4 << 30,
             message_hold_age: Duration::ZERO,
+            erase_within: Duration::from_secs(3600),
             retention: Vec::new(),
             sessions_max: 5_000_000,
             user_sessions_max: 0,
@@ -304,6 +308,9 @@ impl Config {
         push::check(self, &mut problem);
         if !(1..=USER_MEMBERSHIPS_MAX).contains(&self.user_memberships_max) {
             problem("user_memberships_max", "must be 1 to 25000");
+        }
+        if self.erase_within < Duration::from_secs(1) {
+            problem("erase_within", "must be at least 1s");
         }
         if self.share_window == 0 {
             problem("share_window", "must be at least 1");

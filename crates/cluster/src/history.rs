@@ -5,6 +5,7 @@
 //! | `lead` | the leader | copies the rules from the control group, and raises the floors |
 //! | `maintain` | every replica | merges and deletes runs |
 //! | `repair` | every replica | fills holes from other replicas |
+//! | `scrub` | every node | clears the disk of erased messages |
 //! | `read` | any complete replica | serves pages and counts |
 //! | `sinks` | the leader | delivers the backlogs of sinks, which are stored like history |
 //! | `export` | any complete replica | serves backups |
@@ -14,6 +15,7 @@ mod lead;
 mod maintain;
 pub(crate) mod read;
 pub(crate) mod repair;
+mod scrub;
 pub(crate) mod sinks;
 pub(crate) mod window;
 
@@ -59,6 +61,7 @@ impl History {
         let lead = |partition, group| this.clone().lead(partition, group);
         let maintain = |partition, _| this.clone().maintain(partition);
         tokio::join!(
+            stop.run_until_cancelled(this.scrub()),
             this.groups.tend(&stop, lead),
             this.groups.tend(&stop, maintain)
         );

@@ -6,6 +6,7 @@
 mod backlog_size;
 mod cache;
 mod columns;
+mod erased;
 mod follow;
 mod records;
 mod topic_index;
@@ -17,8 +18,8 @@ use std::time::Duration;
 
 use magpie_codec::TopicFilter;
 use magpie_raft::RaftGroup;
-use magpie_state::Position;
 use magpie_state::partition::PartitionState;
+use magpie_state::{Erasures, Position};
 use parking_lot::Mutex;
 
 pub(crate) use backlog_size::{BacklogSize, Cut};
@@ -113,10 +114,11 @@ impl PartitionIndex {
         after: Position,
         bytes_max: usize,
     ) -> io::Result<Fetched> {
+        let erasures = self.erasures();
         let applied = self.group.applied();
         let mut from = after;
         let mut is_whole = true;
-        let (search, lost, end) = loop {
+        loop {
             self.follow(applied).await?;
             let (search, lost, end) = {
                 let followed = self.followed.lock();
@@ -125,24 +127,29 @@ impl PartitionIndex {
                 let lost = followed.index.lost(filters, after);
                 (search, lost, followed.end())
             };
+            let found = search.found.len();
+            let (records, erased) = self.read(search.found, &erasures).await?;
+            // What is trimmed meanwhile, and needed by nobody, is left out.
+            is_whole &= records.positions.len() + erased.len() == found;
             match search.upto {
-                Some(upto) if search.found.is_empty() => from = upto,
-                _ => break (search, lost, end),
+                Some(upto) if erased.len() == found => from = upto,
+                upto => {
+                    return Ok(Fetched {
+                        records,
+                        upto: upto.unwrap_or(end),
+                        lost,
+                        is_whole,
+                    });
+                }
             }
             // A long search lets others in between.
             tokio::task::yield_now().await;
-        };
-        let upto = search.upto.unwrap_or(end);
-        let found = search.found.len();
-        let records = self.read(search.found).await?;
-        // What is trimmed meanwhile, and needed by nobody, is left out.
-        is_whole &= records.positions.len() == found;
-        Ok(Fetched {
-            records,
-            upto,
-            lost,
-            is_whole,
-        })
+        }
+    }
+
+    /// The pending erasures. Take them before the applied index: by the time that one is forgotten, the index has none of its messages.
+    fn erasures(&self) -> Erasures {
+        self.group.with_state(|state| state.erasures().clone())
     }
 
     /// Those of the messages at these positions (ascending) that wait, from the first on: as many as fit into an answer.
@@ -163,6 +170,7 @@ impl PartitionIndex {
     }
 
     async fn fetch_at_once(&self, positions: &[Position]) -> io::Result<Fetched> {
+        let erasures = self.erasures();
         self.follow(self.group.applied()).await?;
         let mut found = self.followed.lock().index.at(positions);
         let mut bytes = 0;
@@ -177,7 +185,7 @@ impl PartitionIndex {
             positions.last().copied().unwrap_or_default()
         };
         found.truncate(fits);
-        let records = self.read(found).await?;
+        let (records, _) = self.read(found, &erasures).await?;
         Ok(Fetched {
             records,
             upto,

@@ -47,6 +47,7 @@ mod stream;
 mod tail;
 
 pub use api::Cluster;
+pub use api::erasure::PendingErasures;
 pub use api::history::{ForeignId, HistoryUsage};
 pub use api::query_handler::{QueryError, QueryHandler};
 pub use api::sinks::{NewSink, SinkError, SinkUpdate};

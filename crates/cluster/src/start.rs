@@ -190,6 +190,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     );
     let cluster = Cluster {
         inner: OpaqueArc::new(Subsystems {
+            config: Arc::clone(&config),
             life,
             tls,
             arrivals: RetainedFlush::new(channels.clone(), config.retained_wait(), stop.clone()),
@@ -223,6 +224,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
             groups: parts.groups.clone(),
             channels: parts.channels.clone(),
             questions: QueryHandlerSlot::default(),
+            recent_erasures: Default::default(),
             backup: BackupSlot {
                 spool_dir: config.data_dir.clone(),
                 ..BackupSlot::default()
@@ -532,7 +534,10 @@ async fn run(
             magpie_task::spawn(outbox::run(parts.outbox(&cluster)));
             cluster.inner.is_formed.send_replace(true);
         }
-        follow_control(&cluster, &parts).await;
+        tokio::join!(
+            follow_control(&cluster, &parts),
+            cluster.spread_erasure_batches()
+        );
     };
     tokio::select! {
         () = stop.cancelled() => {}

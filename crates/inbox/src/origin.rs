@@ -64,7 +64,9 @@ impl Origin {
     }
 
     /// Where its message was published.
-    pub(crate) const fn in_log(self) -> Option<(PartitionId, Position)> {
+    #[inline]
+    #[must_use]
+    pub const fn in_log(self) -> Option<(PartitionId, Position)> {
         match self {
             // A notice of a gap was never published.
             Self::Replayed(_, position, _) if position.index() == 0 => None,

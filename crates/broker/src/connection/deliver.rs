@@ -37,6 +37,9 @@ impl Driver {
             };
             fail_point!("deliver", self.handle.about());
             has_any = true;
+            if self.discards_erased(&delivery) {
+                continue;
+            }
             if !delivery.subscription_ids.is_empty() && self.can_record_copies() {
                 if self.splits(&delivery) {
                     self.deliver_copies(&delivery, now);
@@ -62,6 +65,21 @@ impl Driver {
             }
         }
         has_any
+    }
+
+    /// Completes a delivery without sending it if its message was erased while it waited, and reports whether it did.
+    #[inline]
+    fn discards_erased(&mut self, delivery: &Delivery) -> bool {
+        let origin = Origin::from(delivery.token);
+        let is_erased = origin.in_log().is_some_and(|(partition, position)| {
+            self.node
+                .cluster
+                .is_erased(partition, position, &delivery.message)
+        });
+        if is_erased && (delivery.qos > QoS::AtMostOnce || matches!(origin, Origin::Dealt(_))) {
+            self.finish_delivery(delivery.token);
+        }
+        is_erased
     }
 
     fn can_record_copies(&self) -> bool {

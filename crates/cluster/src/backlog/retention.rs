@@ -67,8 +67,6 @@ pub(crate) struct Retention {
 struct Round {
     /// The current sweep has checked the kept messages up to this position.
     swept: Position,
-    /// The batches of young messages that this round has trimmed.
-    batches: usize,
     ages: Ages,
     sizes: LeaderGauges,
 }
@@ -78,7 +76,6 @@ impl Round {
         eviction::begin_to_count(partition);
         Self {
             swept: Position::START,
-            batches: 0,
             ages: Ages::default(),
             sizes: LeaderGauges::new(partition, &SIZES),
         }
@@ -119,8 +116,10 @@ impl Retention {
     pub(crate) async fn run(self, stop: CancellationToken) {
         let retain = |partition, group| self.clone().run_partition(partition, group);
         let limit = |partition, group| self.clone().limit_session_bytes(partition, group);
+        let erase = |partition, group| self.clone().lead_erasures(partition, group);
         tokio::join!(
             self.groups.tend(&stop, retain),
+            self.groups.tend(&stop, erase),
             self.groups.tend(&stop, limit)
         );
     }
@@ -162,10 +161,29 @@ impl Retention {
             asking: self.membership.asking(),
             partitions,
         };
-        let trimmed = self
-            .trim(partition, group, &index, &undelivered_query, round)
-            .await;
-        let swept = sweep(partition, group, &index, &undelivered_query, round).await;
+        let settled = group.settled(self.config.log_retain_bytes, self.config.log_retain);
+        let settled = settled.unwrap_or(0).min(group.applied());
+        let mut batches = 0;
+        let trimmed = trim(
+            partition,
+            group,
+            &index,
+            &undelivered_query,
+            settled,
+            &mut batches,
+        )
+        .await;
+        // A round sweeps more batches than it has trimmed. Otherwise, under a steady load, the sweep would never reach the end and start over.
+        let batches = 2 * (1 + batches);
+        let swept = sweep(
+            partition,
+            group,
+            &index,
+            &undelivered_query,
+            &mut round.swept,
+            batches,
+        )
+        .await;
         let evictor = Eviction {
             partition,
             partitions,
@@ -180,39 +198,36 @@ impl Retention {
         round.sizes.set(sizes);
         trimmed.and(swept).and(held).and(enforced)
     }
+}
 
-    /// Trims the entries beyond `log_retain_bytes` or `log_retain`, keeping the messages that are still needed.
-    async fn trim(
-        &self,
-        partition: PartitionId,
-        group: &Partition,
-        index: &PartitionIndex,
-        undelivered_query: &UndeliveredQuery<'_>,
-        round: &mut Round,
-    ) -> Option<()> {
-        let config = &self.config;
-        let settled = group.settled(config.log_retain_bytes, config.log_retain);
-        let settled = settled.unwrap_or(0).min(group.applied());
-        while group.with_state(PartitionState::trimmed) < settled {
-            let young = index.oldest_young(settled, MESSAGES_MAX, TOPICS_MAX);
-            let young = young.await.ok()?;
-            let mut needed = undelivered_query.ask(partition, &young.topics).await?;
-            if group.with_state(PartitionState::share_generation) > 0 {
-                needed.add_shares(&young.topics, group);
-            }
-            let is_needed = |topic, position| needed.is_needed(topic, position);
-            for (upto, keep) in in_steps(&young, is_needed) {
-                let copies = !keep.is_empty();
-                let trim = PartitionCommand::Trim { upto, keep };
-                let at = propose(group, &trim).await?;
-                if copies {
-                    checkpointed(group, at).await;
-                }
-            }
-            round.batches += 1;
+/// Trims the log up to the applied index `settled`, keeping the messages that are still needed. Counts the batches of young messages.
+pub(super) async fn trim(
+    partition: PartitionId,
+    group: &Partition,
+    index: &PartitionIndex,
+    undelivered_query: &UndeliveredQuery<'_>,
+    settled: u64,
+    batches: &mut usize,
+) -> Option<()> {
+    while group.with_state(PartitionState::trimmed) < settled {
+        let young = index.oldest_young(settled, MESSAGES_MAX, TOPICS_MAX);
+        let young = young.await.ok()?;
+        let mut needed = undelivered_query.ask(partition, &young.topics).await?;
+        if group.with_state(PartitionState::share_generation) > 0 {
+            needed.add_shares(&young.topics, group);
         }
-        Some(())
+        let is_needed = |topic, position| needed.is_needed(topic, position);
+        for (upto, keep) in in_steps(&young, is_needed) {
+            let copies = !keep.is_empty();
+            let trim = PartitionCommand::Trim { upto, keep };
+            let at = propose(group, &trim).await?;
+            if copies {
+                checkpointed(group, at).await;
+            }
+        }
+        *batches += 1;
     }
+    Some(())
 }
 
 /// Drops the oldest messages above `message_hold_bytes`. The log counts only while it cannot be trimmed (`is_stuck`), because no session
@@ -270,21 +285,20 @@ fn in_steps(
     steps
 }
 
-/// Checks the next batches of kept messages, and deletes those that no session needs any more.
-///
-/// A round sweeps more batches than it has trimmed. Otherwise, under a steady load, the sweep would never reach the end and start over.
-async fn sweep(
+/// Checks at most `batches` of the kept messages above `swept`, and deletes those that no session needs any more.
+pub(super) async fn sweep(
     partition: PartitionId,
     group: &Partition,
     index: &PartitionIndex,
     undelivered_query: &UndeliveredQuery<'_>,
-    round: &mut Round,
+    swept: &mut Position,
+    batches: usize,
 ) -> Option<()> {
-    for _ in 0..2 * (1 + std::mem::take(&mut round.batches)) {
-        let kept = index.kept_after(round.swept, MESSAGES_MAX, TOPICS_MAX, u64::MAX);
+    for _ in 0..batches {
+        let kept = index.kept_after(*swept, MESSAGES_MAX, TOPICS_MAX, u64::MAX);
         let kept = kept.await.ok()?;
         let Some(last) = kept.messages.last() else {
-            round.swept = Position::START;
+            *swept = Position::START;
             break;
         };
         let last = last.position;
@@ -300,7 +314,7 @@ async fn sweep(
         if !positions.is_empty() {
             propose(group, &PartitionCommand::Forget { positions }).await?;
         }
-        round.swept = last;
+        *swept = last;
     }
     Some(())
 }

@@ -99,7 +99,8 @@ impl History {
                     Arc::clone(&self.rewrites).acquire_owned().await,
                     Arc::clone(&it.series),
                 );
-                blocking(move || (series.merge(limits, &|_| true), permit).0).await?;
+                let keep = archive.keep();
+                blocking(move || (series.merge(limits, &keep), permit).0).await?;
             }
         }
         Ok(())

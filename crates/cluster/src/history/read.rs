@@ -194,6 +194,7 @@ pub(crate) async fn serve(
     follow(&archive, request.index).await?;
     let read = move || {
         let mut reader = Reader {
+            keep: Box::new(archive.keep()),
             rules: archive.rules(),
             upto: Position::end_of(request.index).0,
             now_ms: wall_ms(),
@@ -211,6 +212,8 @@ pub(crate) async fn serve(
 
 /// The state of one request.
 struct Reader {
+    /// Rejects the erased messages.
+    keep: Box<dyn Fn(&Entry<'_>) -> bool>,
     rules: Vec<RuleSeries>,
     upto: u64,
     now_ms: u64,
@@ -261,6 +264,7 @@ impl Reader {
                     .any(|it| it.contains(Position(entry.position), entry.time_ms))
                 && filter.matches_text(topic)
                 && rules.iter().any(keeps)
+                && (self.keep)(entry)
                 && !archived_of(entry).has_expired(self.now_ms)
         };
         let (mut block, mut count, mut visits) = (BlockWriter::default(), 0, 0);

@@ -47,7 +47,7 @@ impl History {
             members.sort_by_key(|node| Some(*node) != last_donor);
             let mut is_lost = members.contains(&this);
             for donor in members.into_iter().filter(|node| *node != this) {
-                match self.copy(partition, donor, rule, hole).await? {
+                match self.copy(partition, donor, archive, rule, hole).await? {
                     Copied::Piece => {
                         last_donor = Some(donor);
                         continue 'holes;
@@ -59,8 +59,9 @@ impl History {
             if !is_lost {
                 break;
             }
-            let series = Arc::clone(&rule.series);
-            let saved = blocking(move || series.salvage(hole, &|_| true)).await?;
+            let permit = Arc::clone(&self.rewrites).acquire_owned().await;
+            let (series, keep) = (Arc::clone(&rule.series), archive.keep());
+            let saved = blocking(move || (series.salvage(hole, &keep), permit).0).await?;
             metrics::counter!("magpie_history_losses_total").increment(1);
             let (above, upto) = (Position(hole.above), Position(hole.upto));
             tracing::error!(%partition, filters = ?rule.spec.filters, %above, %upto, saved, "no replica has an intact copy of this history or sink backlog; the unreadable part is lost");
@@ -72,6 +73,7 @@ impl History {
         &self,
         partition: PartitionId,
         donor: NodeId,
+        archive: &Archive,
         rule: &AnySeries,
         hole: Span,
     ) -> Result<Copied, Error> {
@@ -82,6 +84,7 @@ impl History {
             above: hole.above,
             upto: hole.upto,
             after: None,
+            applied: archive.group.applied(),
         };
         let mut fill = None;
         loop {
@@ -126,7 +129,12 @@ pub(crate) async fn serve(
     request: proto::HistoryCopyRequest,
 ) -> Result<proto::HistoryCopyReply, Status> {
     let archive = archive_of(groups, request.partition)?;
-    follow(&archive, Position(request.upto).index()).await?;
+    follow(
+        &archive,
+        Position(request.upto).index().max(request.applied),
+    )
+    .await?;
+    let keep = archive.keep();
     let rule = archive
         .all()
         .into_iter()
@@ -154,7 +162,9 @@ pub(crate) async fn serve(
         };
         let mut block = BlockWriter::default();
         let next = scan(&[view], selection, |entry| {
-            block.push(entry);
+            if keep(entry) {
+                block.push(entry);
+            }
             match block.bytes().len() >= PAGE_BYTES {
                 true => ControlFlow::Break(cursor_at(entry)),
                 false => ControlFlow::Continue(()),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use magpie_raft::Stored;
-use magpie_state::Position;
 use magpie_state::partition::PartitionState;
+use magpie_state::{Erasures, Position};
 
 use super::PartitionIndex;
 use super::cache::Cache;
@@ -23,29 +23,41 @@ pub(crate) struct Records {
 }
 
 impl PartitionIndex {
-    /// The records of messages, in order. A message that nobody needs any more may be gone by now; it is left out.
-    pub(super) async fn read(&self, found: Vec<Found>) -> io::Result<Records> {
+    /// The records of messages, in order. A message that nobody needs any more may be gone by now; it is left out. So are
+    /// the erased ones, whose positions are returned.
+    pub(super) async fn read(
+        &self,
+        found: Vec<Found>,
+        erasures: &Erasures,
+    ) -> io::Result<(Records, Vec<Position>)> {
         let Some(first) = found.first() else {
-            return Ok(Records::default());
+            return Ok((Records::default(), Vec::new()));
         };
         let stored = self.group.stored();
         let first = first.position.index();
         let is_row = first < stored.range().start;
         let cache = Arc::clone(&self.cache);
         if !is_row && !stored.needs_disk(first) {
-            return collect(&stored, &cache, &found);
+            return collect(&stored, &cache, &found, erasures);
         }
-        magpie_task::spawn_blocking(move || collect(&stored, &cache, &found))
+        let erasures = erasures.clone();
+        magpie_task::spawn_blocking(move || collect(&stored, &cache, &found, &erasures))
             .await
             .map_err(io::Error::other)?
     }
 }
 
 /// Reads each entry once, and copies the records out of it: what is handed on holds no more memory than it needs.
-fn collect(stored: &Stored, cache: &Cache, found: &[Found]) -> io::Result<Records> {
+fn collect(
+    stored: &Stored,
+    cache: &Cache,
+    found: &[Found],
+    erasures: &Erasures,
+) -> io::Result<(Records, Vec<Position>)> {
     let bytes = found.iter().map(|found| found.bytes as usize).sum();
     let mut bytes = BytesMut::with_capacity(bytes);
     let mut positions = Vec::with_capacity(found.len());
+    let mut erased = Vec::new();
     let mut ahead: Vec<(u64, Bytes)> = Vec::new();
     let mut rest = found;
     while let Some(first) = rest.first() {
@@ -66,17 +78,21 @@ fn collect(stored: &Stored, cache: &Cache, found: &[Found]) -> io::Result<Record
                 // The log was purged: if the message is still needed, the checkpoint has it.
                 None => stored.row(&PartitionState::message_row(found.position))?,
             };
-            if let Some(record) = record {
-                bytes.extend_from_slice(&record);
-                positions.push(found.position);
+            match record {
+                Some(record) if erasures.hides_record(&record, found.position) => {
+                    erased.push(found.position)
+                }
+                Some(record) => {
+                    bytes.extend_from_slice(&record);
+                    positions.push(found.position);
+                }
+                None => {}
             }
         }
         rest = others;
     }
-    Ok(Records {
-        positions,
-        bytes: bytes.freeze(),
-    })
+    let bytes = bytes.freeze();
+    Ok((Records { positions, bytes }, erased))
 }
 
 /// The command at `index`, if the log has it. Those behind it that are needed next, without a gap, are read along with it.

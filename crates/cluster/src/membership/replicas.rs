@@ -141,11 +141,38 @@ impl Membership {
                     .await
                     .map_err(|error| Fatal::Disk(error.to_string()))?;
                 tracing::info!(%partition, "replica removed");
+                if self.inner.log.groups().iter().all(|it| *it == CONTROL) {
+                    magpie_task::spawn(self.clone().scrub_after_last_replica());
+                }
             } else {
                 self.start_replica(partition).await?;
             }
         }
         Ok(())
+    }
+
+    /// Removes everything that was deleted from the files of the log and of the store.
+    pub(crate) async fn scrub_disk(&self) -> Result<(), String> {
+        let (done, scrubbed) = tokio::sync::oneshot::channel();
+        // The caller may have been cancelled by then.
+        self.inner.log.scrub(move |result| drop(done.send(result)));
+        let scrubbed = scrubbed.await.map_err(|_| "the log has stopped")?;
+        scrubbed.map_err(|error| error.to_string())?;
+        let store = Arc::clone(&self.inner.store);
+        let rewritten = magpie_task::spawn_blocking(move || store.rewrite()).await;
+        rewritten
+            .map_err(|error| error.to_string())?
+            .map_err(|error| error.to_string())
+    }
+
+    /// A node without replicas takes part in no erasure, so it must not keep the remains of former ones.
+    async fn scrub_after_last_replica(self) {
+        if let Some(Err(error)) = self.inner.stop.run_until_cancelled(self.scrub_disk()).await {
+            tracing::warn!(
+                error,
+                "cannot clear the disk of the messages of former replicas"
+            );
+        }
     }
 
     /// Whether the leader of `partition` reported recently, and after `since`, that this node is not a member of its group.

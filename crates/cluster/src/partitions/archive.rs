@@ -4,9 +4,12 @@
 //! purged beyond the last flush, so a restart reads the rest again. What the log no longer has becomes a hole, which
 //! [`history`](crate::history) fills from another replica.
 
+mod erasure;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,11 +34,13 @@ const BUFFER_BYTES_MIN: usize = 512 << 10;
 /// The history of one replica.
 pub(crate) struct Archive {
     pub(crate) group: Partition,
-    pub(crate) store: Store,
+    pub(crate) store: Arc<Store>,
     /// By the id of the sink.
     pub(crate) sink_notes: parking_lot::Mutex<BTreeMap<u64, SinkNotes>>,
     /// Held while appending or flushing. A guard moves into the blocking task, so that a cancelled caller does not release it early.
     following: Arc<tokio::sync::Mutex<()>>,
+    /// The files were deleted because the replica had missed the erasures up to this position.
+    discarded: AtomicU64,
 }
 
 /// A history rule as it applies to this replica.
@@ -59,9 +64,10 @@ impl Archive {
     pub(crate) fn start(group: Partition, store: Store) -> Arc<Self> {
         let archive = Arc::new(Self {
             group,
-            store,
+            store: Arc::new(store),
             sink_notes: parking_lot::Mutex::default(),
             following: Arc::default(),
+            discarded: AtomicU64::new(0),
         });
         magpie_task::spawn(Arc::clone(&archive).run());
         archive
@@ -130,6 +136,7 @@ impl Archive {
     pub(crate) async fn follow(&self, upto: u64) -> Result<(), Error> {
         loop {
             let guard = Arc::clone(&self.following).lock_owned().await;
+            let guard = self.discard_if_stale(guard).await?;
             let rules = self.all();
             for AnySeries { spec, series } in &rules {
                 series.raise_floor(Position::end_of(spec.floor).0);
@@ -145,7 +152,8 @@ impl Archive {
             self.group.set_archived(flushed);
             let work: Box<dyn FnOnce() -> Result<(), Error> + Send> =
                 if self.is_flush_due(&rules, flushed, archived) {
-                    Box::new(move || rules.iter().try_for_each(|it| it.series.flush(&|_| true)))
+                    let keep = self.keep();
+                    Box::new(move || rules.iter().try_for_each(|it| it.series.flush(&keep)))
                 } else if archived >= upto {
                     return Ok(());
                 } else {
@@ -198,11 +206,11 @@ impl Archive {
             )
         });
         if first > next {
-            let gone = Position::end_of(first - 1).0;
+            let (gone, keep) = (Position::end_of(first - 1).0, self.keep());
             return Ok(Box::new(move || {
                 rules
                     .iter()
-                    .try_for_each(|it| it.series.skip_to(gone, &|_| true))
+                    .try_for_each(|it| it.series.skip_to(gone, &keep))
             }));
         }
         if range.next == next {

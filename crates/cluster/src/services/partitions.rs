@@ -126,6 +126,13 @@ impl proto::partitions_server::Partitions for PartitionService {
         self.answer(request).await
     }
 
+    async fn erasure_status(
+        &self,
+        request: Request<proto::ErasureStatusRequest>,
+    ) -> Result<Response<proto::ErasureStatusReply>, Status> {
+        self.answer(request).await
+    }
+
     async fn weigh(
         &self,
         request: Request<proto::WeighRequest>,

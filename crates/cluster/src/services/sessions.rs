@@ -85,6 +85,14 @@ impl proto::sessions_server::Sessions for SessionService {
         Ok(Response::new(proto::UpdateMembershipsReply {}))
     }
 
+    async fn hide(
+        &self,
+        request: Request<proto::HideRequest>,
+    ) -> Result<Response<proto::HideReply>, Status> {
+        self.cluster.serve_hide(request.into_inner()).await?;
+        Ok(Response::new(proto::HideReply {}))
+    }
+
     async fn passed(
         &self,
         request: Request<proto::PassedRequest>,

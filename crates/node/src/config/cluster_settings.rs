@@ -41,6 +41,10 @@ pub(crate) struct ClusterSettings {
     /// and counted in `magpie_messages_lost_total` and in each affected session.
     #[serde(with = "humantime_serde")]
     pub(crate) message_hold_age: Duration,
+    /// The time within which erased messages are removed from the disks of all nodes; they are hidden at once. The work is done in batches,
+    /// at most twice in this time, and each batch makes every node copy its log and its store. Use the same value on all nodes.
+    #[serde(with = "humantime_serde")]
+    pub(crate) erase_within: Duration,
     /// Up to 64 retention rules for queued messages by topic, in the file only: `[[cluster.retention]]` with `filter = "telemetry/#"` and one or both
     /// of `age = "1h"` and `bytes = "1GiB"`. `bytes` applies to the whole cluster; for a filter with a wildcard, each partition gets an equal share.
     pub(crate) retention: Vec<RetentionSetting>,
@@ -133,6 +137,7 @@ impl Default for ClusterSettings {
             log_retain: config.log_retain,
             message_hold_bytes: ByteSize::b(config.message_hold_bytes),
             message_hold_age: config.message_hold_age,
+            erase_within: config.erase_within,
             retention: Vec::new(),
             sessions_max: config.sessions_max,
             user_sessions_max: config.user_sessions_max,
@@ -164,6 +169,7 @@ impl ClusterSettings {
     pub(crate) fn apply(&self, config: &mut Config) -> Vec<ConfigError> {
         config.log_retain_bytes = self.log_retain_bytes.as_u64();
         config.log_retain = self.log_retain;
+        config.erase_within = self.erase_within;
         config.message_hold_bytes = self.message_hold_bytes.as_u64();
         config.message_hold_age = self.message_hold_age;
         config.retention = self.retention.iter().map(RetentionSetting::rule).collect();

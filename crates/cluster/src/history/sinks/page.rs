@@ -71,7 +71,7 @@ impl PageReader {
             cursor,
             ..
         } = self;
-        let keep = |_: &Entry<'_>| true;
+        let keep = archive.keep();
         let found = archive.group.with_state(|state| {
             let progress = state.sink(outlet.sink.id)?;
             Some((progress.start, archive.store.series(progress.series_id())))

@@ -1,0 +1,349 @@
+//! The [`Cluster`] methods for erasing messages. ADR 26 has the whole procedure.
+
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all, try_join_all};
+use magpie_codec::{Message, TopicFilter};
+use magpie_failpoint::wall_ms;
+use magpie_rpc::Purpose;
+use magpie_state::{Erasure, NodeId, PartitionId, Position, Record, Version};
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+
+use super::Cluster;
+use crate::backlog::erasure::{completed_by, measure};
+use crate::partitions::query::{RetryPause, partition_id};
+use crate::stream::Done;
+use crate::{Error, proto};
+
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// How long a node waits for its replica to apply an erasure. If that lags further, the check of each delivery hides the messages.
+const APPLIED_WITHIN: Duration = Duration::from_secs(1);
+
+/// The erasures of a partition whose messages may still be on a disk.
+#[derive(Debug, Clone)]
+pub struct PendingErasures {
+    /// The partition.
+    pub partition: PartitionId,
+    /// Their number. It is 0 if the partition only takes part in the batch of another one.
+    pub count: u64,
+    /// When the oldest was requested, in Unix milliseconds.
+    pub oldest_ms: u64,
+    /// Whether that is longer ago than `erase_within`.
+    pub is_overdue: bool,
+    /// The names of the nodes that have not finished the disk work. Empty until that work begins.
+    pub waiting_for: Vec<String>,
+}
+
+/// The report of a partition's leader, and the replicas that have not completed what it has released.
+struct Report {
+    partition: PartitionId,
+    status: proto::ErasureStatusReply,
+    lagging: Vec<NodeId>,
+}
+
+impl Cluster {
+    /// Erases messages. When this returns, no node returns or sends them any more. They leave the disks within `erase_within`.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] before data format 4. After any other error, the erasure may be partly in force; repeating it is safe.
+    pub fn erase(&self, erasure: Erasure) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.check_erasure_format()?;
+            // Retained QoS 0 messages and wills may still be on their way into the log.
+            let partitions = match &erasure {
+                Erasure::Message(topic, _) => vec![self.partition_of(topic)],
+                Erasure::Topic(topic) => {
+                    let filter = TopicFilter::try_from(topic.as_str()).ok();
+                    self.settle_retained(filter.as_slice()).await;
+                    vec![self.partition_of(topic)]
+                }
+                Erasure::Sender(_) | Erasure::Leftovers { .. } => {
+                    self.settle_retained(&[TopicFilter::from_static("#")]).await;
+                    self.drain_outboxes().await?;
+                    self.all_partitions()
+                }
+            };
+            let positions = self
+                .commit_erasure(&partitions, &erasure, wall_ms())
+                .await?;
+            let mut encoded = Vec::new();
+            erasure.encode(&mut encoded);
+            let request = proto::HideRequest {
+                erasure: encoded.into(),
+                partitions: partitions.iter().map(|it| it.0.into()).collect(),
+                positions: positions.iter().map(|it| it.0).collect(),
+            };
+            let membership = &self.inner.membership;
+            let hidden = membership.on_every_node(|node| self.hide_on(node, request.clone()));
+            let hidden = timeout(
+                membership.down_after() + self.inner.publish_deadline,
+                hidden,
+            )
+            .await;
+            metrics::counter!("magpie_erasures_total").increment(1);
+            hidden.map_err(|_| {
+                Error::Unknown(
+                    "the erasure is committed, but a node has not confirmed it; repeat the request",
+                )
+            })
+        })
+    }
+
+    /// Removes all erased messages from the disks now, and with them everything else that the partitions have deleted.
+    ///
+    /// Returns the partitions that are not done: after `within`, or as soon as they wait only for unreachable nodes. The work continues.
+    ///
+    /// # Errors
+    /// As [`erase`](Self::erase).
+    pub fn flush_erasures(
+        &self,
+        within: Duration,
+    ) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
+        Box::pin(async move {
+            self.check_erasure_format()?;
+            let deadline = Instant::now() + within;
+            self.drain_outboxes().await?;
+            let (partitions, flush) = (
+                self.all_partitions(),
+                Erasure::Leftovers { is_urgent: true },
+            );
+            let positions = self.commit_erasure(&partitions, &flush, wall_ms()).await?;
+            let target = |it: &Report| positions[usize::from(it.partition.0)].0;
+            loop {
+                magpie_task::tick(LOOK_EVERY).await;
+                let mut reports = self.erasure_reports().await?;
+                reports.retain(|it| it.status.forgotten < target(it));
+                let mut reachable = self.inner.membership.reachable_others();
+                reachable.push(self.node_id());
+                let is_stuck = |it: &Report| {
+                    it.status.released >= target(it)
+                        && !it.lagging.is_empty()
+                        && it.lagging.iter().all(|node| !reachable.contains(node))
+                };
+                if reports.iter().all(is_stuck) || Instant::now() >= deadline {
+                    return Ok(self.pending_of(reports));
+                }
+            }
+        })
+    }
+
+    /// The partitions that have pending erasures.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if a partition does not respond.
+    pub fn pending_erasures(&self) -> BoxFuture<'_, Result<Vec<PendingErasures>, Error>> {
+        Box::pin(async move {
+            match self.allows(Version::FOURTH) {
+                true => Ok(self.pending_of(self.erasure_reports().await?)),
+                false => Ok(Vec::new()),
+            }
+        })
+    }
+
+    /// Whether a partition that this node leads has an erasure that is older than `erase_within`.
+    #[must_use]
+    pub fn has_overdue_erasures(&self) -> bool {
+        let led = self
+            .inner
+            .groups
+            .partitions()
+            .into_iter()
+            .filter(|(_, group)| group.is_leader());
+        let mut oldest = led.filter_map(|(_, group)| group.with_state(measure).1);
+        oldest.any(|at_ms| self.inner.config.erasure_overdue_ms(at_ms) > 0)
+    }
+
+    /// The time within which erased messages are removed from the disks.
+    #[must_use]
+    pub fn erase_within(&self) -> Duration {
+        self.inner.config.erase_within
+    }
+
+    /// Whether a message that this node has in memory was erased since it was read. Check it before sending the message to a client.
+    #[inline]
+    #[must_use]
+    pub fn is_erased(&self, partition: PartitionId, position: Position, message: &Message) -> bool {
+        self.inner
+            .recent_erasures
+            .hides(partition, position, message)
+    }
+
+    /// Serves the node that has committed an erasure.
+    pub(crate) async fn serve_hide(&self, mut request: proto::HideRequest) -> Result<(), Status> {
+        let erasure = Erasure::decode(&mut request.erasure);
+        let erasure = erasure.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let mut applying = Vec::new();
+        for (partition, position) in request.partitions.into_iter().zip(request.positions) {
+            let (partition, position) = (partition_id(partition)?, Position(position));
+            self.inner
+                .recent_erasures
+                .insert(partition, position, &erasure);
+            let replica = self.inner.groups.current(partition);
+            applying
+                .extend(replica.map(|it| async move { it.wait_applied(position.index()).await }));
+        }
+        let _ = timeout(APPLIED_WITHIN, join_all(applying)).await;
+        Ok(())
+    }
+
+    /// At the end of each period with erasures, makes all partitions take part in its batch: they may have copies of the messages.
+    /// Never returns.
+    pub(crate) async fn spread_erasure_batches(&self) {
+        let mut spread_ms = 0;
+        loop {
+            magpie_task::tick(LOOK_EVERY).await;
+            self.inner.recent_erasures.expire();
+            let end_ms = self.inner.config.erasure_period_at(wall_ms());
+            if end_ms == spread_ms {
+                continue;
+            }
+            let has_erasures = self.inner.groups.partitions().iter().any(|(_, group)| {
+                group.with_state(|state| {
+                    let mut all = state.erasures_above(Position::START);
+                    all.any(|(_, it)| {
+                        it.erasure.names_messages() && (spread_ms..end_ms).contains(&it.at_ms)
+                    })
+                })
+            });
+            let leftovers = Erasure::Leftovers { is_urgent: false };
+            if !has_erasures
+                || self
+                    .commit_erasure(&self.all_partitions(), &leftovers, end_ms - 1)
+                    .await
+                    .is_ok()
+            {
+                spread_ms = end_ms;
+            }
+        }
+    }
+
+    fn check_erasure_format(&self) -> Result<(), Error> {
+        let why = "erasing messages needs data format 4: run `magpie ctl upgrade` once all nodes have this version";
+        let is_allowed = self.allows(Version::FOURTH);
+        is_allowed
+            .then_some(())
+            .ok_or_else(|| Error::Refused(why.to_owned()))
+    }
+
+    fn all_partitions(&self) -> Vec<PartitionId> {
+        (0..self.partitions()).map(PartitionId).collect()
+    }
+
+    /// Returns its position in each of the partitions.
+    async fn commit_erasure(
+        &self,
+        partitions: &[PartitionId],
+        erasure: &Erasure,
+        at_ms: u64,
+    ) -> Result<Vec<Position>, Error> {
+        let erasure = erasure.clone();
+        let records = &[Record::Erase { erasure, at_ms }];
+        let unknown =
+            || Error::Unknown("a partition did not confirm the erasure; repeat the request");
+        let commit = |partition: PartitionId| async move {
+            match self
+                .stream(partition)
+                .commit(records)
+                .await
+                .map_err(|_| Error::Stopping)?
+            {
+                Done::Taken { committed, .. } => match committed.place(0) {
+                    Ok(position) => position.ok_or_else(unknown),
+                    Err(_) => Err(Error::Full(
+                        "too many erasures are pending; `magpie ctl erasure status` shows what they wait for",
+                    )),
+                },
+                Done::NotProposed => Err(Error::NotProposed(
+                    "a partition has no leader; repeat the request",
+                )),
+                Done::Unknown => Err(unknown()),
+            }
+        };
+        let commits: Vec<_> = partitions.iter().copied().map(commit).collect();
+        join_all(commits).await.into_iter().collect()
+    }
+
+    async fn hide_on(&self, node: NodeId, request: proto::HideRequest) -> bool {
+        if node == self.node_id() {
+            return self.serve_hide(request).await.is_ok();
+        }
+        let channel = self.inner.channels.to(node, Purpose::Waiting);
+        let mut sessions = proto::sessions_client::SessionsClient::new(channel);
+        sessions.hide(request).await.is_ok()
+    }
+
+    /// Waits until the wills and events that are in the outboxes now have reached their topics' partitions.
+    async fn drain_outboxes(&self) -> Result<(), Error> {
+        let drained = self
+            .all_partitions()
+            .into_iter()
+            .map(|it| self.erasure_status(it, true));
+        try_join_all(drained).await.map(drop)
+    }
+
+    async fn erasure_status(
+        &self,
+        partition: PartitionId,
+        drains_outbox: bool,
+    ) -> Result<proto::ErasureStatusReply, Error> {
+        let request = proto::ErasureStatusRequest {
+            partition: partition.0.into(),
+            is_linearizable: true,
+            drains_outbox,
+        };
+        let within = self.inner.publish_deadline;
+        let asking = async {
+            let mut again = RetryPause::new(&self.inner.leaders);
+            loop {
+                match self.asking().leader(partition, request, within).await {
+                    Some(reply) => return reply,
+                    None => again.pause().await,
+                }
+            }
+        };
+        let late = Error::NotProposed(
+            "a partition has no leader, or a backup is holding its outbox; repeat the request",
+        );
+        timeout(within, asking).await.map_err(|_| late)
+    }
+
+    async fn erasure_reports(&self) -> Result<Vec<Report>, Error> {
+        let report = |partition| async move {
+            let status = self.erasure_status(partition, false).await?;
+            let is_open = status.released > status.forgotten;
+            let members = if is_open { &status.members[..] } else { &[] };
+            let members: Vec<_> = members.iter().copied().map(NodeId).collect();
+            let mut completed = completed_by(self.asking(), partition, members.into_iter()).await;
+            completed.retain(|(_, upto)| *upto < Some(Position(status.released)));
+            let lagging = completed.into_iter().map(|(node, _)| node).collect();
+            Ok::<_, Error>(Report {
+                partition,
+                status,
+                lagging,
+            })
+        };
+        try_join_all(self.all_partitions().into_iter().map(report)).await
+    }
+
+    fn pending_of(&self, reports: Vec<Report>) -> Vec<PendingErasures> {
+        let name = |node: &NodeId| {
+            let known = self
+                .inner
+                .membership
+                .state(|state| state.members().get(node).map(|it| it.name.clone()));
+            known.unwrap_or_else(|| node.to_string())
+        };
+        let pending = reports.into_iter().filter_map(|it| {
+            let oldest_ms = it.status.oldest_ms?;
+            Some(PendingErasures {
+                partition: it.partition,
+                count: it.status.pending,
+                oldest_ms,
+                is_overdue: self.inner.config.erasure_overdue_ms(oldest_ms) > 0,
+                waiting_for: it.lagging.iter().map(name).collect(),
+            })
+        });
+        pending.collect()
+    }
+}

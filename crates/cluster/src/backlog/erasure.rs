@@ -1,0 +1,160 @@
+//! The part of a partition's leader in an erasure. ADR 26 has the whole procedure.
+//!
+//! When a batch of erasures is due, the leader trims the log past it, deletes the kept messages that it names, and *releases* it. Each
+//! replica then clears its disk (`history::scrub`). The leader *forgets* the batch when all members of the Raft group have done so. A member
+//! that is down delays only that last step.
+
+pub(crate) mod recent;
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use magpie_state::partition::{PartitionCommand, PartitionState};
+use magpie_state::{NodeId, PartitionId, Position};
+use tonic::Status;
+
+use super::retention::{Retention, sweep, trim};
+use super::undelivered::UndeliveredQuery;
+use crate::partitions::groups::Groups;
+use crate::partitions::leader_gauges::LeaderGauges;
+use crate::partitions::query::{QueryContext, partition_id};
+use crate::partitions::replica_task::{Partition, propose};
+use crate::proto;
+
+const ROUND_EVERY: Duration = Duration::from_millis(400);
+/// The timeout of one replica's report.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// The interval at which a report checks an outbox that it waits for.
+const OUTBOX_LOOK_EVERY: Duration = Duration::from_millis(20);
+
+const GAUGES: [&str; 2] = ["magpie_erasures_pending", "magpie_erasure_overdue_seconds"];
+
+impl Retention {
+    /// Never returns.
+    pub(super) async fn lead_erasures(self, partition: PartitionId, group: Partition) {
+        let mut gauges = None;
+        loop {
+            magpie_task::tick(ROUND_EVERY).await;
+            let (pending, oldest_ms) = match group.is_leader() {
+                true => group.with_state(measure),
+                false => (0, None),
+            };
+            let Some(oldest_ms) = oldest_ms else {
+                gauges = None;
+                continue;
+            };
+            let overdue_s = self.config.erasure_overdue_ms(oldest_ms).div_ceil(1000);
+            gauges
+                .get_or_insert_with(|| LeaderGauges::new(partition, &GAUGES))
+                .set([pending, overdue_s]);
+            // A later round, or the next leader, completes unfinished work.
+            let _ = self.forget_erasures(partition, &group).await;
+            if let Some(upto) = group.with_state(|state| self.config.due_erasures(state)) {
+                let _ = self.release_erasures(partition, &group, upto).await;
+            }
+        }
+    }
+
+    async fn release_erasures(
+        &self,
+        partition: PartitionId,
+        group: &Partition,
+        upto: Position,
+    ) -> Option<u64> {
+        let index = self.groups.index(partition)?;
+        let partitions = self.membership.settings().borrow().as_ref()?.partitions;
+        let query = UndeliveredQuery {
+            asking: self.membership.asking(),
+            partitions,
+        };
+        // The state can be ahead of the applied index, up to which the topic index is complete.
+        group.wait_applied(upto.index()).await.ok()?;
+        trim(partition, group, &index, &query, upto.index(), &mut 0).await?;
+        let erasures = group
+            .with_state(|state| state.erasures_between(state.erasure_progress().released, upto));
+        let mut after = Position::START;
+        while !erasures.is_empty()
+            && let Some((positions, next)) = index.erased_kept(&erasures, after).await.ok()?
+        {
+            if !positions.is_empty() {
+                propose(group, &PartitionCommand::Forget { positions }).await?;
+            }
+            after = next;
+        }
+        // Delivered messages go as well. A push event among them may quote an erased one.
+        let mut swept = Position::START;
+        sweep(partition, group, &index, &query, &mut swept, usize::MAX).await?;
+        propose(group, &PartitionCommand::ReleaseErasures { upto }).await
+    }
+
+    async fn forget_erasures(&self, partition: PartitionId, group: &Partition) -> Option<u64> {
+        let progress = group.with_state(PartitionState::erasure_progress);
+        if progress.released == progress.forgotten {
+            return None;
+        }
+        let completed =
+            completed_by(self.membership.asking(), partition, group.members().all()).await;
+        let upto = completed.into_iter().map(|(_, upto)| upto).min()??;
+        let upto = Some(upto.min(progress.released)).filter(|upto| *upto > progress.forgotten)?;
+        propose(group, &PartitionCommand::ForgetErasures { upto }).await
+    }
+}
+
+/// The number of pending erasures that name messages, and the time of the oldest one of any kind.
+pub(crate) fn measure(state: &PartitionState) -> (u64, Option<u64>) {
+    let all = || state.erasures_above(Position::START).map(|(_, it)| it);
+    let pending = all().filter(|it| it.erasure.names_messages()).count();
+    (pending as u64, all().map(|it| it.at_ms).min())
+}
+
+/// Asks replicas up to which erasure they have cleared their disks; `None` for one that does not respond.
+pub(crate) async fn completed_by(
+    asking: QueryContext<'_>,
+    partition: PartitionId,
+    nodes: impl Iterator<Item = NodeId>,
+) -> Vec<(NodeId, Option<Position>)> {
+    let request = proto::ErasureStatusRequest {
+        partition: partition.0.into(),
+        ..Default::default()
+    };
+    let asked: Vec<_> = nodes
+        .map(|node| async move {
+            let reply = asking.node(node, request, ANSWER_WITHIN).await;
+            (node, reply.map(|it| Position(it.completed)))
+        })
+        .collect();
+    join_all(asked).await
+}
+
+/// Reports on the local replica. The caller bounds the wait.
+pub(crate) async fn serve_status(
+    groups: &Groups,
+    request: proto::ErasureStatusRequest,
+) -> Result<proto::ErasureStatusReply, Status> {
+    let partition = partition_id(request.partition)?;
+    let group = groups.partition(partition);
+    let group = group
+        .ok_or_else(|| Status::failed_precondition("this node has no replica of that partition"))?;
+    if request.is_linearizable {
+        let unavailable = |error: magpie_raft::ReadError| Status::unavailable(error.to_string());
+        let index = group.read_index().await.map_err(unavailable)?;
+        group.wait_applied(index).await.map_err(unavailable)?;
+    }
+    if request.drains_outbox {
+        for (target, seq) in group.with_state(PartitionState::outbox_ends) {
+            while group.with_state(|state| state.outbox_waits(target, seq)) {
+                tokio::time::sleep(OUTBOX_LOOK_EVERY).await;
+            }
+        }
+    }
+    let ((pending, oldest_ms), progress) =
+        group.with_state(|state| (measure(state), state.erasure_progress()));
+    Ok(proto::ErasureStatusReply {
+        pending,
+        oldest_ms,
+        released: progress.released.0,
+        forgotten: progress.forgotten.0,
+        completed: groups.archive(partition).map_or(0, |it| it.store.erased()),
+        members: group.members().all().map(|node| node.0).collect(),
+    })
+}

@@ -1,0 +1,104 @@
+//! Clears this node's disk of the messages whose erasures the partitions' leaders have released.
+//!
+//! Each replica writes a checkpoint, purges its log and rewrites its history files. The log's segments and the store are shared by all
+//! replicas, so they are scrubbed once for all that are ready at about the same time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magpie_state::Position;
+use tokio::time::Instant;
+
+use super::{History, blocking};
+use crate::partitions::archive::Archive;
+
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Replicas that are ready wait at most this long for the others.
+const GATHER_WITHIN: Duration = Duration::from_secs(5);
+/// The pause after a failure.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+
+/// A replica whose log and checkpoint no longer have the messages of the erasures up to a position.
+type Ready = (Arc<Archive>, Position);
+
+impl History {
+    /// Never returns.
+    pub(super) async fn scrub(&self) {
+        let mut ready_since = None;
+        loop {
+            magpie_task::tick(LOOK_EVERY).await;
+            let (ready, are_more_coming) = self.prepare_replicas().await;
+            if ready.is_empty() {
+                ready_since = None;
+                continue;
+            }
+            if are_more_coming
+                && ready_since.get_or_insert_with(Instant::now).elapsed() < GATHER_WITHIN
+            {
+                continue;
+            }
+            ready_since = None;
+            if let Err(error) = self.clear_disk(ready).await {
+                metrics::counter!("magpie_erasure_scrub_failures_total").increment(1);
+                tracing::warn!(
+                    error,
+                    "cannot remove erased messages from the disk; they stay hidden, and the node retries"
+                );
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        }
+    }
+
+    /// Advances the checkpoints and purges. Returns the replicas that are ready, and whether others will be soon.
+    async fn prepare_replicas(&self) -> (Vec<Ready>, bool) {
+        let (mut ready, mut are_more_coming) = (Vec::new(), false);
+        for (partition, group) in self.groups.partitions() {
+            let (progress, is_due) = group.with_state(|state| {
+                (
+                    state.erasure_progress(),
+                    self.config.due_erasures(state).is_some(),
+                )
+            });
+            are_more_coming |= is_due;
+            let archive = self.groups.archive(partition);
+            if let Some(archive) = archive.filter(|it| it.store.erased() < progress.released.0) {
+                match group
+                    .discard(progress.released.index(), progress.released_at)
+                    .await
+                {
+                    true => ready.push((archive, progress.released)),
+                    false => are_more_coming = true,
+                }
+            }
+        }
+        (ready, are_more_coming)
+    }
+
+    async fn clear_disk(&self, ready: Vec<Ready>) -> Result<(), String> {
+        let (began, mut rewritten, mut result) = (Instant::now(), Vec::new(), Ok(()));
+        // A replica whose history fails must not hold up the others.
+        for (archive, upto) in ready {
+            let permit = Arc::clone(&self.rewrites).acquire_owned().await;
+            match archive.erase(upto, permit).await {
+                Ok(()) => rewritten.push((archive, upto)),
+                Err(error) => result = Err(error.to_string()),
+            }
+        }
+        if rewritten.is_empty() {
+            return result;
+        }
+        self.membership.scrub_disk().await?;
+        let replicas = rewritten.len();
+        for (archive, upto) in rewritten {
+            let recorded = blocking(move || archive.store.set_erased(upto.0)).await;
+            recorded.map_err(|error| error.to_string())?;
+        }
+        metrics::counter!("magpie_erasure_scrubs_total").increment(1);
+        tracing::info!(
+            replicas,
+            took_ms = began.elapsed().as_millis(),
+            "erased messages removed from the disk"
+        );
+        result
+    }
+}

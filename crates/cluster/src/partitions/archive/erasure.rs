@@ -1,0 +1,82 @@
+//! Keeps erased messages out of a replica's history files.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use magpie_history::{Entry, Error, Suspects};
+use magpie_state::Position;
+use tokio::sync::OwnedMutexGuard;
+
+use super::Archive;
+
+impl Archive {
+    /// Accepts the entries that are not erased. A reader takes it before its view of a series: by the time that an erasure is forgotten, no
+    /// new view has its messages.
+    pub(crate) fn keep(&self) -> impl Fn(&Entry<'_>) -> bool + Send + Sync + use<> {
+        let erasures = self.group.with_state(|state| state.erasures().clone());
+        move |entry| !erasures.hides(entry.topic, entry.sender, Position(entry.position))
+    }
+
+    /// Removes the messages of the erasures up to `upto` from all series, in memory and on disk. The log must be purged up to there. The
+    /// caller holds `exclusive` to keep merges and copies away.
+    pub(crate) async fn erase(
+        &self,
+        upto: Position,
+        exclusive: impl Send + 'static,
+    ) -> Result<(), Error> {
+        self.follow(upto.index()).await?;
+        let all = || Vec::from_iter(self.store.ids().into_iter().map(|id| self.store.series(id)));
+        let guard = Arc::clone(&self.following).lock_owned().await;
+        let (series, keep) = (all(), self.keep());
+        let flush = move || {
+            let _guard = guard;
+            let mut buffering = series.iter().filter(|it| it.buffered().above < upto.0);
+            buffering.try_for_each(|it| it.flush(&keep))
+        };
+        let flushed = magpie_task::spawn_blocking(flush).await;
+        flushed.map_err(|_| Error::Closed)??;
+
+        let (series, keep, above) = (all(), self.keep(), Position(self.store.erased()));
+        let erasures = self
+            .group
+            .with_state(|state| state.erasures_between(above, upto));
+        let rewrite = move || {
+            let _exclusive = exclusive;
+            let suspects = Suspects {
+                topics: erasures.topics(),
+                senders: erasures.senders(),
+            };
+            series.iter().try_for_each(|it| it.erase(&suspects, &keep))
+        };
+        let rewritten = magpie_task::spawn_blocking(rewrite).await;
+        rewritten.map_err(|_| Error::Closed)?
+    }
+
+    /// Deletes all series if the partition has forgotten an erasure that this replica has not completed. That happens if it was no member
+    /// at the time. Its files may have erased messages that nothing names any more, so it copies them again.
+    pub(super) async fn discard_if_stale(
+        &self,
+        following: OwnedMutexGuard<()>,
+    ) -> Result<OwnedMutexGuard<()>, Error> {
+        let forgotten = self
+            .group
+            .with_state(|state| state.erasure_progress().forgotten.0);
+        if forgotten
+            <= self
+                .store
+                .erased()
+                .max(self.discarded.load(Ordering::Relaxed))
+        {
+            return Ok(following);
+        }
+        let store = Arc::clone(&self.store);
+        let discard = move || {
+            let removed = store.ids().into_iter().try_for_each(|id| store.remove(id));
+            removed.map(|()| following)
+        };
+        let discarded = magpie_task::spawn_blocking(discard).await;
+        let following = discarded.map_err(|_| Error::Closed)??;
+        self.discarded.store(forgotten, Ordering::Relaxed);
+        Ok(following)
+    }
+}
