@@ -181,6 +181,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has never been backed up. Schedule magpie ctl backup"
+      - alert: MagpieErasureOverdue
+        expr: max by (job) (magpie_erasure_overdue_seconds) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Erased messages are still on a disk of {{ $labels.job }} after cluster.erase_within. Run magpie ctl erasure status"
       - alert: MagpieAuditGap
         expr: magpie_audit_lost_total > 0
         labels: {severity: warning}

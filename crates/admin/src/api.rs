@@ -13,6 +13,7 @@ pub mod devices;
 pub mod disconnects;
 pub mod drain;
 pub mod erase;
+pub mod erasures;
 pub mod explain;
 pub(crate) mod history;
 pub mod history_rules;
@@ -82,6 +83,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 publish::routes,
                 messages::routes,
                 retained::routes,
+                erasures::routes,
                 topics::routes,
                 receivers::routes,
                 history_rules::routes,

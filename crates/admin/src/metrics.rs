@@ -75,6 +75,7 @@ fn describe() {
     describe_sessions();
     describe_memberships();
     describe_messages();
+    describe_erasures();
     describe_push();
     sinks::describe();
     history::describe();
@@ -126,6 +127,29 @@ fn describe_access() {
         "Backups that this node began and could not send completely.",
     );
     describe_gauge!("magpie_http_connections", "Open HTTP connections.");
+}
+
+fn describe_erasures() {
+    count(
+        "magpie_erasures_total",
+        "Erasures of a message, a topic or a sender that were requested on this node.",
+    );
+    describe_gauge!(
+        "magpie_erasures_pending",
+        "Erasures whose messages may still be on a disk, in a partition that this node leads."
+    );
+    describe_gauge!(
+        "magpie_erasure_overdue_seconds",
+        "How long the oldest pending erasure has exceeded cluster.erase_within, in a partition that this node leads."
+    );
+    count(
+        "magpie_erasure_scrubs_total",
+        "Times that this node cleared its disk of erased messages.",
+    );
+    count(
+        "magpie_erasure_scrub_failures_total",
+        "Failed attempts of this node to clear its disk of erased messages, most likely for lack of space.",
+    );
 }
 
 fn describe_memberships() {

@@ -42,7 +42,7 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 /// How long a failed accept, which means that descriptors or memory ran out, is not repeated.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Erasing a user takes as long as there are sessions and retained messages.
+/// Erasing a user takes as long as there are sessions and retained messages, and an erasure may wait for the disks.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Why the server does not start.
@@ -217,7 +217,11 @@ fn router(state: SharedState, config: &Config, address: SocketAddr) -> Router {
 fn time_for(request: &Request, usual: Duration) -> Duration {
     let path: Vec<&str> = request.uri().path().split('/').collect();
     match (request.method(), &path[..]) {
-        (&Method::DELETE, ["", "api", "v1", "users", _, "data"]) => usual.max(ERASE_TIMEOUT),
+        (
+            &Method::DELETE,
+            ["", "api", "v1", "users", _, "data"] | ["", "api", "v1", "messages", ..],
+        )
+        | (&Method::POST, ["", "api", "v1", "erasures", "flush"]) => usual.max(ERASE_TIMEOUT),
         _ => usual,
     }
 }
@@ -315,12 +319,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_erasing_a_user_may_take_long() {
+    fn only_erasing_may_take_long() {
         let usual = Duration::from_secs(15);
         for (method, path, expected) in [
             ("DELETE", "/api/v1/users/a%2Fb/data", ERASE_TIMEOUT),
             ("DELETE", "/api/v1/users/ann/subscriptions/data", usual),
             ("DELETE", "/api/v1/users/data", usual),
+            ("DELETE", "/api/v1/messages/a/1?wait=true", ERASE_TIMEOUT),
+            ("POST", "/api/v1/erasures/flush", ERASE_TIMEOUT),
+            ("GET", "/api/v1/messages/a", usual),
             ("GET", "/api/v1/users/ann/data", usual),
         ] {
             let request = Request::builder().method(method).uri(path);

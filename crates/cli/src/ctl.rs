@@ -9,6 +9,7 @@ mod backup;
 mod ban;
 mod clients;
 mod drain;
+mod erasure;
 mod explain;
 mod history;
 mod import;
@@ -81,6 +82,8 @@ enum Command {
     Retained(retained::RetainedArgs),
     /// Set, list or remove history rules, or show the history of a topic
     History(history::HistoryArgs),
+    /// Erase a message or a topic, or follow and force the removal of erased messages from the disks
+    Erasure(erasure::ErasureArgs),
     /// Add, change, remove or list users
     User(user::UserArgs),
     /// Add users to groups, remove them, or list memberships
@@ -123,6 +126,7 @@ impl CtlArgs {
             Command::Sessions(args) => args.run(&node, self.json),
             Command::Retained(args) => args.run(&node, self.json),
             Command::History(args) => args.run(&node, self.json),
+            Command::Erasure(args) => args.run(&node, self.json),
             Command::User(args) => args.run(&node, self.json),
             Command::Membership(args) => args.run(&node, self.json),
             Command::Acl(args) => args.run(&node, self.json),

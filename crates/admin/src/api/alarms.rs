@@ -52,6 +52,13 @@ impl PeerQuery for AlarmsQuery {
             wall_ms() / 1000,
         );
         alarms.extend(of_sinks(state.cluster()?, &status).await);
+        if state.cluster()?.has_overdue_erasures() {
+            alarms.push(Alarm {
+                severity: Severity::Warning,
+                node: None,
+                text: "Erased messages are still on a disk after cluster.erase_within: magpie ctl erasure status names the nodes. Start a node that is down or remove it, and free up disk space".to_owned(),
+            });
+        }
         if let Ok(node) = state.node() {
             alarms.extend(of_stalled_members(
                 &status.node_name,

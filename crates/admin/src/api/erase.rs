@@ -1,4 +1,5 @@
-//! `/users/{name}/data`: erases a user's memberships, sessions, connections and retained messages.
+//! `/users/{name}/data`: erases a user's memberships, sessions, connections and retained messages, and on request all messages that
+//! the user sent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,16 +10,17 @@ use axum::{Extension, Json};
 use futures::stream::{self, StreamExt as _};
 use magpie_access::Scope::Backend;
 use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_state::PartitionId;
+use magpie_state::{Erasure, PartitionId};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::clients::client_id;
 use super::devices::UserSessionsQuery;
+use super::erasures::{self, ErasedMessages};
 use super::memberships;
 use crate::audit::Details;
 use crate::error::ApiError;
-use crate::extract::Path;
+use crate::extract::{Path, Query};
 use crate::peer_query::{self, MissingNode, PeerQuery};
 use crate::route::Route;
 use crate::state::{self, SharedState};
@@ -36,6 +38,7 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::delete("/users/{name}/data", erase)
             .scopes(&[Backend])
+            .with_query()
             .audited("user.erase")
             .doc(
                 "eraseUserData",
@@ -44,8 +47,21 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .parameter("name", "The user name.")
             .response(200, "The data is erased.")
+            .response(409, "`messages` is true, and the cluster's data format is older than 4. Nothing was changed.")
             .response(503, "The node is starting, or a part of the cluster does not respond. Retrying is safe."),
     ]
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct Params {
+    /// Also erase all messages that the user sent, from history and from the queues of other users.
+    #[serde(default)]
+    messages: bool,
+    /// With `messages`: also remove the data from all disks now, and wait for that, as `POST /erasures/flush` does.
+    #[serde(default)]
+    wait: bool,
 }
 
 /// The result of erasing a user's data.
@@ -62,6 +78,9 @@ pub struct Erased {
     /// The number of group memberships that were removed.
     #[serde(default)]
     pub memberships: usize,
+    /// Present if the messages that the user sent were erased.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub messages: Option<ErasedMessages>,
     /// Nodes that did not close their connections.
     pub missing: Vec<MissingNode>,
 }
@@ -108,17 +127,23 @@ impl PeerQuery for UserRetainedQuery {
 async fn erase(
     State(state): State<SharedState>,
     Path(name): Path<String>,
+    Query(params): Query<Params>,
 ) -> Result<(Extension<Details>, Json<Erased>), ApiError> {
-    state.formed_cluster()?;
+    let (cluster, Params { messages, wait }) = (state.formed_cluster()?, params);
+    if messages {
+        cluster.check_erasure_format()?;
+    } else if wait {
+        return Err(ApiError::bad_request(&"wait needs messages=true").field("wait"));
+    }
     // In a task of its own, so that it completes even if the caller disconnects.
-    let erasing = tokio::spawn(erase_all(Arc::clone(&state), name));
+    let erasing = tokio::spawn(erase_all(Arc::clone(&state), name, params));
     let erased = erasing.await;
     let erased = erased.unwrap_or_else(|error| Err(ApiError::unavailable(&error)))?;
-    let details = json!({ "sessions": erased.sessions, "connections": erased.connections, "retained": erased.retained, "memberships": erased.memberships });
+    let details = json!({ "sessions": erased.sessions, "connections": erased.connections, "retained": erased.retained, "memberships": erased.memberships, "messages": messages, "wait": wait });
     Ok((Extension(Details(details)), Json(erased)))
 }
 
-async fn erase_all(state: SharedState, user: String) -> Result<Erased, ApiError> {
+async fn erase_all(state: SharedState, user: String, params: Params) -> Result<Erased, ApiError> {
     // Before connections are closed: with some of them their session ends, too.
     let mut clients = sessions(&state, &user).await?;
     let memberships = memberships::remove_all(state.formed_cluster()?, &user).await;
@@ -155,7 +180,15 @@ async fn erase_all(state: SharedState, user: String) -> Result<Erased, ApiError>
     }
     // Last: an end may have published a will.
     let retained = clear_retained(&state, &user).await?;
+    let (cluster, mut messages) = (state.formed_cluster()?, None);
+    if params.messages {
+        let sender = Text::try_from(user.as_str());
+        let sender = sender.map_err(|_| ApiError::bad_request(&"not a user name").field("name"))?;
+        messages =
+            Some(erasures::erase_messages(cluster, Erasure::Sender(sender), params.wait).await?);
+    }
     Ok(Erased {
+        messages,
         sessions: all,
         connections,
         retained: Some(retained),

@@ -177,7 +177,7 @@ fn exact(topic: &str) -> Result<TopicFilter, ApiError> {
     TopicFilter::try_from(topic).map_err(|_| absent(topic))
 }
 
-fn topic_name(text: &str) -> Result<TopicName, ApiError> {
+pub(super) fn topic_name(text: &str) -> Result<TopicName, ApiError> {
     TopicName::try_from(text).map_err(|_| ApiError::bad_request(&"not a topic name").field("topic"))
 }
 

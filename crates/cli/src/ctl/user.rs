@@ -125,14 +125,7 @@ enum Command {
     /// Erase a user's sessions, queued messages, connections and retained messages
     ///
     /// A user who can still authenticate can reconnect with a new session: remove or ban the user first. Asks for confirmation on a terminal.
-    Erase {
-        /// User name
-        #[arg(value_name = "NAME")]
-        name: String,
-        /// Do not ask for confirmation
-        #[arg(long)]
-        yes: bool,
-    },
+    Erase(devices::EraseArgs),
     /// List the users
     List {
         /// Maximum number of entries
@@ -218,7 +211,7 @@ impl UserArgs {
             Command::Unsubscribe { name, filter } => {
                 subscriptions::unsubscribe(node, name, filter, json)
             }
-            Command::Erase { name, yes } => devices::erase(node, name, *yes, json),
+            Command::Erase(args) => devices::erase(node, args, json),
             Command::List { limit, after } => list(node, *limit, after.as_deref(), json),
         }
     }

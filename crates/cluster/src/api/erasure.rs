@@ -218,7 +218,11 @@ impl Cluster {
         }
     }
 
-    fn check_erasure_format(&self) -> Result<(), Error> {
+    /// Checks that the cluster can erase messages.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] before data format 4.
+    pub fn check_erasure_format(&self) -> Result<(), Error> {
         let why = "erasing messages needs data format 4: run `magpie ctl upgrade` once all nodes have this version";
         let is_allowed = self.allows(Version::FOURTH);
         is_allowed

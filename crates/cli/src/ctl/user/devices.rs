@@ -1,20 +1,33 @@
 //! `ctl user devices`, `ctl user erase`: a user's clients and data.
 
-use std::time::Duration;
-
 use anyhow::bail;
+use clap::Args;
 use magpie_admin::api::devices::Device;
 use magpie_admin::api::erase::Erased;
 
 use super::path;
+use crate::ctl::erasure::{ERASE_WITHIN, outcome};
 use crate::ctl::paged::{Paged, warn_missing};
 use crate::ctl::question::{can_be_asked, confirm};
 use crate::ctl::sessions::last_seen;
 use crate::ctl::table::Table;
 use crate::node_http::NodeHttp;
 
-/// The node gives up a little earlier, and says so.
-const ERASE_WITHIN: Duration = Duration::from_secs(615);
+#[derive(Args, Debug)]
+pub(super) struct EraseArgs {
+    /// User name
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Also erase all messages that the user sent, from history and from the queues of other users
+    #[arg(long)]
+    messages: bool,
+    /// Remove the messages and the other data from all disks now, and wait for that
+    #[arg(long, requires = "messages")]
+    wait: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
 
 pub(super) fn list(
     node: &NodeHttp,
@@ -56,20 +69,30 @@ pub(super) fn list(
     Ok(())
 }
 
-pub(super) fn erase(node: &NodeHttp, name: &str, yes: bool, json: bool) -> anyhow::Result<()> {
-    if !yes && can_be_asked() {
+pub(super) fn erase(node: &NodeHttp, args: &EraseArgs, json: bool) -> anyhow::Result<()> {
+    let (name, wait) = (&args.name, args.wait);
+    let (which, query) = match args.messages {
+        true => ("messages", format!("?messages=true&wait={wait}")),
+        false => ("retained messages", String::new()),
+    };
+    if !args.yes && can_be_asked() {
         confirm(&format!(
-            "This deletes all sessions of {name} with their queued messages, and all retained messages that {name} has published. Continue?"
+            "This deletes all sessions of {name} with their queued messages, and all {which} that {name} has published. Continue?"
         ))?;
     }
     let response = node
         .within(ERASE_WITHIN)
-        .delete_with_response(&format!("{}/data", path(name)))?;
+        .delete_with_response(&format!("{}/data{query}", path(name)))?;
     let Some(response) = response else {
         bail!("the node is of an older version, which cannot do this; upgrade it");
     };
     let erased: Erased = serde_json::from_value(response.clone())?;
     erased.missing.iter().for_each(warn_missing);
+    if args.messages && erased.messages.is_none() {
+        bail!(
+            "the sessions are deleted, but the node is of an older version that cannot erase messages; upgrade it"
+        );
+    }
     if json {
         println!("{response:#}");
         return Ok(());
@@ -86,6 +109,9 @@ pub(super) fn erase(node: &NodeHttp, name: &str, yes: bool, json: bool) -> anyho
         None => {
             println!("retained messages stay: the node does not know which the user has published")
         }
+    }
+    if let Some(messages) = &erased.messages {
+        println!("the messages that {name} sent are {}", outcome(messages));
     }
     Ok(())
 }

@@ -1,0 +1,137 @@
+//! `ctl erasure`: erases messages, and follows their removal from the disks.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::{Args, Subcommand};
+use magpie_admin::api::erasures::{ErasedMessages, ErasureStatus};
+use serde_json::{Value, json};
+
+use super::question::{can_be_asked, confirm};
+use super::sessions::last_seen;
+use super::table::Table;
+use crate::node_http::{Method, NodeHttp, segment};
+
+/// The node gives up a little earlier, and says so.
+pub(super) const ERASE_WITHIN: Duration = Duration::from_secs(615);
+
+/// The arguments of `ctl erasure`.
+#[derive(Args, Debug)]
+pub(super) struct ErasureArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// Erase one message from history, queues and retained messages
+    Message {
+        /// Topic name
+        #[arg(value_name = "TOPIC")]
+        topic: String,
+        /// Message id
+        #[arg(value_name = "ID")]
+        id: String,
+        /// Remove it from all disks now, and wait for that
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Erase all messages of a topic from history, queues and retained messages
+    ///
+    /// Asks for confirmation on a terminal.
+    Topic {
+        /// Topic name, without wildcards
+        #[arg(value_name = "TOPIC")]
+        topic: String,
+        /// Remove them from all disks now, and wait for that
+        #[arg(long)]
+        wait: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Show the erasures whose messages may still be on a disk, and the nodes that they wait for
+    Status,
+    /// Remove all erased messages from all disks now, and wait for that
+    ///
+    /// Every node copies its log and its store. Fails if a node is down; the other nodes are done by then.
+    Flush,
+}
+
+impl ErasureArgs {
+    pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
+        let response = match &self.command {
+            Command::Message { topic, id, wait } => {
+                erase(node, &format!("{}/{}", segment(topic), segment(id)), *wait)?
+            }
+            Command::Topic { topic, wait, yes } => {
+                if !yes && can_be_asked() {
+                    confirm(&format!(
+                        "This erases all messages of {topic}: its history, its queued messages and its retained message. Continue?"
+                    ))?;
+                }
+                erase(node, &segment(topic), *wait)?
+            }
+            Command::Status => node.get("/erasures")?,
+            Command::Flush => {
+                node.within(ERASE_WITHIN)
+                    .send(Method::Post, "/erasures/flush", &json!({}))?
+            }
+        };
+        match &self.command {
+            _ if json => println!("{response:#}"),
+            Command::Status | Command::Flush => print_status(&serde_json::from_value(response)?),
+            _ => println!("erased: {}", outcome(&serde_json::from_value(response)?)),
+        }
+        Ok(())
+    }
+}
+
+fn erase(node: &NodeHttp, path: &str, wait: bool) -> anyhow::Result<Value> {
+    let response = node
+        .within(ERASE_WITHIN)
+        .delete_with_response(&format!("/messages/{path}?wait={wait}"))?;
+    response.context("the topic or the id is empty, or the node is of an older version that cannot erase messages")
+}
+
+/// Says where erased messages still are.
+pub(super) fn outcome(erased: &ErasedMessages) -> String {
+    match erased.on_disk {
+        true => format!(
+            "hidden now, and removed from all disks within {}",
+            seconds(erased.within_s)
+        ),
+        false => "removed from all disks".to_owned(),
+    }
+}
+
+fn print_status(status: &ErasureStatus) {
+    if status.partitions.is_empty() {
+        println!("no erased message is on a disk");
+        return;
+    }
+    let mut table = Table::new(&["PARTITION", "PENDING", "OLDEST", "WAITING FOR"]);
+    for it in &status.partitions {
+        let nodes = match it.waiting_for.is_empty() {
+            true => "the next batch".to_owned(),
+            false => it.waiting_for.join(", "),
+        };
+        table.row([
+            &it.partition,
+            &it.pending,
+            &last_seen(Some(it.oldest_ms)),
+            &nodes,
+        ]);
+    }
+    print!("{table}");
+    let state = if status.overdue {
+        "has passed"
+    } else {
+        "has not passed"
+    };
+    println!("the deadline of {} {state}", seconds(status.within_s));
+}
+
+fn seconds(count: u64) -> humantime::FormattedDuration {
+    humantime::format_duration(Duration::from_secs(count))
+}
