@@ -3,6 +3,7 @@
 
 mod access;
 mod enforced;
+mod erasure;
 mod faults;
 mod foreseen;
 mod groups;

@@ -5,6 +5,7 @@
 
 mod backup;
 mod data_path;
+mod erasure;
 mod history;
 mod node;
 #[path = "../../../../tests/ports.rs"]

@@ -4,6 +4,7 @@ mod cohorts;
 mod deliveries;
 mod digest;
 mod earlier;
+mod erasures;
 mod events;
 mod history;
 mod kept;

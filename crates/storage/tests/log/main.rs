@@ -7,3 +7,4 @@ mod damage;
 mod kill;
 mod power_loss;
 mod room;
+mod scrub;

@@ -23,6 +23,7 @@ fn responses_match_the_openapi_document() {
     access_control(&mut api);
     messages(&mut api);
     history_pages(&mut api);
+    erasures(&mut api);
     trace(&mut api);
     clients(&mut api);
     invalid_requests(&mut api);
@@ -256,6 +257,30 @@ fn history_pages(api: &mut Api) {
     );
     api.list("GET /history-rules", "rules");
     api.delete("/history-rules/paged", 204);
+}
+
+fn erasures(api: &mut Api) {
+    let published = api.call(
+        "POST /publish",
+        &json!({ "topic": "chat/e", "payload": "x" }),
+        200,
+    );
+    let id = published["id"].as_str().unwrap();
+    api.call(&format!("DELETE /messages/chat%2Fe/{id}"), &NO_BODY, 200);
+    for (request, field) in [
+        ("messages/chat%2Fe/17", "id"),
+        ("messages/chat%2F%23", "topic"),
+        ("users/eve/data?wait=true", "wait"),
+    ] {
+        assert_eq!(
+            api.call(&format!("DELETE /{request}"), &NO_BODY, 400)["field"],
+            field
+        );
+    }
+    api.call("DELETE /messages/chat%2Fe", &NO_BODY, 200);
+    api.call("DELETE /users/eve/data?messages=true", &NO_BODY, 200);
+    api.list("GET /erasures", "partitions");
+    api.call("POST /erasures/flush", &NO_BODY, 200);
 }
 
 fn trace(api: &mut Api) {

@@ -74,7 +74,7 @@ pub(super) async fn until_rules(nodes: &[Node], count: usize) {
 }
 
 /// The options of a device of ann with a persistent session.
-fn device(node: &Node, id: &str) -> Options {
+pub(super) fn device(node: &Node, id: &str) -> Options {
     let mut options = node.options(ProtocolVersion::V5);
     options.client_id = Text::try_from(id).unwrap();
     options.clean_start = false;

@@ -269,7 +269,11 @@ impl Node {
     /// `kill -9`, and the data directory is deleted.
     pub(super) fn wipe(&mut self) {
         self.kill();
-        fs::remove_dir_all(self.home().join(&self.name)).unwrap();
+        fs::remove_dir_all(self.data_dir()).unwrap();
+    }
+
+    pub(super) fn data_dir(&self) -> PathBuf {
+        self.home().join(&self.name)
     }
 
     /// `kill -STOP`: its connections stay, and answer nothing.

@@ -1,10 +1,15 @@
 //! What version 4 has added.
 
 use super::*;
+use crate::Erasure;
 use crate::partition::{OpenRound, PushCursor, PushStep};
 
 /// As [`FIRST`], followed by the rows that have a new layout.
 const FOURTH: &str = include_str!("../4.txt");
+
+const fn erase(erasure: Erasure) -> Record {
+    Record::Erase { erasure, at_ms: 7 }
+}
 
 fn commands() -> Vec<PartitionCommand> {
     let Record::Publish(mut signed) = publish(QoS::ExactlyOnce, true) else {
@@ -33,6 +38,10 @@ fn commands() -> Vec<PartitionCommand> {
             topic: TopicName::from_static("chat/g/42"),
             owner: Text::from_static("ann"),
         },
+        erase(Erasure::Message(TopicName::from_static("a"), PLACE.1)),
+        erase(Erasure::Topic(TopicName::from_static("a"))),
+        erase(Erasure::Sender(Text::from_static("ann"))),
+        erase(Erasure::Leftovers { is_urgent: true }),
         Record::Bind {
             client: phone(),
             epoch: EPOCH,
@@ -84,7 +93,15 @@ fn commands() -> Vec<PartitionCommand> {
         }))),
         events: vec![Bytes::from_static(b"{}")],
     }));
-    batches.into_iter().chain([expire, push]).collect()
+    let erasures = [
+        PartitionCommand::ReleaseErasures { upto: PLACE.1 },
+        PartitionCommand::ForgetErasures { upto: PLACE.1 },
+    ];
+    batches
+        .into_iter()
+        .chain(erasures)
+        .chain([expire, push])
+        .collect()
 }
 
 /// A state with an unreleased QoS 2 message, an attached Session with a changed subscription, and a member that has declined a message.
@@ -183,6 +200,36 @@ fn what_version_4_writes_is_read_and_written_as_ever() {
         lines.iter().for_each(|line| println!("{line}"));
     }
     assert_eq!(lines, FOURTH.lines().collect::<Vec<_>>());
+}
+
+#[test]
+fn the_rows_of_erasures_keep_their_layout() {
+    let (mut state, upto) = (PartitionState::default(), Position::at(1, 0));
+    let records = [erase(Erasure::Topic(TopicName::from_static("a")))];
+    state.apply(
+        1,
+        &PartitionCommand::Append(Append {
+            seq: 1,
+            ..batch(&records)
+        })
+        .encode(),
+    );
+    state.apply(
+        2,
+        &PartitionCommand::Trim {
+            upto: 1,
+            keep: Vec::new(),
+        }
+        .encode(),
+    );
+    state.apply(3, &PartitionCommand::ReleaseErasures { upto }.encode());
+    let rows = state.rows().into_iter().filter(|row| row.key[0] == b'E');
+    let lines = rows.filter_map(|row| Some(hex(&hex("key", &row.key), &row.value?.bytes()?)));
+    let expected = [
+        "key 450000010000000000 070000000000000002010061",
+        "key 45 000001000000000003000000000000000000000000000000",
+    ];
+    assert_eq!(Vec::from_iter(lines), expected);
 }
 
 #[test]

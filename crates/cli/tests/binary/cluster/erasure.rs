@@ -1,0 +1,308 @@
+//! Erasure on three nodes: what clients and backends still get, and what `grep` still finds in the data directories.
+
+use std::num::NonZeroU16;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use magpie_client::{Acknowledge, Client};
+use magpie_codec::{QoS, TopicName, Will};
+use serde_json::{Value, json};
+
+use super::groups::{api, change, device};
+use super::nodes::{Cluster, Node, PATIENCE};
+use super::rights::{connected, ctl, next_text};
+
+const QOS1: QoS = QoS::AtLeastOnce;
+/// Every erased payload begins with this.
+const SECRET: &str = "secret-";
+
+/// Whether a file below `dir` contains the text.
+fn has(dir: &Path, text: &str) -> bool {
+    let found = Command::new("grep").args(["-rlF", text]).arg(dir).output();
+    !found.unwrap().stdout.is_empty()
+}
+
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let started = Instant::now();
+    while !holds().await {
+        assert!(started.elapsed() < 6 * PATIENCE, "{what}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+async fn get(node: &Node, path: &str) -> Value {
+    let mut body = Value::Null;
+    until(path, async || {
+        let status;
+        (status, body) = api(node, "GET", path, &Value::Null).await;
+        status == 200
+    })
+    .await;
+    body
+}
+
+/// The payloads in the history of `chat/1` to `chat/4`, by topic and then oldest first.
+async fn history(node: &Node) -> Vec<String> {
+    let mut payloads = Vec::new();
+    for chat in 1..=4 {
+        let page = get(node, &format!("/messages/chat%2F{chat}")).await;
+        let messages = page["messages"].as_array().unwrap().iter().rev();
+        payloads.extend(messages.map(|it| it["payload"].as_str().unwrap().to_owned()));
+    }
+    payloads
+}
+
+/// The next payloads of a client, sorted.
+async fn received(client: &mut Client, count: usize) -> Vec<String> {
+    let mut payloads = Vec::new();
+    while payloads.len() < count {
+        payloads.push(next_text(client).await);
+    }
+    payloads.sort();
+    payloads
+}
+
+/// A device of ann whose will goes to `chat/3`.
+async fn with_will(node: &Node, id: &str) -> Client {
+    let mut options = device(node, id);
+    options.will = Some(Will {
+        topic: TopicName::from_static("chat/3"),
+        payload: Bytes::from_static(b"secret-will"),
+        qos: QOS1,
+        retain: false,
+        delay_interval_s: 0,
+        properties: None,
+    });
+    Client::connect(options).await.unwrap()
+}
+
+async fn add_users(cluster: &Cluster) -> (Client, Client) {
+    ctl(&cluster.nodes[0], &["user", "add", "ann"], "ann\n");
+    ctl(&cluster.nodes[0], &["user", "add", "ben"], "ben\n");
+    (
+        connected(&cluster.nodes[0], "ann", "ann").await,
+        connected(&cluster.nodes[1], "ben", "ben").await,
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn erased_messages_reach_no_client_and_leave_every_disk() {
+    const KEPT: [&str; 4] = ["kept-1", "kept-2", "kept-3", "kept-4"];
+    let mut cluster = Cluster::start_with(&[
+        ("MAGPIE_PARTITIONS", "3"),
+        ("MAGPIE_CLUSTER__LOG_RETAIN", "2s"),
+        ("MAGPIE_CLUSTER__ERASE_WITHIN", "10000d"),
+    ])
+    .await;
+    let dirs: Vec<_> = cluster.nodes.iter().map(Node::data_dir).collect();
+    let (ann, ben) = add_users(&cluster).await;
+    change(
+        &cluster.nodes[0],
+        &["history", "set", "chat/#", "--for", "1d"],
+    );
+    for (id, filter) in [
+        ("phone", "chat/#"),
+        ("tablet", "chat/#"),
+        ("worker", "$share/g/chat/#"),
+    ] {
+        let offline = connected(&cluster.nodes[0], id, "ben").await;
+        offline.subscribe(filter, QOS1).await.unwrap();
+        offline.disconnect().await.unwrap();
+    }
+    let _dying = with_will(&cluster.nodes[0], "dying").await;
+    // Each topic ends with a message that is kept, so a client that has received those has received everything.
+    let sent = [
+        (&ben, "chat/1", "secret-message"),
+        (&ben, "chat/1", "kept-1"),
+        (&ben, "chat/2", "secret-topic"),
+        (&ann, "chat/3", "secret-sender"),
+        (&ben, "chat/4", "kept-4"),
+    ];
+    for (client, topic, text) in sent {
+        client
+            .publish(topic, text, QOS1, text != "kept-1", None)
+            .await
+            .unwrap();
+    }
+    for place in dirs
+        .iter()
+        .flat_map(|dir| ["log", "db", "history"].map(|it| dir.join(it)))
+    {
+        until(&format!("all copies are in {place:?}"), async || {
+            sent.iter().all(|(.., text)| has(&place, text))
+        })
+        .await;
+    }
+    cluster.nodes[2].kill();
+    let stale = cluster.nodes[2].home().join("stale");
+    let copied = Command::new("cp")
+        .arg("-r")
+        .args([&dirs[2].join("history"), &stale])
+        .status();
+    assert!(copied.unwrap().success());
+
+    let (one, two) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let page = get(two, "/messages/chat%2F1").await;
+    let erased = change(
+        one,
+        &[
+            "erasure",
+            "message",
+            "chat/1",
+            page["messages"][1]["id"].as_str().unwrap(),
+        ],
+    );
+    assert_eq!(erased, json!({ "on_disk": true, "within_s": 864_000_000 }));
+    assert_eq!(
+        change(one, &["user", "erase", "ann"])["messages"],
+        Value::Null
+    );
+    assert!(
+        history(two).await.contains(&"secret-sender".to_owned()),
+        "not asked for"
+    );
+    change(two, &["user", "erase", "ann", "--messages"]);
+    ben.publish("chat/2", "secret-in-the-log", QOS1, false, None)
+        .await
+        .unwrap();
+    change(one, &["erasure", "topic", "chat/2"]);
+    for (topic, text) in [("chat/2", "kept-2"), ("chat/3", "kept-3")] {
+        ben.publish(topic, text, QOS1, false, None).await.unwrap();
+    }
+
+    for node in [one, two] {
+        assert_eq!(history(node).await, KEPT);
+        let retained = get(node, "/retained").await["messages"].take();
+        assert_eq!(
+            (&retained[0]["topic"], &retained[1]),
+            (&json!("chat/4"), &Value::Null)
+        );
+    }
+    for id in ["phone", "worker"] {
+        assert_eq!(
+            received(&mut connected(two, id, "ben").await, 4).await,
+            KEPT,
+            "{id}"
+        );
+    }
+    assert!(
+        dirs.iter().all(|dir| has(dir, SECRET)),
+        "nothing is forced yet"
+    );
+
+    let (is_done, error) = one.ctl(&["erasure", "flush"], "");
+    assert!(!is_done && error.contains("waits for node3:"), "{error}");
+    assert_eq!(
+        dirs.iter().map(|dir| has(dir, SECRET)).collect::<Vec<_>>(),
+        [false, false, true]
+    );
+    let status = change(two, &["erasure", "status"]);
+    assert_eq!(
+        (&status["waiting_for"], &status["overdue"]),
+        (&json!(["node3"]), &json!(false))
+    );
+    assert!(status["pending"].as_u64().unwrap() >= 5, "{status}");
+
+    cluster.nodes[2].start();
+    cluster.wait_ready().await;
+    let three = &cluster.nodes[2];
+    assert_eq!(history(three).await, KEPT);
+    assert_eq!(
+        received(&mut connected(three, "tablet", "ben").await, 4).await,
+        KEPT
+    );
+    until("node3 catches up by itself", async || {
+        get(three, "/erasures").await["partitions"] == json!([])
+    })
+    .await;
+    for dir in &dirs {
+        assert!(
+            !has(dir, SECRET) && KEPT.iter().all(|text| has(dir, text)),
+            "{dir:?}"
+        );
+    }
+
+    // These files are those of a replica that was no member while the erasures were pending.
+    cluster.nodes[2].kill();
+    std::fs::remove_dir_all(dirs[2].join("history")).unwrap();
+    std::fs::rename(stale, dirs[2].join("history")).unwrap();
+    cluster.nodes[2].start();
+    cluster.wait_ready().await;
+    assert_eq!(history(&cluster.nodes[2]).await, KEPT);
+    until("node3 replaces its history", async || {
+        !has(&dirs[2], SECRET) && KEPT.iter().all(|text| has(&dirs[2].join("history"), text))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_history_or_force_the_deadline_holds_or_raises_an_alarm() {
+    let mut cluster = Cluster::start_with(&[
+        ("MAGPIE_PARTITIONS", "3"),
+        ("MAGPIE_CLUSTER__ERASE_WITHIN", "8s"),
+    ])
+    .await;
+    let dirs: Vec<_> = cluster.nodes.iter().map(Node::data_dir).collect();
+    let (_ann, ben) = add_users(&cluster).await;
+    let (one, two) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let mut witness = connected(one, "witness", "ben").await;
+    witness.subscribe("chat/3", QOS1).await.unwrap();
+    // It takes one message at a time, so the others wait in its mailbox.
+    let mut options = device(one, "slow");
+    options.acknowledge = Acknowledge::ByHand;
+    options.properties.receive_maximum = Some(NonZeroU16::MIN);
+    let mut slow = Client::connect(options).await.unwrap();
+    slow.subscribe("chat/#", QOS1).await.unwrap();
+    ben.publish("chat/1", "first", QOS1, false, None)
+        .await
+        .unwrap();
+    let first = slow.next().await.unwrap();
+    // The wills are also in the partitions of these client ids.
+    for id in ["a", "b", "c", "d"] {
+        drop(with_will(one, id).await);
+        assert_eq!(next_text(&mut witness).await, "secret-will");
+    }
+    until("the wills are on all disks", async || {
+        dirs.iter().all(|dir| has(dir, SECRET))
+    })
+    .await;
+
+    change(two, &["erasure", "topic", "chat/3"]);
+    ben.publish("chat/3", "last", QOS1, false, None)
+        .await
+        .unwrap();
+    slow.acknowledge(&first).await.unwrap();
+    assert_eq!(next_text(&mut slow).await, "last");
+    until("the erasure completes", async || {
+        get(one, "/erasures").await["partitions"] == json!([])
+    })
+    .await;
+    assert!(dirs.iter().all(|dir| !has(dir, SECRET)));
+
+    ben.publish("chat/4", "secret-forced", QOS1, true, None)
+        .await
+        .unwrap();
+    until("it is on all disks", async || {
+        dirs.iter().all(|dir| has(dir, SECRET))
+    })
+    .await;
+    assert_eq!(
+        change(one, &["erasure", "topic", "chat/4", "--wait"])["on_disk"],
+        false
+    );
+    assert!(dirs.iter().all(|dir| !has(dir, SECRET)));
+
+    cluster.nodes[2].kill();
+    let one = &cluster.nodes[0];
+    change(one, &["erasure", "topic", "chat/1"]);
+    until("the alarm", async || {
+        get(one, "/alarms")
+            .await
+            .to_string()
+            .contains("erase_within")
+    })
+    .await;
+    assert_eq!(get(one, "/erasures").await["overdue"], true);
+}

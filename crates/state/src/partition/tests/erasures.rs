@@ -1,0 +1,146 @@
+//! Which messages an erasure hides, and how long the partition knows it.
+
+use super::*;
+use crate::Erasure;
+
+fn retained(to: &'static str, sender: Option<&'static str>) -> Record {
+    let mut publish = message(to, "phone", Epoch(1));
+    publish.retain = true;
+    Arc::make_mut(&mut publish.message).sender = sender.map(Text::from_static);
+    Record::Publish(publish)
+}
+
+/// Returns the erasure's position.
+fn erase(replica: &mut Replica, erasure: Erasure) -> Position {
+    let outcome = replica.send(A1, &[Record::Erase { erasure, at_ms: 7 }]);
+    assert_eq!(outcome.refused, [0; 0]);
+    Position::at(replica.index, 0)
+}
+
+fn sender(user: &'static str) -> Erasure {
+    Erasure::Sender(Text::from_static(user))
+}
+
+fn hides(replica: &Replica, to: &str, from: &str, position: Position) -> bool {
+    let hides = |state: &PartitionState| {
+        state
+            .erasures()
+            .hides(to.as_bytes(), from.as_bytes(), position)
+    };
+    assert_eq!(hides(&replica.reloaded()), hides(&replica.state));
+    hides(&replica.state)
+}
+
+fn retained_topics(replica: &Replica) -> Vec<String> {
+    let found = replica.state.retained_matching(&filter("#"), None, 100);
+    found.iter().map(|it| it.topic.to_string()).collect()
+}
+
+#[test]
+fn an_erasure_hides_only_what_it_names_and_what_precedes_it() {
+    let mut replica = Replica::of_version(Version::FOURTH);
+    let (old, other, future) = (Position::at(1, 0), Position::at(1, 1), Position::at(50, 0));
+    erase(&mut replica, Erasure::Leftovers { is_urgent: true });
+    erase(&mut replica, sender(""));
+    erase(&mut replica, Erasure::Message(topic("a"), future));
+    assert!(replica.state.erasures().is_empty());
+
+    erase(&mut replica, Erasure::Message(topic("a"), old));
+    let between = Position::end_of(erase(&mut replica, Erasure::Topic(topic("b"))).index());
+    erase(&mut replica, sender("ann"));
+    for (to, from, position, expected) in [
+        ("a", "", old, true),
+        ("a", "", other, false),
+        ("a", "", future, false),
+        ("c", "", old, false),
+        ("b", "ben", other, true),
+        ("b", "ben", between, false),
+        ("b/1", "ben", other, false),
+        ("c", "ann", between, true),
+        ("c", "ann", future, false),
+        ("c", "anna", old, false),
+    ] {
+        assert_eq!(
+            hides(&replica, to, from, position),
+            expected,
+            "{to} {from} {position}"
+        );
+    }
+    erase(&mut replica, Erasure::Topic(topic("b")));
+    assert!(hides(&replica, "b", "ben", between));
+}
+
+#[test]
+fn an_erasure_removes_the_retained_messages_that_it_names() {
+    let mut replica = Replica::of_version(Version::FOURTH);
+    replica.send(A1, &[retained("a", None)]);
+    let replaced = Position::at(replica.index, 0);
+    let all = [
+        ("a", None),
+        ("b", None),
+        ("c", Some("ann")),
+        ("d", Some("ann")),
+        ("e", Some("ben")),
+    ];
+    replica.send(A1, &all.map(|(to, from)| retained(to, from)));
+    let current = Position::at(replica.index, 0);
+    erase(&mut replica, Erasure::Message(topic("a"), replaced));
+    erase(&mut replica, Erasure::Message(topic("b"), current));
+    erase(&mut replica, sender(""));
+    assert_eq!(retained_topics(&replica), ["a", "b", "c", "d", "e"]);
+    erase(&mut replica, Erasure::Message(topic("a"), current));
+    erase(&mut replica, Erasure::Topic(topic("b")));
+    erase(&mut replica, sender("ann"));
+    assert_eq!(retained_topics(&replica), ["e"]);
+}
+
+#[test]
+fn an_erasure_is_forgotten_only_after_the_trim_and_its_release() {
+    let mut replica = Replica::of_version(Version::FOURTH);
+    let old = Position::at(1, 0);
+    let upto = erase(&mut replica, Erasure::Topic(topic("a")));
+    let newest = erase(&mut replica, Erasure::Topic(topic("b")));
+    let (release, forget) = (
+        PartitionCommand::ReleaseErasures { upto },
+        PartitionCommand::ForgetErasures { upto },
+    );
+    replica.apply(&release);
+    replica.apply(&forget);
+    assert_eq!(replica.state.erasure_progress(), ErasureProgress::default());
+    replica.apply(&PartitionCommand::Trim {
+        upto: upto.index(),
+        keep: Vec::new(),
+    });
+    replica.apply(&release);
+    assert_eq!(replica.state.erasure_progress().released_at, replica.index);
+    assert!(hides(&replica, "a", "", old));
+    replica.apply(&forget);
+    assert!(!hides(&replica, "a", "", old) && hides(&replica, "b", "", old));
+    assert_eq!(replica.state.newest_erasure(), newest);
+
+    let restore = Restore {
+        index: 1 << 44,
+        resume_sessions: false,
+    };
+    restore.apply(std::slice::from_mut(&mut replica.state));
+    assert!(
+        hides(&replica, "b", "", old),
+        "a restore keeps what is pending"
+    );
+    assert_eq!(
+        replica.reloaded().erasure_progress(),
+        ErasureProgress::default()
+    );
+}
+
+#[test]
+fn a_full_list_refuses_erasures_but_not_a_flush() {
+    let mut state = PartitionState::default();
+    let long = Erasure::Topic(TopicName::try_from("x".repeat(60_000)).unwrap());
+    let fitting = ERASURE_BYTES_MAX / long.bytes();
+    let accepted =
+        (1..1000).take_while(|index| state.erase(Position::at(*index, 0), long.clone(), 7));
+    assert_eq!(accepted.count(), fitting);
+    let flush = Erasure::Leftovers { is_urgent: true };
+    assert!((1000..2000).all(|index| state.erase(Position::at(index, 0), flush.clone(), 7)));
+}
