@@ -28,6 +28,7 @@ pub mod receivers;
 pub(crate) mod resources;
 pub mod retained;
 pub mod sessions;
+pub mod sinks;
 pub mod status;
 pub mod subscriptions;
 pub(crate) mod topics;
@@ -87,6 +88,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 topics::routes,
                 receivers::routes,
                 history_rules::routes,
+                sinks::routes,
             ]),
         ),
         (

@@ -23,6 +23,7 @@ pub(crate) mod question;
 mod receivers;
 mod retained;
 mod sessions;
+mod sink;
 mod status;
 pub(crate) mod table;
 mod trace;
@@ -84,6 +85,8 @@ enum Command {
     History(history::HistoryArgs),
     /// Erase a message or a topic, or follow and force the removal of erased messages from the disks
     Erasure(erasure::ErasureArgs),
+    /// Add, change, list, pause, resume or remove sinks, which send messages to a webhook or to Kafka
+    Sink(sink::SinkArgs),
     /// Add, change, remove or list users
     User(user::UserArgs),
     /// Add users to groups, remove them, or list memberships
@@ -127,6 +130,7 @@ impl CtlArgs {
             Command::Retained(args) => args.run(&node, self.json),
             Command::History(args) => args.run(&node, self.json),
             Command::Erasure(args) => args.run(&node, self.json),
+            Command::Sink(args) => args.run(&node, self.json),
             Command::User(args) => args.run(&node, self.json),
             Command::Membership(args) => args.run(&node, self.json),
             Command::Acl(args) => args.run(&node, self.json),

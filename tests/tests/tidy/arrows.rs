@@ -88,6 +88,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "cluster",
             "codec",
             "failpoint",
+            "sink",
             "state",
             "transport",
         ],

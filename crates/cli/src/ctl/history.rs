@@ -181,7 +181,7 @@ fn limits(rule: &HistoryRule) -> String {
     format!("for {}, up to {budget}", period(rule.for_s))
 }
 
-pub(super) fn size(bytes: Option<u64>) -> String {
+fn size(bytes: Option<u64>) -> String {
     bytes.map_or_else(|| "-".to_owned(), |bytes| ByteSize(bytes).to_string())
 }
 

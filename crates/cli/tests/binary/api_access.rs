@@ -7,3 +7,4 @@ mod proxy;
 mod revocation;
 mod rotation;
 mod scopes;
+mod sinks;

@@ -24,6 +24,7 @@ fn responses_match_the_openapi_document() {
     messages(&mut api);
     history_pages(&mut api);
     erasures(&mut api);
+    sinks(&mut api);
     trace(&mut api);
     clients(&mut api);
     invalid_requests(&mut api);
@@ -281,6 +282,22 @@ fn erasures(api: &mut Api) {
     api.call("DELETE /users/eve/data?messages=true", &NO_BODY, 200);
     api.list("GET /erasures", "partitions");
     api.call("POST /erasures/flush", &NO_BODY, 200);
+}
+
+fn sinks(api: &mut Api) {
+    let url = format!("http://127.0.0.1:{}/", free_ports(1));
+    let mut sink = json!({ "filters": ["sent/#"], "url": url, "headers": { "a": "b" } });
+    api.call("POST /sinks/a", &sink, 422);
+    sink["probe"] = json!(false);
+    api.call("POST /sinks/a", &sink, 201);
+    api.call("POST /sinks/a", &sink, 409);
+    api.call("PUT /sinks/a", &json!({ "batch": 10 }), 422);
+    api.call("PUT /sinks/a", &json!({ "bytes_max": 1 << 20 }), 200);
+    api.call("POST /sinks/a/pause", &NO_BODY, 204);
+    api.list("GET /sinks", "sinks");
+    api.call("POST /sinks/a/resume", &NO_BODY, 204);
+    api.delete("/sinks/a", 204);
+    api.call("PUT /sinks/a", &json!({}), 404);
 }
 
 fn trace(api: &mut Api) {

@@ -1,0 +1,325 @@
+//! `/sinks`: the webhooks and Kafka topics that receive messages. No response and no audit entry has a sink's secrets.
+
+mod settings;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use magpie_access::Scope::Admin;
+use magpie_cluster::{Cluster, NewSink, SinkError, SinkStatus, SinkUpdate};
+use magpie_sink::{Destination, Sender};
+use magpie_state::SinkPause;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::history_rules::bypass_warnings;
+use crate::audit::Details;
+use crate::error::ApiError;
+use crate::extract::{Body, LIST_BYTES_MAX, Path};
+use crate::route::Route;
+use crate::state::SharedState;
+use settings::SinkSettings;
+
+const NAME: &str = "The name of the sink: 1 to 64 ASCII letters, digits, dots, hyphens or underscores, beginning with a letter or digit.";
+const ABSENT: &str = "There is no such sink.";
+const PROBE_FAILED: &str =
+    "The destination cannot be reached, or refuses the sink. Nothing was changed.";
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/sinks", list)
+            .scopes(&[Admin])
+            .doc("listSinks", "List the sinks with their lag and last error")
+            .response(200, "All sinks, by name."),
+        Route::post("/sinks/{name}", add)
+            .scopes(&[Admin])
+            .body_bytes_max(LIST_BYTES_MAX)
+            .audited("sink.add")
+            .doc("addSink", "Add a sink. It needs `filters` and `url`. The node tries the destination first.")
+            .parameter("name", NAME)
+            .response(201, "The sink gets every matching QoS 1 and 2 message that is acknowledged from now on.")
+            .response(409, "The name is taken, the cluster has 16 sinks, or its data format is below 4.")
+            .response(422, PROBE_FAILED),
+        Route::put("/sinks/{name}", set)
+            .scopes(&[Admin])
+            .body_bytes_max(LIST_BYTES_MAX)
+            .audited("sink.set")
+            .doc("changeSink", "Change the secrets, the destination or the budget of a sink. Fields that are left out keep their values, and a paused sink stays paused.")
+            .parameter("name", NAME)
+            .response(200, "The sink continues with its backlog.")
+            .response(404, ABSENT)
+            .response(422, PROBE_FAILED),
+        Route::post("/sinks/{name}/pause", pause)
+            .scopes(&[Admin])
+            .audited("sink.pause")
+            .doc("pauseSink", "Pause a sink. It collects messages within its budget, and sends none.")
+            .parameter("name", NAME)
+            .response(204, "The sink is paused.")
+            .response(404, ABSENT),
+        Route::post("/sinks/{name}/resume", resume)
+            .scopes(&[Admin])
+            .audited("sink.resume")
+            .doc("resumeSink", "Resume a sink that is paused or suspended")
+            .parameter("name", NAME)
+            .response(204, "The sink collects and sends messages.")
+            .response(404, ABSENT),
+        Route::delete("/sinks/{name}", remove)
+            .scopes(&[Admin])
+            .audited("sink.remove")
+            .doc("removeSink", "Remove a sink, and delete its backlog")
+            .parameter("name", NAME)
+            .response(204, "The sink is removed.")
+            .response(404, ABSENT),
+    ]
+}
+
+/// The sinks of the cluster.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct SinkList {
+    /// All sinks, by name.
+    pub sinks: Vec<Sink>,
+}
+
+/// A sink with its progress, and without its secrets.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Sink {
+    /// The name.
+    pub name: String,
+    /// The topic filters of its messages.
+    pub filters: Vec<String>,
+    /// The destination, with `...` in place of its query.
+    pub url: String,
+    /// The most messages in one request; null: one event per HTTP request, or 1,000 records for Kafka.
+    pub batch: Option<u32>,
+    /// The number of secrets that each request is signed with.
+    pub secret_count: usize,
+    /// The names of the extra headers.
+    pub header_names: Vec<String>,
+    /// Whether it trusts its own CA instead of the system's.
+    pub has_ca: bool,
+    /// Whether it connects with TLS.
+    pub tls: bool,
+    /// The SASL mechanism for Kafka; null without SASL.
+    pub sasl_mechanism: Option<String>,
+    /// The SASL user; null likewise.
+    pub sasl_username: Option<String>,
+    /// The timeout of one attempt, in milliseconds.
+    pub timeout_ms: u32,
+    /// The budget of one copy of its backlog.
+    pub bytes_max: u64,
+    /// The topic for messages that the receiver rejects.
+    pub dead_letter_topic: String,
+    /// When it was added, as Unix time in milliseconds.
+    pub created_ms: u64,
+    /// The first of these that applies: `paused`, `suspended`, `retrying`, `running`.
+    pub state: String,
+    /// Why it is paused; null if it is not.
+    pub pause_reason: Option<String>,
+    /// Whether it has used up its budget, and misses new messages until it is resumed.
+    pub suspended: bool,
+    /// Whether it is still sending history, which the lag does not count.
+    pub reading_history: bool,
+    /// False if a partition did not respond, so that the following figures are too low.
+    pub complete: bool,
+    /// The messages that it has yet to deliver.
+    pub lag_messages: u64,
+    /// The age of the oldest of them, in milliseconds.
+    pub lag_ms: u64,
+    /// The size of one copy of its backlog.
+    pub backlog_bytes: u64,
+    /// The messages that the receiver has accepted.
+    pub delivered: u64,
+    /// The messages that the receiver has rejected.
+    pub dead_letters: u64,
+    /// The messages that it has missed while it was suspended.
+    pub missed: u64,
+    /// The last failure, which may be over; null if none is known.
+    pub last_error: Option<String>,
+    /// When that happened, as Unix time in milliseconds.
+    pub last_error_ms: Option<u64>,
+    /// Reasons why the sink may not get the intended messages.
+    pub warnings: Vec<String>,
+}
+
+async fn list(State(state): State<SharedState>) -> Result<Json<SinkList>, ApiError> {
+    let cluster = state.current_cluster().await?;
+    let statuses = cluster.sink_status().await.into_iter();
+    let mut sinks: Vec<_> = statuses.map(|it| describe(cluster, it)).collect();
+    sinks.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(Json(SinkList { sinks }))
+}
+
+async fn add(
+    State(state): State<SharedState>,
+    Path(name): Path<String>,
+    Body(settings): Body<SinkSettings>,
+) -> Result<(StatusCode, Extension<Details>, Json<Sink>), ApiError> {
+    let new = NewSink {
+        name: name.clone(),
+        filters: settings.filters()?,
+        destination: settings.applied_to(Destination::default())?,
+        bytes_max: settings.bytes_max,
+        dead_letter_topic: settings.dead_letter_topic.clone(),
+        start: settings.start()?,
+    };
+    let cluster = state.current_cluster().await?;
+    let refusal = |error| refusal(&name, error);
+    cluster.check_sink(&new).map_err(refusal)?;
+    if settings.probe != Some(false) {
+        probe(&name, &new.destination).await?;
+    }
+    cluster.add_sink(new).await.map_err(refusal)?;
+    let (details, sink) = changed(cluster, &name, &settings).await?;
+    Ok((StatusCode::CREATED, details, sink))
+}
+
+async fn set(
+    State(state): State<SharedState>,
+    Path(name): Path<String>,
+    Body(settings): Body<SinkSettings>,
+) -> Result<(Extension<Details>, Json<Sink>), ApiError> {
+    settings.check_changeable()?;
+    let cluster = state.current_cluster().await?;
+    let refusal = |error| refusal(&name, error);
+    let known = cluster.sink_destination(&name);
+    let known = known.ok_or_else(|| refusal(SinkError::NotFound))?;
+    let destination = Some(settings.applied_to(known.clone())?).filter(|it| *it != known);
+    if let Some(destination) = &destination
+        && settings.probe != Some(false)
+    {
+        probe(&name, destination).await?;
+    }
+    let update = SinkUpdate {
+        destination,
+        bytes_max: settings.bytes_max,
+    };
+    cluster.update_sink(&name, update).await.map_err(refusal)?;
+    changed(cluster, &name, &settings).await
+}
+
+async fn pause(
+    State(state): State<SharedState>,
+    Path(name): Path<String>,
+) -> Result<StatusCode, ApiError> {
+    let cluster = state.current_cluster().await?;
+    no_content(&name, cluster.pause_sink(&name).await)
+}
+
+async fn resume(
+    State(state): State<SharedState>,
+    Path(name): Path<String>,
+) -> Result<StatusCode, ApiError> {
+    let cluster = state.current_cluster().await?;
+    no_content(&name, cluster.resume_sink(&name).await)
+}
+
+async fn remove(
+    State(state): State<SharedState>,
+    Path(name): Path<String>,
+) -> Result<StatusCode, ApiError> {
+    let cluster = state.current_cluster().await?;
+    no_content(&name, cluster.remove_sink(&name).await)
+}
+
+/// Tries the destination from this node.
+async fn probe(name: &str, destination: &Destination) -> Result<(), ApiError> {
+    let (name, destination) = (name.to_owned(), destination.clone());
+    // This may read the system's CA files.
+    let sender = tokio::task::spawn_blocking(move || Sender::new(&name, &destination)).await;
+    let sender = sender.map_err(|error| ApiError::unavailable(&error))??;
+    sender.probe().await.map_err(|why| {
+        let what = format!(
+            "the test of the destination failed, and nothing was changed: {why}. To skip the test, use --no-probe (API: \"probe\": false)"
+        );
+        ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, what).field("url")
+    })
+}
+
+/// The audit entry and the response for a sink that was added or changed.
+async fn changed(
+    cluster: &Cluster,
+    name: &str,
+    settings: &SinkSettings,
+) -> Result<(Extension<Details>, Json<Sink>), ApiError> {
+    let mut statuses = cluster.sink_status().await.into_iter();
+    let status = statuses.find(|it| it.sink.name == name);
+    let status = status.ok_or_else(|| refusal(name, SinkError::NotFound))?;
+    let sink = describe(cluster, status);
+    let details = json!({
+        "filters": sink.filters, "url": sink.url, "bytes_max": sink.bytes_max, "from": settings.from, "credentials_set": settings.credentials(),
+    });
+    Ok((Extension(Details(details)), Json(sink)))
+}
+
+fn no_content(name: &str, outcome: Result<(), SinkError>) -> Result<StatusCode, ApiError> {
+    outcome.map_err(|error| refusal(name, error))?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn refusal(name: &str, error: SinkError) -> ApiError {
+    match error {
+        SinkError::Invalid { field, .. } => {
+            let field = if field == "bytes" { "bytes_max" } else { field };
+            ApiError::bad_request(&error).field(field)
+        }
+        SinkError::Exists => ApiError::new(StatusCode::CONFLICT, error.to_string()).field("name"),
+        SinkError::NotFound => ApiError::not_found(format!("there is no sink \"{name}\"")),
+        SinkError::Cluster(error) => error.into(),
+    }
+}
+
+fn describe(cluster: &Cluster, status: SinkStatus) -> Sink {
+    let sink = status.sink;
+    let destination = Destination::from_bytes(&sink.destination.0);
+    let destination = destination.unwrap_or_default().redacted();
+    let filters = sink.topic_filters();
+    let mut warnings: Vec<_> = filters
+        .flat_map(|it| bypass_warnings(cluster, &it))
+        .collect();
+    warnings.sort();
+    warnings.dedup();
+    let state = match (&sink.pause, sink.is_suspended, status.is_failing) {
+        (Some(_), ..) => "paused",
+        (_, true, _) => "suspended",
+        (.., true) => "retrying",
+        _ => "running",
+    };
+    let pause_reason = sink.pause.map(|pause| match pause {
+        SinkPause::Operator => "an operator paused it".to_owned(),
+        SinkPause::Restored => "the cluster was restored from a backup".to_owned(),
+        SinkPause::Failed(why) => why,
+    });
+    let (last_error_ms, last_error) = status.last_error.unzip();
+    Sink {
+        name: sink.name,
+        filters: sink.filters,
+        url: destination.url,
+        batch: destination.batch,
+        secret_count: destination.secrets,
+        header_names: destination.headers,
+        has_ca: destination.ca,
+        tls: destination.tls,
+        sasl_mechanism: destination.sasl_mechanism.map(String::from),
+        sasl_username: destination.sasl_username,
+        timeout_ms: destination.timeout_ms,
+        bytes_max: sink.bytes_max,
+        dead_letter_topic: sink.dead_letter_topic,
+        created_ms: sink.created_ms,
+        state: state.to_owned(),
+        pause_reason,
+        suspended: sink.is_suspended,
+        reading_history: status.is_reading_history,
+        complete: status.is_complete,
+        lag_messages: status.lag_messages,
+        lag_ms: status.lag_ms,
+        backlog_bytes: status.backlog_bytes,
+        delivered: status.delivered,
+        dead_letters: status.dead_letters,
+        missed: status.missed,
+        last_error,
+        last_error_ms,
+        warnings,
+    }
+}

@@ -1,0 +1,152 @@
+//! The body that adds or changes a sink. It holds secrets, so it has no `Debug`, and no error quotes it.
+
+use std::collections::BTreeMap;
+
+use magpie_broker::history::parse_time_ms;
+use magpie_failpoint::wall_ms;
+use magpie_sink::{Destination, Invalid, Sasl};
+use magpie_state::SinkStart;
+use serde::Deserialize;
+
+use crate::api::history_rules::stored_filter;
+use crate::error::ApiError;
+
+/// The settings of a sink.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct SinkSettings {
+    /// 1 to 32 topic filters. `$events/` topics match only a filter that names them. It cannot be changed later.
+    filters: Option<Vec<String>>,
+    /// The first message: `now` (the default), `all` of history, or a time in history as RFC 3339 or Unix milliseconds. It cannot be changed later.
+    pub(super) from: Option<String>,
+    /// The topic for messages that the receiver rejects; by default `$events/dead-letters/NAME`. It cannot be changed later.
+    pub(super) dead_letter_topic: Option<String>,
+    /// `http://...`, `https://...` or `kafka://HOST:PORT,.../TOPIC`.
+    url: Option<String>,
+    /// The most messages in one request, up to 10,000. By default, and with 0, an HTTP request holds one event instead of an array.
+    batch: Option<u32>,
+    /// HTTP: up to two Standard Webhooks secrets. Each request is signed with all of them.
+    secrets: Option<Vec<String>>,
+    /// HTTP: extra request headers by name. Their values are never shown.
+    headers: Option<BTreeMap<String, String>>,
+    /// CA certificates as PEM text, to trust instead of the system's. An empty string removes them.
+    ca: Option<String>,
+    /// Kafka: whether to connect with TLS. `ca` implies it.
+    tls: Option<bool>,
+    /// Kafka: `plain`, `scram-sha-256` or `scram-sha-512`. An empty string switches SASL off.
+    sasl_mechanism: Option<String>,
+    /// Kafka: the SASL user.
+    sasl_username: Option<String>,
+    /// Kafka: the SASL password.
+    sasl_password: Option<String>,
+    /// The timeout of one attempt: 100 to 120,000 milliseconds, by default 15,000.
+    timeout_ms: Option<u32>,
+    /// The budget of one copy of the backlog: at least 64 KiB, by default 1 GiB.
+    pub(super) bytes_max: Option<u64>,
+    /// Whether to try a new or changed destination first; true by default.
+    pub(super) probe: Option<bool>,
+}
+
+impl SinkSettings {
+    pub(super) fn filters(&self) -> Result<Vec<String>, ApiError> {
+        let filters = self.filters.clone().unwrap_or_default();
+        for filter in &filters {
+            stored_filter(filter).map_err(|error| error.field("filters"))?;
+        }
+        Ok(filters)
+    }
+
+    pub(super) fn start(&self) -> Result<SinkStart, ApiError> {
+        let from_ms = match self.from.as_deref() {
+            None | Some("now") => return Ok(SinkStart::Now),
+            Some("all") => Some(0),
+            Some(time) => parse_time_ms(time).filter(|ms| *ms <= wall_ms()),
+        };
+        let what = "the start must be now, all, or a past time such as 2026-01-31T12:00:00Z";
+        let from_ms = from_ms.ok_or_else(|| ApiError::bad_request(&what).field("from"))?;
+        Ok(SinkStart::History { from_ms })
+    }
+
+    /// Refuses the fields that only a new sink takes.
+    pub(super) fn check_changeable(&self) -> Result<(), ApiError> {
+        let fixed = [
+            ("filters", self.filters.is_some()),
+            ("from", self.from.is_some()),
+            ("dead_letter_topic", self.dead_letter_topic.is_some()),
+        ];
+        match given(fixed).first() {
+            Some(field) => {
+                let what = format!(
+                    "{field} cannot be changed: add a new sink, and remove this one when its lag is 0"
+                );
+                Err(ApiError::bad_request(&what).field(*field))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The names of the secret fields that the request sets.
+    pub(super) fn credentials(&self) -> Vec<&'static str> {
+        given([
+            ("secrets", self.secrets.is_some()),
+            ("headers", self.headers.is_some()),
+            ("sasl_password", self.sasl_password.is_some()),
+        ])
+    }
+
+    /// A valid destination with the given fields, and otherwise those of `known`.
+    pub(super) fn applied_to(&self, known: Destination) -> Result<Destination, ApiError> {
+        let destination = Destination {
+            url: self.url.clone().unwrap_or(known.url),
+            batch: self.batch.or(known.batch).filter(|batch| *batch > 0),
+            secrets: self.secrets.clone().unwrap_or(known.secrets),
+            headers: self.headers.clone().unwrap_or(known.headers),
+            ca: self.ca.clone().or(known.ca).filter(|ca| !ca.is_empty()),
+            tls: self.tls.unwrap_or(known.tls),
+            sasl: self.sasl(known.sasl)?,
+            timeout_ms: self.timeout_ms.or(known.timeout_ms),
+        };
+        destination.validate()?;
+        Ok(destination)
+    }
+
+    fn sasl(&self, known: Option<Sasl>) -> Result<Option<Sasl>, ApiError> {
+        let known = known.filter(|_| self.sasl_mechanism.as_deref() != Some(""));
+        let mechanism = self.sasl_mechanism.as_deref().filter(|it| !it.is_empty());
+        let mechanism = mechanism.map(str::parse).transpose()?;
+        let mechanism = mechanism.or_else(|| Some(known.as_ref()?.mechanism));
+        let (username, password) = known.map(|it| (it.username, it.password)).unzip();
+        let username = self.sasl_username.clone().or(username);
+        let password = self.sasl_password.clone().or(password);
+        let missing = match (mechanism, username, password) {
+            (None, None, None) => return Ok(None),
+            (Some(mechanism), Some(username), Some(password)) => {
+                return Ok(Some(Sasl {
+                    mechanism,
+                    username,
+                    password,
+                }));
+            }
+            (None, ..) => "sasl_mechanism",
+            (_, None, _) => "sasl_username",
+            (.., None) => "sasl_password",
+        };
+        Err(ApiError::bad_request(&"SASL needs a mechanism, a user and a password").field(missing))
+    }
+}
+
+fn given(fields: [(&'static str, bool); 3]) -> Vec<&'static str> {
+    let given = fields.into_iter().filter(|(_, is_given)| *is_given);
+    given.map(|(name, _)| name).collect()
+}
+
+impl From<Invalid> for ApiError {
+    fn from(invalid: Invalid) -> Self {
+        let field = match invalid.field {
+            "sasl" => "sasl_mechanism",
+            field => field,
+        };
+        Self::bad_request(&invalid).field(field)
+    }
+}

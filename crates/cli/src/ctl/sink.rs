@@ -1,0 +1,233 @@
+//! `ctl sink`: the webhooks and Kafka topics that receive messages.
+
+mod options;
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use bytesize::ByteSize;
+use clap::{ArgGroup, Args, Subcommand};
+use magpie_admin::api::sinks::{Sink, SinkList};
+use magpie_audit::escape;
+use serde_json::{Value, json};
+
+use super::history::warn;
+use super::question::{can_be_asked, confirm};
+use super::sessions::last_seen;
+use super::table::Table;
+use crate::node_http::{Method, NodeHttp, segment};
+use options::{Options, Setting};
+
+/// Covers the test of the destination, and the wait for all partitions.
+const CHANGE_WITHIN: Duration = Duration::from_secs(40);
+
+/// The sink command to run.
+#[derive(Args, Debug)]
+pub(super) struct SinkArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// Send the QoS 1 and 2 messages of topic filters to a webhook or to Kafka; the node tries the destination first
+    #[command(group(ArgGroup::new("destination").args(["url", "url_file"]).required(true)))]
+    Add {
+        /// The name of the sink in lists, metrics and the audit log
+        name: String,
+        /// Topic filter of its messages; may be repeated
+        #[arg(long = "filter", value_name = "FILTER", required = true)]
+        filters: Vec<String>,
+        /// The first message: now, all of history, or a time in history such as 2026-01-31T12:00:00Z
+        #[arg(long, value_name = "now|all|TIME", default_value = "now")]
+        from: String,
+        /// The topic for messages that the receiver rejects; by default $events/dead-letters/NAME
+        #[arg(long, value_name = "TOPIC")]
+        dead_letter_topic: Option<String>,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Change the secrets, the destination or the budget of a sink; the other settings and its backlog stay
+    ///
+    /// To rotate a secret, set a file with the old and the new one, switch the receiver to the new one, and then set a file with only that.
+    Set {
+        /// The name of the sink
+        name: String,
+        #[command(flatten)]
+        options: Options,
+        /// Remove these settings
+        #[arg(long, value_name = "SETTING", value_delimiter = ',')]
+        clear: Vec<Setting>,
+    },
+    /// List the sinks with their lag and last error
+    List,
+    /// Stop sending; the sink collects messages within its budget
+    Pause {
+        /// The name of the sink
+        name: String,
+    },
+    /// Resume a sink that is paused or suspended
+    Resume {
+        /// The name of the sink
+        name: String,
+    },
+    /// Remove a sink, and delete its backlog; on a terminal, the command asks first
+    Remove {
+        /// The name of the sink
+        name: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+impl SinkArgs {
+    pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
+        let node = &node.within(CHANGE_WITHIN);
+        let (name, outcome) = match &self.command {
+            Command::Add {
+                name,
+                filters,
+                from,
+                dead_letter_topic,
+                options,
+            } => {
+                let mut body = options.body(&[])?;
+                body["filters"] = json!(filters);
+                body["from"] = json!(from);
+                body["dead_letter_topic"] = json!(dead_letter_topic);
+                return print(node.send(Method::Post, &path(name), &body)?, json);
+            }
+            Command::Set {
+                name,
+                options,
+                clear,
+            } => {
+                let body = options.body(clear)?;
+                return print(node.send(Method::Put, &path(name), &body)?, json);
+            }
+            Command::List => return list(node, json),
+            Command::Pause { name } => {
+                node.post(&format!("{}/pause", path(name)))?;
+                (name, "paused")
+            }
+            Command::Resume { name } => {
+                node.post(&format!("{}/resume", path(name)))?;
+                (name, "resumed")
+            }
+            Command::Remove { name, yes } => {
+                remove(node, name, *yes)?;
+                (name, "removed")
+            }
+        };
+        match json {
+            true => println!("{:#}", json!({ outcome: name })),
+            false => println!("the sink {name} is {outcome}"),
+        }
+        Ok(())
+    }
+}
+
+/// Prints a sink that was added or changed.
+fn print(response: Value, json: bool) -> anyhow::Result<()> {
+    let sink: Sink = serde_json::from_value(response.clone())?;
+    warn(&sink.name, &sink.warnings);
+    if json {
+        println!("{response:#}");
+        return Ok(());
+    }
+    let signed = match sink.secret_count {
+        0 => "",
+        1 => ", signed with one secret",
+        _ => ", signed with two secrets",
+    };
+    println!(
+        "the sink {} sends the QoS 1 and 2 messages of {} to {}{signed}; its backlog may take {}",
+        sink.name,
+        escape(&sink.filters.join(", ")),
+        escape(&sink.url),
+        ByteSize(sink.bytes_max)
+    );
+    print_notes(&sink);
+    Ok(())
+}
+
+fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
+    if json {
+        println!("{:#}", node.get::<Value>("/sinks")?);
+        return Ok(());
+    }
+    let sinks = node.get::<SinkList>("/sinks")?.sinks;
+    let mut table = Table::new(&[
+        "NAME",
+        "STATE",
+        "FILTERS",
+        "URL",
+        "LAG",
+        "LAG SECONDS",
+        "BACKLOG",
+        "DELIVERED",
+        "DEAD LETTERS",
+        "MISSED",
+        "LAST ERROR",
+    ]);
+    for sink in &sinks {
+        warn(&sink.name, &sink.warnings);
+        let error = sink.last_error.as_ref();
+        let error = error.map(|error| format!("{} {error}", last_seen(sink.last_error_ms)));
+        let (backlog, budget) = (ByteSize(sink.backlog_bytes), ByteSize(sink.bytes_max));
+        table.row([
+            &sink.name,
+            &sink.state,
+            &sink.filters.join(", "),
+            &sink.url,
+            &sink.lag_messages,
+            &(sink.lag_ms / 1000),
+            &format!("{backlog} of {budget}"),
+            &sink.delivered,
+            &sink.dead_letters,
+            &sink.missed,
+            &error.as_deref().unwrap_or("-"),
+        ]);
+    }
+    print!("{table}");
+    sinks.iter().for_each(print_notes);
+    Ok(())
+}
+
+/// Explains what the figures and the state do not.
+fn print_notes(sink: &Sink) {
+    let name = &sink.name;
+    if let Some(reason) = &sink.pause_reason {
+        let reason = escape(reason);
+        println!("{name} is paused until `magpie ctl sink resume {name}`: {reason}");
+    }
+    if sink.suspended {
+        println!(
+            "{name} has used up its budget, and misses new messages: repair the receiver or raise --bytes, then run `magpie ctl sink resume {name}`"
+        );
+    }
+    if sink.reading_history {
+        println!("{name} is sending history, which its lag does not count");
+    }
+    if !sink.complete {
+        println!("the figures of {name} are too low, because a partition did not respond");
+    }
+}
+
+fn remove(node: &NodeHttp, name: &str, yes: bool) -> anyhow::Result<()> {
+    let absent = || anyhow!("there is no sink \"{name}\"; magpie ctl sink list shows the sinks");
+    if !yes && can_be_asked() {
+        let mut sinks = node.get::<SinkList>("/sinks")?.sinks.into_iter();
+        let sink = sinks.find(|sink| sink.name == name).ok_or_else(absent)?;
+        confirm(&format!(
+            "This deletes the sink {name} with its secrets and its backlog of {} undelivered messages. Continue?",
+            sink.lag_messages
+        ))?;
+    }
+    node.delete(&path(name))?.then_some(()).ok_or_else(absent)
+}
+
+fn path(name: &str) -> String {
+    format!("/sinks/{}", segment(name))
+}
