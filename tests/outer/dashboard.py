@@ -10,6 +10,7 @@ import json
 import subprocess
 from pathlib import Path
 
+import dashboard_history
 import dashboard_keys
 import dashboard_nodes
 import dashboard_pages
@@ -24,7 +25,7 @@ from report import Failure, Suite, check, wait_until
 PHONES = 60
 VIEWS = (
     "overview", "clients", "client/phone-00", "subscriptions", "topics", "retained", "sessions", "users", "user/anna", "groups?user=anna", "rules", "bans", "keys",
-    "trace", "tester",
+    "trace", "tester", "history", dashboard_history.MESSAGES, "sinks",
 )
 
 
@@ -335,6 +336,9 @@ def main():
             ("the test client and stock clients talk", messages),
             ("a client is traced on another node, and the trace is downloaded", dashboard_pages.trace),
             ("members of a group are added, changed and removed", dashboard_pages.groups),
+            ("history rules are added, changed and removed", dashboard_history.rules),
+            ("a topic's history is paged both ways, stays text, and is erased", dashboard_history.browse_and_erase),
+            ("a sink is tested, shows its lag and error, is paused, changed and resumed, and shows no secret", dashboard_history.sinks),
             ("a key is shown once, works, and is revoked", dashboard_keys.add_and_revoke),
             ("a read-only key gets no button that changes anything, and the login once it is revoked", dashboard_keys.read_only),
             ("each node's CPU, memory, disk and zone are shown", dashboard_nodes.resources),

@@ -49,6 +49,11 @@ const FILES: &[(&str, &str)] = &files![
     "preview.js",
     "resources.js",
     "trace.js",
+    "amounts.js",
+    "history.js",
+    "messages.js",
+    "sink.js",
+    "sinks.js",
 ];
 
 /// Nothing but the page's own files runs, and nobody may frame it. The test client connects to whichever port speaks MQTT over WebSocket.

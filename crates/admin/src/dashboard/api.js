@@ -14,6 +14,7 @@ const COMMANDS = {
   'GET users/devices': 'user devices NAME', 'POST users': 'user add NAME', 'DELETE users': 'user remove NAME',
   'PUT users/password': 'user passwd NAME', 'PUT users/superuser': 'user superuser NAME true|false',
   'GET users/removal/preview': 'user remove NAME', 'GET users/memberships': 'membership list --user NAME', 'DELETE api-keys': 'api-key remove NAME',
+  'PUT history-rules': 'history set NAME', 'DELETE history-rules': 'history remove NAME', 'GET messages': 'history show NAME', 'DELETE messages': 'erasure topic NAME',
 };
 
 /** What the node answers to a path below `/api/v1/`; `null` if there is nothing to say. Throws an Error with a sentence for people. */

@@ -9,11 +9,14 @@ import * as bans from './bans.js';
 import * as client from './client.js';
 import * as clients from './clients.js';
 import * as groups from './groups.js';
+import * as history from './history.js';
 import * as keys from './keys.js';
+import * as messages from './messages.js';
 import * as overview from './overview.js';
 import * as retained from './retained.js';
 import * as rules from './rules.js';
 import * as sessions from './sessions.js';
+import * as sinks from './sinks.js';
 import * as subscriptions from './subscriptions.js';
 import * as tester from './tester.js';
 import * as topics from './topics.js';
@@ -22,18 +25,19 @@ import * as user from './user.js';
 import * as users from './users.js';
 
 /** Each has `show(main, { id, query, signal })`, which fills the page until `signal`. */
-const VIEWS = { overview, clients, client, subscriptions, topics, retained, sessions, user, users, groups, rules, bans, keys, trace, tester };
-const ADMIN_VIEWS = ['keys'];
+const VIEWS = { overview, clients, client, subscriptions, topics, retained, sessions, history, messages, sinks, user, users, groups, rules, bans, keys, trace, tester };
+const ADMIN_VIEWS = ['keys', 'messages', 'sinks'];
 const MENU = [
   [null, [['overview', 'Overview']]],
   ['Messaging', [
     ['clients', 'Clients'], ['subscriptions', 'Subscriptions'], ['topics', 'Topics'], ['retained', 'Retained messages'], ['sessions', 'Sessions'],
+    ['history', 'History'], ['sinks', 'Sinks'],
   ]],
   ['Access control', [['users', 'Users'], ['groups', 'Groups'], ['rules', 'ACL rules'], ['bans', 'Bans'], ['keys', 'API keys']]],
   ['Tools', [['trace', 'Trace'], ['tester', 'Test client']]],
 ];
 /** Where the view of one thing belongs. */
-const OF = { client: 'clients', user: 'users' };
+const OF = { client: 'clients', user: 'users', messages: 'history' };
 const LOOK_EVERY_MS = 10_000;
 const RETRY_MS = 2000;
 

@@ -1,0 +1,103 @@
+// The form that adds or changes a sink. The API never returns secrets, so their fields start empty, and an empty field changes nothing.
+
+import { SIZES, amount, amountOf } from './amounts.js';
+import { ask, one } from './api.js';
+import { dialog } from './dialog.js';
+import { field, make, tick } from './dom.js';
+import { some } from './words.js';
+
+const NEW_SINK = { url: '', bytes_max: 2 ** 30, timeout_ms: 15_000, secret_count: 0, header_names: [] };
+const STARTS = [['now', 'now'], ['all', 'all of history'], ['time', 'a time in history']];
+const MECHANISMS = [['', 'none'], ...['plain', 'scram-sha-256', 'scram-sha-512'].map((name) => [name, name])];
+
+/**
+ * Adds a sink, or changes one.
+ * @param {Record<string, any>} [sink] An entry of `GET /sinks`.
+ */
+export function edit(sink = NEW_SINK) {
+  const isNew = sink === NEW_SINK;
+  const stored = (what) => (isNew ? '' : ` Leave it empty to keep ${what}.`);
+  const http = make('fieldset', {},
+    field('Signing secrets', { name: 'secrets', lines: 2, class: 'mono', hint: `One per line; two during a rotation.${stored(some(sink.secret_count, 'secret'))}` }),
+    field('Headers', { name: 'headers', lines: 2, class: 'mono', hint: `One "Name: value" per line.${stored(sink.header_names.join(', ') || 'none')}` }));
+  const kafka = make('fieldset', {},
+    tick('Use TLS', { name: 'tls', checked: sink.tls }),
+    field('SASL mechanism', { name: 'sasl_mechanism', value: sink.sasl_mechanism }, MECHANISMS),
+    field('SASL user', { name: 'sasl_username', value: sink.sasl_username }),
+    field('SASL password', { name: 'sasl_password', type: 'password', autocomplete: 'new-password', hint: stored('it') }));
+  const showFieldsFor = (url) => { [http.hidden, kafka.hidden] = [isKafka(url), !isKafka(url)]; };
+  showFieldsFor(sink.url);
+  const time = field('Start time', { name: 'time', type: 'datetime-local' });
+  time.hidden = true;
+  return dialog({
+    title: isNew ? 'Add a sink' : `Edit ${sink.name}`,
+    fields: [
+      isNew && field('Name', { name: 'name', required: true, maxlength: 64, autofocus: true }),
+      isNew && field('Topic filters', { name: 'filters', required: true, lines: 2, placeholder: 'chat/#', hint: 'One per line.' }),
+      field('URL', { name: 'url', required: true, value: sink.url, hint: 'http://, https://, or kafka://HOST:PORT,…/TOPIC', input: (event) => showFieldsFor(event.target.value) }),
+      http,
+      kafka,
+      isNew && field('Start with', { name: 'from', change: (event) => { time.hidden = event.target.value !== 'time'; } }, STARTS),
+      time,
+      make('details', {}, make('summary', {}, 'More options'),
+        field('Batch size', { name: 'batch', type: 'number', value: sink.batch, hint: 'Without it, an HTTP request holds one event instead of an array.' }),
+        amount('Backlog budget', 'budget', sink.bytes_max, SIZES),
+        field('Timeout in seconds', { name: 'timeout', type: 'number', step: 'any', value: sink.timeout_ms / 1000 }),
+        isNew && field('Dead-letter topic', { name: 'dead_letter_topic', placeholder: '$events/dead-letters/NAME' }),
+        field('CA certificates', { name: 'ca', lines: 2, class: 'mono', hint: `PEM, to trust instead of the system's.${stored(sink.has_ca ? 'the stored ones' : 'those')}` }),
+        tick('Do not test the destination', { name: 'no_probe' })),
+    ],
+    yes: isNew ? 'Add' : 'Save',
+    waits: true,
+    submit: (given) => ask(one('sinks', sink.name ?? given.name.trim()), { method: isNew ? 'POST' : 'PUT', body: { ...settings(given, sink), ...(isNew && fixedSettings(given)) } }),
+  });
+}
+
+/** @param {string} url */
+function isKafka(url) {
+  return /^\s*kafka:/i.test(url);
+}
+
+/** @param {string} text */
+function lines(text) {
+  return text.split('\n').map((line) => line.trim()).filter(Boolean);
+}
+
+/**
+ * The settings that only a new sink takes.
+ * @param {Record<string, any>} given
+ */
+function fixedSettings({ filters, from, time, dead_letter_topic: topic }) {
+  return { filters: lines(filters), from: from === 'time' ? String(new Date(time).getTime()) : from, dead_letter_topic: topic || undefined };
+}
+
+/**
+ * @param {Record<string, any>} given
+ * @param {Record<string, any>} sink
+ */
+function settings(given, sink) {
+  const sasl = given.sasl_mechanism && { sasl_username: given.sasl_username, sasl_password: given.sasl_password || undefined };
+  const [secrets, headers] = [lines(given.secrets), lines(given.headers)];
+  return {
+    // The URL that is shown lacks its query.
+    url: given.url === sink.url ? undefined : given.url.trim(),
+    batch: Number(given.batch),
+    bytes_max: amountOf(given, 'budget'),
+    timeout_ms: given.timeout ? Math.round(given.timeout * 1000) : undefined,
+    ca: given.ca.trim() || undefined,
+    probe: !given.no_probe,
+    ...(isKafka(given.url)
+      ? { tls: given.tls, sasl_mechanism: given.sasl_mechanism, ...sasl }
+      : { secrets: secrets.length ? secrets : undefined, headers: headers.length ? Object.fromEntries(headers.map(header)) : undefined }),
+  };
+}
+
+/**
+ * @param {string} line
+ * @param {number} at
+ */
+function header(line, at) {
+  const parts = /^([^\s:]+)\s*:\s*(.*)$/.exec(line);
+  if (!parts) throw new Error(`Header ${at + 1} is not of the form "Name: value".`);
+  return parts.slice(1);
+}

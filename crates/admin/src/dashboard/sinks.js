@@ -1,0 +1,103 @@
+// Sinks: the list with lag and errors, and pausing, resuming and removing a sink.
+
+import { ask, every, one } from './api.js';
+import { dialog } from './dialog.js';
+import { button, make } from './dom.js';
+import { warnings } from './history.js';
+import { list } from './list.js';
+import { edit } from './sink.js';
+import { ago, bytes, count, some, span } from './words.js';
+
+/** @typedef {Record<string, any>} Sink An entry of `GET /sinks`. */
+
+const REFRESH_MS = 5000;
+const STYLES = { running: 'good', retrying: 'warn', paused: 'warn', suspended: 'bad' };
+
+/**
+ * @param {HTMLElement} main
+ * @param {{ query: URLSearchParams, signal: AbortSignal }} view
+ */
+export function show(main, { query, signal }) {
+  const act = (text, work, properties) => button(text, async () => await work() && sinks.show(), properties);
+  const offer = (text, work, sink, style = 'quiet') => act(text, () => work(sink), { class: style, 'aria-label': `${text} ${sink.name}` });
+  const sinks = list({
+    name: 'Sinks',
+    query,
+    signal,
+    actions: [act('Add a sink', () => edit(), { class: 'main' })],
+    columns: [
+      { title: 'Sink', is: 'wide', cell: (sink) => make('div', {}, make('b', {}, sink.name), make('div', { class: 'mono' }, `${sink.filters.join(', ')} → ${sink.url}`), warnings(sink)) },
+      { title: 'State', is: 'wide', cell: state },
+      { title: 'Lag', is: 'n', cell: lag },
+      { title: 'Backlog', is: 'n', cell: (sink) => twoLines(bytes(sink.backlog_bytes), `of ${bytes(sink.bytes_max)}`) },
+      { title: 'Delivered', is: 'n', cell: (sink) => twoLines(count(sink.delivered), sink.dead_letters > 0 && some(sink.dead_letters, 'dead letter')) },
+      { title: '', is: 'do', cell: (sink) => [
+        sink.pause_reason === null && offer('Pause', pause, sink),
+        (sink.pause_reason !== null || sink.suspended) && offer('Resume', resume, sink),
+        offer('Edit', edit, sink),
+        offer('Remove', remove, sink, 'quiet danger'),
+      ] },
+    ],
+    empty: 'There are no sinks.',
+    load: async () => ({ rows: (await ask('sinks', { signal })).sinks }),
+  });
+  main.append(make('h1', {}, 'Sinks'), make('p', { class: 'soft' }, 'A sink sends the QoS 1 and 2 messages of its topic filters to a webhook or to Kafka.'), sinks.element);
+  // A refresh under a dialog would replace the button that the focus returns to.
+  setTimeout(() => every(REFRESH_MS, signal, () => document.querySelector('dialog[open]') || sinks.show()), REFRESH_MS);
+}
+
+/**
+ * @param {string} first
+ * @param {string | false} second
+ */
+function twoLines(first, second) {
+  return make('div', {}, first, second && make('div', { class: 'soft' }, second));
+}
+
+/** @param {Sink} sink */
+function state(sink) {
+  const notes = [
+    sink.pause_reason !== null && `Reason: ${sink.pause_reason}`,
+    sink.suspended && 'Its budget is used up: it misses new messages until it is resumed.',
+    sink.missed > 0 && `It has missed ${some(sink.missed, 'message')}.`,
+    sink.reading_history && 'It is sending history, which the lag does not count.',
+    sink.last_error !== null && `Last error, ${ago(sink.last_error_ms)} ago: ${sink.last_error}`,
+  ];
+  return make('div', {}, make('b', { class: STYLES[sink.state] }, sink.state), notes.filter(Boolean).map((note) => make('div', { class: 'soft' }, note)));
+}
+
+/** @param {Sink} sink */
+function lag(sink) {
+  return twoLines(`${sink.complete ? '' : '≥ '}${some(sink.lag_messages, 'message')}`, sink.lag_messages > 0 && span(sink.lag_ms / 1000));
+}
+
+/** @param {Sink} sink */
+function pause(sink) {
+  return dialog({
+    title: `Pause ${sink.name}?`,
+    text: `It sends nothing until it is resumed. It collects up to ${bytes(sink.bytes_max)} of messages meanwhile, and misses those beyond that.`,
+    yes: 'Pause',
+    submit: () => ask(`${one('sinks', sink.name)}/pause`, { method: 'POST' }),
+  });
+}
+
+/** @param {Sink} sink */
+function resume(sink) {
+  return dialog({
+    title: `Resume ${sink.name}?`,
+    text: `It sends its backlog of ${some(sink.lag_messages, 'message')} and all new messages to ${sink.url}.`,
+    yes: 'Resume',
+    submit: () => ask(`${one('sinks', sink.name)}/resume`, { method: 'POST' }),
+  });
+}
+
+/** @param {Sink} sink */
+function remove(sink) {
+  return dialog({
+    title: `Remove ${sink.name}?`,
+    text: `This deletes the sink with its secrets and its backlog of ${some(sink.lag_messages, 'undelivered message')}.`,
+    yes: 'Remove',
+    isDangerous: true,
+    submit: () => ask(one('sinks', sink.name), { method: 'DELETE' }),
+  });
+}
