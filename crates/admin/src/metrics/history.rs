@@ -7,7 +7,7 @@ use super::count;
 pub(super) fn describe() {
     describe_gauge!(
         "magpie_history_bytes",
-        "Size of the history files of this node's replica of a partition."
+        "Size of the history files of this node's replica of a partition, including the backlogs of sinks."
     );
     describe_gauge!(
         "magpie_history_files",
