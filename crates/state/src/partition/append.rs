@@ -448,7 +448,7 @@ impl PartitionState {
         };
         if let (Some(sent), Some(stored)) = (&publish.key, &stored_key) {
             match self.keys.find(sent, stored) {
-                Known::New if self.keys.len() as u64 >= self.limits.keys_max => {
+                Known::New if self.keys.own_len() as u64 >= self.limits.keys_max => {
                     self.forget_packet_id(publish);
                     return outcome.full.push(ordinal);
                 }

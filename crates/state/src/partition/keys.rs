@@ -19,6 +19,8 @@ const GENERATION_MS: u64 = 10 * 60 * 1000;
 const ROW_KEYS: usize = 256;
 /// Of one key in a row.
 const ENTRY_BYTES: usize = 32;
+/// The generation before the first, which holds the keys from before a [split](super::Split). Since version 4.
+const INHERITED: u32 = u32::MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct Keys {
@@ -83,6 +85,12 @@ impl Keys {
         self.generations.values().map(|it| it.by_name.len()).sum()
     }
 
+    /// The number of keys that count against the limit. Inherited ones do not: most are in every child, whose share of the limit is smaller.
+    pub(super) fn own_len(&self) -> usize {
+        let own = self.generations.range(..INHERITED);
+        own.map(|(_, it)| it.by_name.len()).sum()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.generations.is_empty()
     }
@@ -105,23 +113,14 @@ impl Keys {
         self.youngest = self.youngest.wrapping_add(1);
     }
 
-    /// A copy with the keys whose message `keeps` accepts, by its position.
-    pub(super) fn filtered(&self, keeps: impl Fn(Position) -> bool) -> Self {
-        let mut generations: BTreeMap<u32, Generation> = BTreeMap::new();
-        for (number, generation) in &self.generations {
-            for entry in generation
-                .rows
-                .iter()
-                .flatten()
-                .filter(|it| keeps(it.position))
-            {
-                generations.entry(*number).or_default().push(*entry);
-            }
+    /// The keys for a child of this partition: those whose message `keeps` accepts, by its position.
+    pub(super) fn inherit(&self, keeps: impl Fn(Position) -> bool) -> Self {
+        let mut child = Self::default();
+        let rows = self.generations.values().flat_map(|it| &it.rows);
+        for entry in rows.flatten().filter(|it| keeps(it.position)) {
+            child.generations.entry(INHERITED).or_default().push(*entry);
         }
-        Self {
-            generations,
-            ..*self
-        }
+        child
     }
 
     pub(super) fn row_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {

@@ -234,7 +234,7 @@ impl Children<'_> {
                 child.copy_row(&parent, &key);
             }
             // A key is a digest. If its message is no longer stored, its topic is unknown, and every child needs it.
-            child.keys = keys.filtered(|it| split.holder(id, it).is_none_or(|holder| holder == id));
+            child.keys = keys.inherit(|it| split.holder(id, it).is_none_or(|holder| holder == id));
             child.sinks = sinks.inherit(split.rank(id) == 0);
             child.erasures.clone_from(erasures);
             child.push_cursor.clone_from(push_cursor);

@@ -226,6 +226,20 @@ fn an_idempotency_key_still_names_the_first_position() {
         &["stored", "trimmed"].map(|it| Record::Publish(keyed(it))),
     );
     assert_eq!(outcome.first, [(0, stored), (1, trimmed)]);
+
+    new[2].apply(&PartitionCommand::Limit(PartitionLimits {
+        keys_max: 1,
+        ..PartitionLimits::default()
+    }));
+    let outcome = new[2].send(
+        A1,
+        &["new", "one too many"].map(|it| Record::Publish(keyed(it))),
+    );
+    assert_eq!(outcome.full, [1], "inherited keys do not count");
+    new[2].pass_s(599);
+    assert_eq!(new[2].state.key_count(), 3);
+    new[2].pass_s(1);
+    assert_eq!(new[2].state.key_count(), 1);
 }
 
 #[test]
