@@ -33,6 +33,7 @@ spec:
           containers:
             - name: backup
               image: magpiemq:local
+              # Add --no-history to leave out message history. Otherwise, size the claim below for seven copies of it.
               args: [ctl, --http, "magpie-http:9883", backup, /backups, --keep, "7"]
               env:
                 - name: MAGPIE_API_TOKEN

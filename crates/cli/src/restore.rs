@@ -168,7 +168,7 @@ fn print_plan(plan: &Plan, has_directories: bool) {
         println!("A copy or volume snapshot counts as a node that stopped when it was made.");
     }
     println!(
-        "Bans, erasures, and revocations of permissions, memberships and API keys that are newer than the sources are undone: repeat them."
+        "Bans, erasures, and revocations of permissions, memberships and API keys that are newer than a source are undone: repeat them."
     );
 }
 

@@ -266,7 +266,8 @@ impl Config {
             key,
             problem: format!(
                 "{own} is ignored, because the cluster was formed with {formed} and keeps that value; set it to {formed} on this node, or form a new \
-                 cluster from empty data directories"
+                 cluster from empty data directories{}",
+                if key == "partitions" { ", or raise it with `magpie restore --partitions`" } else { "" }
             ),
         });
         ignored.collect()

@@ -90,6 +90,12 @@ def all_procedures(options):
         book.follow("All data is lost", {"the first node": [one], "the other nodes": [two, three]})
         check(fetch(two, 3, False) == expected, "the messages or their ids differ")
 
+        expected = {"split": publish(one, "chat/5", "split")}
+        book.backup.unlink()
+        book.follow("Raise the number of partitions", {"one node": [one], "every node": nodes, "the node with the backup": [one], "the other nodes": [two, three]})
+        check(fetch(two, 1, True) == expected, "the messages or their ids differ")
+        wait_replicated(nodes, 32)
+
         expected = {"fourth": publish(one, "chat/4", "fourth")}
         book.backup.unlink()
         roles = {"one old node": [one], "every old node": nodes, "the first new node": elsewhere.nodes[:1], "the other new nodes": elsewhere.nodes[1:]}
