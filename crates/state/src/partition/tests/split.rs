@@ -3,7 +3,8 @@
 use super::*;
 use crate::{
     LostTopic, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart, PublishKey,
-    ShareSession, TopicMembershipRecord, VisibleHistory, partition_of,
+    Replay, ReplayChange, ReplayCursor, ReplayRecord, ShareSession, TopicMembershipRecord,
+    VisibleHistory, partition_of,
 };
 
 const INDEX: u64 = 1 << 44;
@@ -177,6 +178,47 @@ fn a_session_moves_with_its_start_positions_and_cursors() {
     assert!(
         new[3].session(phone).is_none(),
         "its expiry runs on the inherited clock"
+    );
+}
+
+#[test]
+fn a_replay_continues_in_every_child() {
+    let mut old = Old::new();
+    let (phone, replica) = (name(2), &mut old.replicas[0]);
+    let epoch = replica.connect(A1, phone, true, 60, None).epoch;
+    let cursor = |(partition, above)| ReplayCursor {
+        partition,
+        above,
+        ..ReplayCursor::default()
+    };
+    let replay = Replay {
+        number: 1,
+        filter: filter("#"),
+        start: Text::from_static("all"),
+        from_ms: 0,
+        rules: vec![1],
+        cursors: EVERYWHERE.map(cursor).to_vec(),
+    };
+    let begin = Record::Replay(Box::new(ReplayRecord {
+        client: client(phone),
+        epoch,
+        change: ReplayChange::Begin(vec![replay]),
+    }));
+    replica.send(
+        A1,
+        &[
+            subscribe(
+                phone,
+                epoch,
+                subscription("#", QoS::AtLeastOnce, &EVERYWHERE),
+            ),
+            begin,
+        ],
+    );
+    let replays = old.split()[2].session(phone).unwrap().replays;
+    assert_eq!(
+        replays.all[0].cursors,
+        Vec::from_iter(inherited().into_iter().map(cursor))
     );
 }
 
