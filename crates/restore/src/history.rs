@@ -16,7 +16,7 @@ use magpie_state::control::ControlState;
 use magpie_state::partition::{
     HistoryCommand, PartitionCommand, PartitionState, SeriesSpec, SinkProgress, Split,
 };
-use magpie_state::{PartitionId, Position, StateMachine as _};
+use magpie_state::{Erasures, PartitionId, Position, StateMachine as _};
 
 use crate::backup_file::BackupFile;
 use crate::directory::{Directory, Replica};
@@ -29,6 +29,7 @@ pub(crate) struct Wanted {
     /// It has the messages above this position.
     pub(crate) floor: u64,
     spec: SeriesSpec,
+    erasures: Erasures,
 }
 
 /// The series of all old partitions, while they are copied.
@@ -55,6 +56,7 @@ impl Wanted {
             id: spec.id,
             floor: Position::end_of(spec.floor).0,
             spec,
+            erasures: state.erasures().clone(),
         };
         state.series().into_iter().map(wanted).collect()
     }
@@ -70,6 +72,9 @@ impl Wanted {
     /// Whether a collected message is neither dropped nor erased.
     pub(crate) fn keeps(&self, entry: &Entry<'_>) -> bool {
         entry.position > self.floor
+            && !self
+                .erasures
+                .hides(entry.topic, entry.sender, Position(entry.position))
     }
 }
 

@@ -357,3 +357,43 @@ fn another_source_replaces_a_damaged_history_file() {
     }
     assert_eq!(fs::read(&damaged).unwrap(), bytes);
 }
+
+#[test]
+fn erased_messages_stay_out_of_backups_and_restored_clusters() {
+    let home = tempfile::tempdir().unwrap();
+    let (home, mut ids) = (home.path(), Ids::new());
+    let erase_first = |node: &Node<'_>, ids: &mut Ids, topic: usize| {
+        let id = ids.remove(&topic).unwrap().remove(0);
+        node.ctl(&format!("erasure message chat/{topic} {id}"));
+    };
+    let node = Node::start(home, "old", false);
+    node.ctl("history set 'chat/#' --for 1d");
+    node.add("first", &mut ids);
+    erase_first(&node, &mut ids, 0);
+    node.ctl("backup old.backup");
+    drop(node);
+    let found = inspect(home, "old.backup");
+    assert_eq!(
+        json!([found["messages"], found["history_messages"]]),
+        json!([TOPICS - 1, TOPICS - 1])
+    );
+
+    for (source, name) in [
+        ("old.backup", "from-backup"),
+        ("--from-data-dir old --yes", "from-directory"),
+    ] {
+        offline(
+            home,
+            &format!("restore {source} --data-dir {name} --partitions 8"),
+            0,
+        );
+        let (node, mut ids) = (Node::start(home, name, false), ids.clone());
+        assert_ne!(node.get("/erasures")["pending"], 0);
+        assert_eq!(node.history(), ids);
+        // Most of these ids name a partition that no longer has the topic.
+        (1..9).for_each(|topic| erase_first(&node, &mut ids, topic));
+        node.ctl("erasure flush");
+        assert_eq!(node.get("/erasures")["pending"], 0);
+        assert_eq!(node.history(), ids);
+    }
+}

@@ -11,12 +11,14 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use magpie_raft::PinnedCheckpoint;
-use magpie_state::PartitionId;
+use magpie_state::partition::PartitionState;
+use magpie_state::{Erasures, PartitionId};
 use tokio::sync::OwnedMutexGuard;
 use tonic::Status;
 
 use crate::api::Cluster;
 use crate::partitions::groups::{CONTROL, Groups};
+use crate::partitions::replica_task::Partition;
 use crate::proto::backup_request::Step;
 use crate::proto::{BackupPin, BackupReplica, BackupReply, BackupRow};
 
@@ -71,7 +73,11 @@ impl Source {
                 (reply.index, reply.term) = (pinned.index, pinned.term);
                 let rows = pinned.next().await.map_err(|error| failed(&error))?;
                 reply.is_last = rows.is_none();
-                let rows = rows.into_iter().flatten();
+                let erasures = erasures_of(&inner.groups, group);
+                let rows = rows.into_iter().flatten().filter(|(key, value)| {
+                    PartitionState::message_of_row(key)
+                        .is_none_or(|at| !erasures.hides_record(value, at))
+                });
                 let rows = rows.map(|(key, value)| BackupRow {
                     key: key.into(),
                     value,
@@ -109,14 +115,28 @@ fn current_replicas(groups: &Groups) -> Vec<BackupReplica> {
     replicas.collect()
 }
 
+/// The current replica of a group that is a partition.
+fn replica_of(groups: &Groups, group: u32) -> Option<Partition> {
+    groups.current(PartitionId(u16::try_from(group.checked_sub(1)?).ok()?))
+}
+
+/// The erasures whose messages may still be in a pinned checkpoint or its log. Later ones than that checkpoint count, too.
+fn erasures_of(groups: &Groups, group: u32) -> Erasures {
+    let replica = replica_of(groups, group);
+    replica.map_or_else(Erasures::default, |it| {
+        it.with_state(|state| state.erasures().clone())
+    })
+}
+
 async fn pin(groups: &Groups, wanted: BackupPin) -> Result<(u32, PinnedCheckpoint), Status> {
     let gone = || Status::not_found("a replica has moved to another node");
     let pinned = if wanted.group == CONTROL.0 {
         groups.control().ok_or_else(gone)?.pin(wanted.index).await
     } else {
-        let partition = u16::try_from(wanted.group - 1).ok().map(PartitionId);
-        let replica = partition.and_then(|partition| groups.current(partition));
-        replica.ok_or_else(gone)?.pin(wanted.index).await
+        replica_of(groups, wanted.group)
+            .ok_or_else(gone)?
+            .pin(wanted.index)
+            .await
     };
     Ok((wanted.group, pinned.map_err(|error| failed(&error))?))
 }

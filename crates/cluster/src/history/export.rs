@@ -37,7 +37,7 @@ pub(crate) async fn serve(
         reply.series = listed.collect();
         return Ok(reply);
     };
-    let keep = |_: &magpie_history::Entry<'_>| true;
+    let keep = archive.keep();
     let find = || archive.all().into_iter().find(|it| it.spec.id == id);
     // The floor is read after the view, whose own floor cannot be higher then.
     let (Some(view), Some(later)) = (find().map(|it| it.series.view()), find()) else {

@@ -553,3 +553,16 @@ fn every_child_continues_a_sink_at_its_parents_cursor_and_one_keeps_the_counters
         [(2, 7), (2, 0), (2, 0)]
     );
 }
+
+#[test]
+fn a_pending_erasure_hides_its_messages_in_every_child() {
+    let mut old = Old::new();
+    let erasure = crate::Erasure::Sender(Text::from_static("ann"));
+    old.replicas[0].send(A1, &[Record::Erase { erasure, at_ms: 7 }]);
+    let hides = |it: &Replica| {
+        it.state
+            .erasures()
+            .hides(b"chat/1", b"ann", Position::at(1, 0))
+    };
+    assert_eq!(those(&old.split(), hides), CHILDREN);
+}
