@@ -9,7 +9,7 @@ use magpie_cluster::{NewSink, SinkError, SinkStatus, SinkUpdate, Submission};
 use magpie_codec::{MessageProperties, Text};
 use magpie_failpoint::wall_ms;
 use magpie_state::{
-    Epoch, HistoryChange, PartitionId, PublishHead, SINK_BYTES_MIN, SinkPause, SinkStart,
+    Epoch, Erasure, HistoryChange, PartitionId, PublishHead, SINK_BYTES_MIN, SinkPause, SinkStart,
     encode_publish,
 };
 use tokio::sync::oneshot;
@@ -385,6 +385,29 @@ async fn a_sink_from_history_continues_with_new_messages_without_a_gap_or_a_dupl
     })
     .await;
     assert_eq!(firsts(&recent, "chat/a"), numbered("chat/a", 2400..2410));
+}
+
+#[tokio::test]
+async fn an_erased_message_is_not_sent_even_if_it_was_read_already() {
+    let (nodes, receiver) = (nodes(1, 1).await, Receiver::start().await);
+    let node = &nodes[0];
+    node.cluster
+        .add_sink(sink("db", &["#"], &receiver, None))
+        .await
+        .unwrap();
+    node.cluster.pause_sink("db").await.unwrap();
+    for topic in ["a", "b", "c"] {
+        publish(node, topic, 0..5).await;
+    }
+    let erase = |topic| node.cluster.erase(Erasure::Topic(message(topic, "").topic));
+    erase("b").await.unwrap();
+    let held = receiver.responses.lock().await;
+    node.cluster.resume_sink("db").await.unwrap();
+    until("the first request", async || receiver.payloads().len() == 1).await;
+    erase("c").await.unwrap();
+    drop(held);
+    drained(node).await;
+    assert_eq!(receiver.payloads(), numbered("a", 0..5));
 }
 
 #[tokio::test]

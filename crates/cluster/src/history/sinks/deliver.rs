@@ -26,7 +26,7 @@ use crate::partitions::replica_task::{Partition, propose};
 
 /// The least interval between commits of the cursor. A new leader repeats the messages of about this time.
 const COMMIT_EVERY: Duration = Duration::from_millis(200);
-/// An older page is read again, which skips newly expired and erased messages and lets another partition send.
+/// An older page is read again, which skips newly expired messages and lets another partition send.
 const PAGE_LIFETIME: Duration = Duration::from_secs(1);
 /// The least interval between reads of a sink that has caught up, which every log entry wakes, whether it matches or not.
 const READ_PAUSE: Duration = Duration::from_millis(10);
@@ -148,6 +148,9 @@ impl<'a> Delivery<'a> {
                 .batch
                 .min(sender.batch_max())
                 .min(page.events.len() - done);
+            if page.has_erased(&self.archive, done..done + count) {
+                return Some(Next::Continue);
+            }
             let events = &page.events[done..done + count];
             match sender.send(events).await {
                 Outcome::Delivered => {

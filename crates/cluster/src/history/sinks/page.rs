@@ -1,6 +1,6 @@
 //! Reads the messages that follow a sink's cursor, from its backlog or from history.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use magpie_codec::{ClusterMark, MessageId, TopicName};
@@ -50,6 +50,21 @@ impl Page {
             self.events[event].message.topic.clone(),
             self.positions[event],
         )
+    }
+
+    /// Whether one of these events was erased after the page was read.
+    pub(super) fn has_erased(&self, archive: &Archive, mut events: Range<usize>) -> bool {
+        let erasures = archive.group.with_state(|state| state.erasures().clone());
+        let is_erased = |at: usize| {
+            let message = &self.events[at].message;
+            let sender = message.sender.as_deref().unwrap_or_default();
+            erasures.hides(
+                message.topic.as_str().as_bytes(),
+                sender.as_bytes(),
+                self.positions[at],
+            )
+        };
+        !erasures.is_empty() && events.any(is_erased)
     }
 
     const fn cursor_at(&self, topic: TopicName, position: Position) -> SinkCursor {

@@ -11,6 +11,8 @@ use tokio::net::{TcpListener, TcpStream};
 /// Accepts every request, unless it has a [status](Self::answer) or a payload contains `poison`.
 #[derive(Clone)]
 pub(crate) struct Receiver {
+    /// Holding it delays all responses.
+    pub(crate) responses: Arc<tokio::sync::Mutex<()>>,
     url: String,
     state: Arc<Mutex<State>>,
 }
@@ -27,6 +29,7 @@ impl Receiver {
         let receiver = Self {
             url: format!("http://{}/", listener.local_addr().unwrap()),
             state: Arc::default(),
+            responses: Arc::default(),
         };
         let serving = receiver.clone();
         tokio::spawn(async move {
@@ -79,6 +82,7 @@ impl Receiver {
             let mut body = vec![0; length];
             stream.read_exact(&mut body).await.ok()?;
             let status = self.take(&body);
+            drop(self.responses.lock().await);
             let response = format!("HTTP/1.1 {status} Test\r\ncontent-length: 0\r\n\r\n");
             stream.write_all(response.as_bytes()).await.ok()?;
         }
