@@ -217,7 +217,7 @@ pub(super) fn bypass_warnings(cluster: &Cluster, filter: &TopicFilter) -> Vec<St
     let direct = cluster.direct_filters().into_iter();
     let warning = |direct: TopicFilter| {
         format!(
-            "messages to \"{}\" use the direct class (cluster.direct_filters) and are not stored in the log, so they are left out",
+            "messages to \"{}\" use the direct class (direct_filters) and are not stored in the log, so they are left out",
             direct.as_str()
         )
     };

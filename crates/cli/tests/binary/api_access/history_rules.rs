@@ -53,7 +53,7 @@ fn a_history_rule_is_set_changed_listed_and_removed() {
 #[test]
 fn a_history_rule_that_is_invalid_or_without_effect_is_explained() {
     let mut node = Node::new(free_ports(3));
-    node.write("config", "[cluster]\ndirect_filters = [\"chat/+/typing\"]");
+    node.write("config", "direct_filters = [\"chat/+/typing\"]");
     node.file_flag("config", "config");
     node.start();
     node.wait_for("listening");

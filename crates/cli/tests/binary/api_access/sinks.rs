@@ -86,7 +86,7 @@ fn file(node: &Node, name: &str, content: &str) -> String {
 }
 
 fn first_sink(node: &Node) -> Value {
-    json_of(node, "sink list")["sinks"][0].take()
+    json_of(node, "sink list")["sinks"][0].clone()
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn an_invalid_sink_is_refused_by_field_and_without_quoting_a_secret() {
         ("from", json!("2999-01-01T00:00:00Z"), 400),
         ("secrets", json!(["CANARY"]), 400),
         ("secrets", json!("CANARY"), 400),
-        ("headers", json!({ "a": "CANARY\n" }), 400),
+        ("headers", json!({ "a": "CANARY\nb" }), 400),
         ("ca", json!("CANARY"), 400),
         ("sasl_mechanism", json!("CANARY"), 400),
         ("batch", json!(10_001), 400),
