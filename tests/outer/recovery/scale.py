@@ -123,6 +123,8 @@ def main() -> None:
     parser.add_argument("--sessions", type=int, default=1_000_000)
     parser.add_argument("--size", type=int, default=100, help="payload bytes")
     parser.add_argument("--baseline", type=float, default=30, help="seconds of latency measurement without a backup")
+    parser.add_argument("--history", action="store_true", help="also keep the messages in history")
+    parser.add_argument("--partitions", default="8", help="the number of partitions to restore to")
     options = parser.parse_args()
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
@@ -131,13 +133,17 @@ def main() -> None:
     with cluster.keeping_home():
         with cluster:
             asyncio.run(create_sessions([node.mqtt for node in cluster.nodes], options.sessions))
+            if options.history:
+                ctl = [options.magpie, "ctl", "--http", f"127.0.0.1:{cluster.nodes[0].http}", "--token-file", str(cluster.home / "token")]
+                subprocess.run([*ctl, "history", "set", "inbox/#", "--for", "1d"], capture_output=True, check=True)
             queue_messages(cluster.nodes[0].mqtt, options.sessions, options.size)
             time.sleep(SETTLE_S)
             measure_backup(options.magpie, cluster.nodes, cluster.home / "token", file, options.baseline)
         found = json.loads(subprocess.run([options.magpie, "inspect", "--json", str(file)], capture_output=True, check=True).stdout)
         check(found["sessions"] == options.sessions <= found["messages"], f"the backup is incomplete: {found}")
-        print(f"file: {found['sessions']} sessions, {found['bytes'] / 2**20:.1f} MiB, uncompressed {found['uncompressed_bytes'] / 2**20:.1f} MiB")
-        print("restore:", measure([options.magpie, "restore", str(file), "--data-dir", str(cluster.home / "restored")]))
+        check(found["history_messages"] == options.history * options.sessions, f"the history is incomplete: {found}")
+        print(f"file: {found['sessions']} sessions, {found['bytes'] / 2**20:.1f} MiB, rows uncompressed {found['uncompressed_bytes'] / 2**20:.1f} MiB")
+        print("restore:", measure([options.magpie, "restore", str(file), "--partitions", options.partitions, "--data-dir", str(cluster.home / "restored")]))
 
 
 if __name__ == "__main__":

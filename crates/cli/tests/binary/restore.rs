@@ -31,14 +31,14 @@ impl<'a> Node<'a> {
     /// Starts on the directory `name`. A node that `flushes` writes its history files several times a second; another one only has its log.
     fn start(home: &'a Path, name: &str, flushes: bool) -> Self {
         let log_retain = if flushes { "300ms" } else { "1h" };
-        let (_process, http, _) = node_in(
+        let (process, http, _) = node_in(
             &home.join(name),
             &[("MAGPIE_CLUSTER__LOG_RETAIN", log_retain)],
         );
         Self {
             home,
             http,
-            _process,
+            _process: process,
         }
     }
 

@@ -65,12 +65,14 @@ pub(crate) async fn serve(
                 .map(|it| (&it.topic[..], it.position)),
             ..Selection::of(span)
         };
-        let mut block = BlockWriter::default();
+        // Erased messages count too, so that a page takes bounded time even if it skips them all.
+        let (mut block, mut erased_bytes) = (BlockWriter::default(), 0);
         reply.next = scan(&[view], selection, |entry| {
-            if keep(entry) {
-                block.push(entry);
+            match keep(entry) {
+                true => block.push(entry),
+                false => erased_bytes += entry.topic.len() + entry.body.len(),
             }
-            match block.bytes().len() >= PAGE_BYTES {
+            match block.bytes().len() + erased_bytes >= PAGE_BYTES {
                 true => ControlFlow::Break(cursor_at(entry)),
                 false => ControlFlow::Continue(()),
             }

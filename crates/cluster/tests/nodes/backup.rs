@@ -1,6 +1,7 @@
 //! Backups of whole nodes. The tests poll the coordinator themselves, so that they can hold it at a chosen step.
 
 use std::future::poll_fn;
+use std::os::unix::fs::FileExt as _;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -221,6 +222,15 @@ async fn history_is_copied_without_a_pin_and_can_be_left_out() {
     set_rule(&nodes[0], "chat/#", 3600, 1 << 30).await;
     for first in (0..MESSAGES).step_by(2000) {
         publish(&nodes[0], "chat/1", &numbered(first..first + 2000)).await;
+    }
+    // The coordinator's own replica fails within a run, so the backup continues on another one.
+    until("a flush", || !history::files(&nodes[1]).is_empty()).await;
+    for path in history::files(&nodes[1]) {
+        // A merge may have replaced the file.
+        if let Ok(file) = std::fs::OpenOptions::new().write(true).open(path) {
+            let middle = file.metadata().unwrap().len() / 2;
+            file.write_all_at(b"damage", middle).unwrap();
+        }
     }
     // With this capacity, the backup advances only as the test reads it.
     let (sender, mut output) = mpsc::channel(1);

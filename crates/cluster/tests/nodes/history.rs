@@ -85,7 +85,7 @@ async fn read(node: &Node, filter: &str, is_newest_first: bool) -> Vec<String> {
 }
 
 /// The history files that hold messages.
-fn files(node: &Node) -> Vec<PathBuf> {
+pub(crate) fn files(node: &Node) -> Vec<PathBuf> {
     let files = std::fs::read_dir(node.config.data_dir.join("history/0"));
     let paths = files.into_iter().flatten().map(|file| file.unwrap().path());
     let holds_messages = |path: &PathBuf| {
