@@ -149,7 +149,7 @@ fn print_plan(plan: &Plan, has_directories: bool) {
         );
     }
     if plan.omits_history {
-        println!("The backup was taken without message history, which begins anew at the restore.");
+        println!("The backup was taken without message history, so history begins at the restore.");
     }
     let lost = plan.groups.iter().filter(|it| it.1.is_none()).count();
     if lost > 0 {

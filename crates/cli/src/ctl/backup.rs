@@ -34,7 +34,7 @@ pub(super) struct BackupArgs {
     /// If FILE is a directory: keep the newest COUNT backups there, and remove older ones
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
-    /// Leave out message history. After a restore, it then begins anew
+    /// Leave out message history. It then begins at the restore
     #[arg(long)]
     no_history: bool,
 }

@@ -280,7 +280,7 @@ fn without_history_a_rule_begins_at_the_restore_and_a_sink_keeps_its_backlog() {
 
     let output = offline(home, "restore old.backup --data-dir new", 0);
     assert!(
-        output.contains("begins anew") && !output.contains("warning"),
+        output.contains("begins at the restore") && !output.contains("warning"),
         "{output}"
     );
     let restored = inspect(home, "new");

@@ -27,7 +27,7 @@ pub(super) struct NewSeries<'a> {
     children: Vec<Arc<Series>>,
     /// The end of the old log, and the start of the new one. No message lies between them.
     jump: Span,
-    /// What the old cluster had dropped when a backup ended.
+    /// The floor of the series in the old cluster when a backup ended.
     dropped: HistoryFloor,
 }
 
