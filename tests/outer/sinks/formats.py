@@ -19,6 +19,7 @@ from report import check, wait_until
 from standardwebhooks import Webhook, WebhookVerificationError
 
 WITHIN_S = 30
+LOGIN = ("ann", "ann's password")
 
 
 def run(suite, magpie, only):
@@ -37,9 +38,10 @@ class Site(Operator):
         self.ca = make_certificate(self.home)
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.tls.load_cert_chain(self.home / "server.pem", self.home / "server.key")
-        added = self.run("user", "add", "ann", "--password-file", self.file("password", "ann's password"))
+        # Only a superuser reads dead letters without an ACL rule.
+        added = self.run("user", "add", "ann", "--superuser", "--password-file", self.file("password", LOGIN[1]))
         check(added.returncode == 0, added.stderr)
-        self.client = Paho(self.node.mqtt, 5, user=("ann", "ann's password"), connect_properties=properties("CONNECT", UserProperty=("magpie-want", "id")))
+        self.client = Paho(self.node.mqtt, 5, user=LOGIN, connect_properties=properties("CONNECT", UserProperty=("magpie-want", "id")))
 
     def close(self):
         self.client.close()
@@ -142,8 +144,8 @@ def example_receiver(site):
         site.sink("set", "archive", "--batch", 100)
         poison = rb'{"a": "\u0000"}'
         ids += [site.publish("chat/'", payload) for payload in (b'{"n": 0.12345678901234567890123}', poison, b"\0\xff")]
-        with contextlib.closing(Paho(site.node.mqtt, 5)) as watcher:
-            watcher.subscribe(("$events/dead-letters/archive", 1))
+        with contextlib.closing(Paho(site.node.mqtt, 5, user=LOGIN)) as watcher:
+            check(watcher.subscribe(("$events/dead-letters/archive", 1)) == [1], "the subscription was refused")
             site.sink("resume", "archive")
             (dead,) = watcher.take(1)
         details = dict(dead.properties.UserProperty)

@@ -4,6 +4,7 @@ import base64
 import json
 import os
 import subprocess
+import time
 
 from report import check
 
@@ -26,7 +27,12 @@ class Operator:
         check(done.returncode != 0 and expected in done.stderr, f"ctl sink {arguments[0]} did not fail with {expected!r}: {done.stdout}{done.stderr}")
 
     def status(self, name):
-        return next(sink for sink in json.loads(self.sink("list", "--json"))["sinks"] if sink["name"] == name)
+        """Retries, because the list is unavailable during an election of the control group."""
+        deadline = time.monotonic() + 30
+        while (done := self.run("sink", "list", "--json")).returncode != 0:
+            check(time.monotonic() < deadline, f"ctl sink list: {done.stderr}")
+            time.sleep(0.2)
+        return next(sink for sink in json.loads(done.stdout)["sinks"] if sink["name"] == name)
 
     def file(self, name, *lines):
         (self.home / name).write_text("".join(f"{line}\n" for line in lines))
