@@ -97,6 +97,10 @@ impl SinkSettings {
 
     /// A valid destination with the given fields, and otherwise those of `known`.
     pub(super) fn applied_to(&self, known: Destination) -> Result<Destination, ApiError> {
+        if self.url.as_deref().is_some_and(|url| url.ends_with("?...")) {
+            let what = "this is the URL as it is listed, without its query: give the whole URL";
+            return Err(ApiError::bad_request(&what).field("url"));
+        }
         let destination = Destination {
             url: self.url.clone().unwrap_or(known.url),
             batch: self.batch.or(known.batch).filter(|batch| *batch > 0),

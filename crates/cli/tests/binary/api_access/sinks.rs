@@ -184,6 +184,7 @@ fn an_invalid_sink_is_refused_by_field_and_without_quoting_a_secret() {
         ("url", json!(url), 422),
         ("url", json!(format!("kafka://{closed}/topic")), 422),
         ("url", json!(format!("http://a:CANARY@{closed}/")), 400),
+        ("url", json!(format!("{url}?...")), 400),
         ("url", json!(null), 400),
         ("filters", json!(["a/#/b"]), 400),
         ("filters", json!([]), 400),
