@@ -49,7 +49,13 @@ export function edit(sink = NEW_SINK) {
     ],
     yes: isNew ? 'Add' : 'Save',
     waits: true,
-    submit: (given) => ask(one('sinks', sink.name ?? given.name.trim()), { method: isNew ? 'POST' : 'PUT', body: { ...settings(given, sink), ...(isNew && fixedSettings(given)) } }),
+    submit: (given) => ask(one('sinks', sink.name ?? given.name.trim()), {
+      method: isNew ? 'POST' : 'PUT',
+      body: { ...settings(given, sink), ...(isNew && fixedSettings(given)) },
+    }).catch((error) => {
+      // The remedy in the node's text names a flag.
+      throw new Error(error.message.replace(/use --no-probe .*$/, 'see More options.'));
+    }),
   });
 }
 
