@@ -124,6 +124,20 @@ def racing_drains(cluster):
             wait_until("no node shows a drain", 30, lambda: not any(map(draining, cluster.nodes)))
 
 
+def history_and_sinks(cluster):
+    node, other = cluster.nodes[:2]
+    for harmless in ("--for 1d", "--for 90d --bytes 50GiB"):
+        check(QUESTION not in ctl(node, f"history set chat/# {harmless}", answer="n"), f"{harmless} asks")
+    ctl(node, "sink add archive --filter chat/# --url http://127.0.0.1:1/ --no-probe")
+    for lower in ("--for 3m", "--for 90d --bytes 1GiB"):
+        says(ctl(other, f"history set chat/# {lower}", 1, answer="n"), "for 90d, up to 50.0 GiB", QUESTION)
+    says(ctl(other, "history remove chat/#", 1, answer="n"), "permanently deletes", QUESTION)
+    says(ctl(other, "sink remove archive", 1, answer="n"), "0 undelivered messages", QUESTION)
+    says(ctl(node, "history list"), "90d  50.0 GiB")
+    says(ctl(node, "history remove chat/#", answer="y"), QUESTION, "is removed")
+    check(QUESTION not in ctl(node, "sink remove archive --yes", answer="n"), "--yes asks")
+
+
 def node_down(cluster):
     one, two, three = cluster.nodes
     three.kill()
@@ -135,6 +149,7 @@ def node_down(cluster):
 CASES = {
     "a ban shows its effect and asks": bans,
     "removing a user shows its effect and asks": users,
+    "deleting history or a sink asks": history_and_sinks,
     "a second drain is refused, and a drain can be undone": drain_and_undrain,
     "one of several simultaneous drains succeeds": racing_drains,
     "a node that is down blocks a drain, but not SIGTERM": node_down,
