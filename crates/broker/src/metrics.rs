@@ -33,6 +33,7 @@ pub(crate) struct Metrics {
     pub(crate) mailbox_overflows: Counter,
     pub(crate) retain_ignored: Counter,
     pub(crate) replayed: Counter,
+    pub(crate) replay_reads: Gauge,
     pub(crate) replay_gaps: Counter,
     pub(crate) subscriptions: Gauge,
     pub(crate) filters: Gauge,
@@ -145,6 +146,7 @@ impl Metrics {
             failed_tls_reloads: counter!("magpie_tls_reloads_total", "outcome" => "failed"),
             accept_errors: counter!("magpie_accept_errors_total"),
             replayed: counter!("magpie_replay_messages_total"),
+            replay_reads: gauge!("magpie_replay_reads"),
             replay_gaps: counter!("magpie_replay_gaps_total"),
             slow_closes: counter!("magpie_slow_closes_total"),
             received: PerQoS::register(
@@ -312,6 +314,10 @@ fn describe() {
     describe_counter!(
         "magpie_replay_gaps_total",
         "Pages of replays before which messages may be missing, because history no longer has them or the permission was lost."
+    );
+    describe_gauge!(
+        "magpie_replay_reads",
+        "Connections whose replays are reading history or waiting to; history.concurrent_replay_reads read at a time."
     );
     describe_gauge!("magpie_connections", "Open client connections.");
     describe_counter!("magpie_connects_total", "Accepted network connections.");

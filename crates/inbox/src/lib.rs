@@ -13,6 +13,7 @@
 //!
 //! The [`Queue`] decides whether a message is taken now or left in the log. The [`Inbox`] hands messages on, and asks for what was left in the log
 //! and for retained messages. [`Inbox::close`] and [`Inbox::restore`] carry both from one connection of a session to the next.
+//! During a replay of history, deliveries go from the queue to the inbox through [`Inbox::sift`].
 
 mod copies;
 mod deals;

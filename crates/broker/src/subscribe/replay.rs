@@ -124,31 +124,11 @@ pub(crate) async fn read_step(
     mut read: ReplayRead,
     windows: Vec<Vec<HistoryWindow>>,
 ) {
-    'parts: for (at, windows) in windows.iter().enumerate() {
-        while let Some(limit) = read.limit(at) {
-            let Ok(permit) = node.replay_reads.acquire().await else {
-                return;
-            };
-            if handle.mailbox.is_closed() {
-                return;
-            }
-            match read_part(&node, &read.parts[at], limit, windows).await {
-                Ok(page) => {
-                    read.handle_page(at, page);
-                    break;
-                }
-                Err(error) => debug!(%error, "reading history for a replay failed"),
-            }
-            drop(permit);
-            tokio::time::sleep(RETRY_AFTER).await;
-            if !read.is_resumed {
-                // A partition without a leader must not delay the pages that are already read, nor block the others.
-                match read.parts.iter().any(|it| it.page.is_some()) {
-                    true => break 'parts,
-                    false => break,
-                }
-            }
-        }
+    node.metrics.replay_reads.increment(1);
+    read_parts(&node, &handle, &mut read, &windows).await;
+    node.metrics.replay_reads.decrement(1);
+    if handle.mailbox.is_closed() {
+        return;
     }
     if let (Some(client), Some(epoch), Some(change)) = (handle.client(), epoch, read.change()) {
         let record = Record::Replay(Box::new(ReplayRecord {
@@ -199,6 +179,41 @@ pub(crate) async fn find_resends(
         }
     }
     Ok(())
+}
+
+/// Reads pages until the step is full, or the connection has closed.
+async fn read_parts(
+    node: &NodeContext,
+    handle: &Handle,
+    read: &mut ReplayRead,
+    windows: &[Vec<HistoryWindow>],
+) {
+    let mut at = 0;
+    while let Some(windows) = windows.get(at)
+        && let Some(limit) = read.limit(at)
+    {
+        let permit = node.replay_reads.acquire().await;
+        if handle.mailbox.is_closed() {
+            return;
+        }
+        let page = read_part(node, &read.parts[at], limit, windows).await;
+        drop(permit);
+        match page {
+            Ok(page) => read.handle_page(at, page),
+            Err(error) => {
+                debug!(%error, "reading history for a replay failed");
+                tokio::time::sleep(RETRY_AFTER).await;
+                if read.is_resumed {
+                    continue;
+                }
+                // A partition without a leader must not delay the pages that are already read.
+                if read.parts.iter().any(|it| it.page.is_some()) {
+                    return;
+                }
+            }
+        }
+        at += 1;
+    }
 }
 
 async fn read_part(
