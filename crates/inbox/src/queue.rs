@@ -63,8 +63,10 @@ impl Queue {
     /// Creates a queue that holds up to `limit`. An empty queue accepts one message of any size.
     #[must_use]
     pub fn new(limit: Weight) -> Self {
+        // A replay raises the limit by its pages, which must not overflow.
+        let [messages, bytes] = [limit.messages, limit.bytes].map(|it| it.min(usize::MAX / 2));
         Self {
-            limit,
+            limit: Weight { messages, bytes },
             held: Weight::default(),
             deliveries: VecDeque::new(),
             compacted: 0,
