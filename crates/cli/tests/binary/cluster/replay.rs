@@ -10,7 +10,6 @@ use std::ops::Range;
 use std::time::Instant;
 
 use client::{Greeting, TestClient, text};
-use futures::future::try_join_all;
 use magpie_client::Client;
 use magpie_codec::{Ack, Packet, PacketId, ProtocolVersion, QoS, ReasonCode};
 
@@ -66,12 +65,17 @@ impl Reader {
 
 async fn write(writer: &Client, numbers: Range<usize>) {
     for some in numbers.collect::<Vec<_>>().chunks(20) {
-        let all = some.iter().flat_map(|number| {
-            TOPICS.map(|topic| {
-                writer.publish(topic, number.to_string(), QoS::ExactlyOnce, false, None)
-            })
-        });
-        try_join_all(all).await.unwrap();
+        let mut pending = Vec::new();
+        for number in some {
+            for topic in TOPICS {
+                let queued =
+                    writer.publish_queued(topic, number.to_string(), QoS::ExactlyOnce, false, None);
+                pending.push(queued.await.unwrap());
+            }
+        }
+        for it in pending {
+            it.outcome().await.unwrap();
+        }
     }
 }
 
