@@ -97,7 +97,13 @@ impl Node {
             policy,
             context.stop.clone(),
         ));
-        task::spawn(password_sharing::run(Arc::clone(&context)));
+        task::spawn(password_sharing::run(
+            Arc::clone(&context.access),
+            Arc::clone(&context.registry),
+            context.cluster.clone(),
+            context.config.auth.password_sharing,
+            context.stop.clone(),
+        ));
         task::spawn(sys_topics::run(Arc::clone(&context)));
         task::spawn(progress::run(
             context.cluster.clone(),

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use magpie_auth::{By, PasswordSharing};
-use magpie_cluster::{QueryError, Readiness};
+use magpie_auth::{By, PasswordCache, PasswordSharing};
+use magpie_cluster::{Cluster, QueryError, Readiness};
+use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use crate::context::NodeContext;
+use crate::auth::access::Access;
+use crate::registry::Registry;
 
 /// The kinds of queries between nodes: their common prefix, "merge this page", and "send the page after this".
 const PREFIX: &str = "passwords.";
@@ -20,35 +22,45 @@ const FETCH: &str = "passwords.fetch";
 const LINGER: Duration = Duration::from_millis(100);
 
 /// Runs until the node stops.
-pub(crate) async fn run(node: Arc<NodeContext>) {
-    let Some(period) = node.access.authenticator.password_cache().renew_every() else {
+pub(crate) async fn run(
+    access: Arc<Access>,
+    registry: Arc<Registry>,
+    cluster: Cluster,
+    sharing: PasswordSharing,
+    stop: CancellationToken,
+) {
+    let cache = access.authenticator.password_cache();
+    let Some(period) = cache.renew_every() else {
         return;
     };
-    let is_shared = match node.config.auth.password_sharing {
-        PasswordSharing::Tls => node.cluster.requires_tls(),
+    let is_shared = match sharing {
+        PasswordSharing::Tls => cluster.requires_tls(),
         PasswordSharing::Always => true,
         PasswordSharing::Never => false,
     };
     let share = async {
         if is_shared {
-            serve(&node);
-            tokio::join!(fetch_when_ready(&node), send_changes(&node));
+            serve(&cluster, Arc::clone(cache));
+            tokio::join!(
+                fetch_when_ready(&cluster, cache),
+                send_changes(&cluster, cache)
+            );
         }
     };
-    let work = async { tokio::join!(renew(&node, period), share) };
-    node.stop.run_until_cancelled(work).await;
+    let work = async { tokio::join!(renew(&access, &registry, period), share) };
+    stop.run_until_cancelled(work).await;
 }
 
-async fn renew(node: &NodeContext, period: Duration) {
-    let cache = node.access.authenticator.password_cache();
+async fn renew(access: &Access, registry: &Registry, period: Duration) {
+    let cache = access.authenticator.password_cache();
     let mut ticks = tokio::time::interval(period);
     loop {
         ticks.tick().await;
         if cache.count() == 0 {
             continue;
         }
-        let policy = node.access.policy();
-        for handles in node.registry.shards() {
+        let policy = access.policy();
+        for handles in registry.shards() {
             let now = Instant::now();
             for identity in handles.iter().filter_map(|handle| handle.identity()) {
                 if let (By::Users, Some(name)) = (identity.by, &identity.subject.username)
@@ -63,9 +75,7 @@ async fn renew(node: &NodeContext, period: Duration) {
     }
 }
 
-fn serve(node: &NodeContext) {
-    // The cluster keeps the handler, which must not keep the cluster alive in turn.
-    let cache = Arc::clone(node.access.authenticator.password_cache());
+fn serve(cluster: &Cluster, cache: Arc<PasswordCache>) {
     let handler = move |kind: String, body: Bytes| {
         let answer = match kind.as_str() {
             MERGE => Ok(cache.merge(&body, Instant::now()).unwrap_or_default()),
@@ -74,31 +84,28 @@ fn serve(node: &NodeContext) {
         };
         Box::pin(std::future::ready(answer)) as _
     };
-    node.cluster.answer_queries(PREFIX, Arc::new(handler));
+    cluster.answer_queries(PREFIX, Arc::new(handler));
 }
 
-async fn send_changes(node: &NodeContext) {
-    let cache = node.access.authenticator.password_cache();
+async fn send_changes(cluster: &Cluster, cache: &PasswordCache) {
     loop {
         cache.changed().await;
         tokio::time::sleep(LINGER).await;
         while let Some(page) = cache.take_changes(Instant::now()) {
-            node.cluster.ask_all(MERGE, page).await;
+            cluster.ask_all(MERGE, page).await;
         }
     }
 }
 
 /// Fetches the other nodes' caches after a start, and after each time in which this node may have missed their changes.
-async fn fetch_when_ready(node: &NodeContext) {
-    let cache = node.access.authenticator.password_cache();
-    let mut readiness = node.cluster.readiness();
+async fn fetch_when_ready(cluster: &Cluster, cache: &PasswordCache) {
+    let mut readiness = cluster.readiness();
     while readiness
         .wait_for(|it| *it == Readiness::Ready)
         .await
         .is_ok()
     {
-        for first in node
-            .cluster
+        for first in cluster
             .ask_all(FETCH, Bytes::new())
             .await
             .into_iter()
@@ -110,7 +117,7 @@ async fn fetch_when_ready(node: &NodeContext) {
                 .ok()
                 .and_then(|page| cache.merge(page, Instant::now()))
             {
-                answer = node.cluster.ask(first.node, FETCH, after).await;
+                answer = cluster.ask(first.node, FETCH, after).await;
             }
             if let Err(error) = answer {
                 debug!(node = first.name, %error, "cannot fetch the verified passwords of a node");

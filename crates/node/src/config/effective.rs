@@ -26,6 +26,7 @@ const PUBLIC_TYPES: &[&str] = &[
     "Kind",
     "LogFormat",
     "NameSource",
+    "PasswordSharing",
     "RatePolicy",
     "TlsMode",
     "TrustedNetwork",
