@@ -212,6 +212,20 @@ async fn a_sink_that_has_caught_up_sends_each_message_once_and_then_commits_noth
 }
 
 #[tokio::test]
+async fn the_last_delivered_message_leaves_the_backlog() {
+    let (nodes, receiver) = (nodes(1, 1).await, Receiver::start().await);
+    let node = &nodes[0];
+    let new = sink("db", &["#"], &receiver, None);
+    node.cluster.add_sink(new).await.unwrap();
+    let held = receiver.responses.lock().await;
+    publish(node, "a", 0..1).await;
+    until("the log is trimmed", async || has_files(node)).await;
+    drop(held);
+    until("the files are deleted", async || !has_files(node)).await;
+    assert_eq!(receiver.payloads(), numbered("a", 0..1));
+}
+
+#[tokio::test]
 async fn a_sink_over_its_budget_keeps_its_backlog_and_counts_what_it_misses() {
     let (nodes, receiver) = (nodes(1, 3).await, Receiver::start().await);
     let node = &nodes[0];

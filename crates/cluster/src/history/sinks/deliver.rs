@@ -176,7 +176,8 @@ impl<'a> Delivery<'a> {
                 Outcome::Pause { reason } => return Some(Next::Pause(reason)),
             }
         }
-        self.has_passed_messages |= page.has_skipped;
+        // The backlog keeps a window's messages until a cursor behind it is committed.
+        self.has_passed_messages |= page.has_skipped || self.committed.window.is_some();
         self.cursor = page.end;
         Some(match self.cursor.done >= upto {
             false => Next::Continue,
