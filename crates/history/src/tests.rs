@@ -356,6 +356,16 @@ fn expired_entries_leave_a_run_that_ends_above_the_floor() {
 }
 
 #[test]
+fn a_cut_leaves_only_the_entries_above_the_floor_in_the_files() {
+    let replica = Replica::with_runs(3);
+    replica.series.raise_floor(14);
+    replica.series.cut_at_floor(&|_| true).unwrap();
+    let stored = Vec::from_iter(replica.series.view().runs().map(|run| run.messages));
+    assert_eq!((stored, replica.files().len()), (vec![6, 10], 2));
+    assert_eq!(replica.all().unwrap(), sorted(messages(14, 30)));
+}
+
+#[test]
 fn a_crash_in_a_merge_leaves_each_message_once() {
     let mut replica = Replica::with_runs(8);
     let read = |path: PathBuf| (std::fs::read(&path).unwrap(), path);

@@ -78,6 +78,21 @@ impl Series {
         }
     }
 
+    /// Removes all entries up to the floor from the files, at the cost of rewriting one run.
+    ///
+    /// # Errors
+    /// As [`merge`](Self::merge).
+    pub fn cut_at_floor(&self, keep: &dyn Fn(&Entry<'_>) -> bool) -> Result<(), Error> {
+        self.collect_garbage()?;
+        let view = self.view();
+        match view.runs.first() {
+            Some(run) if run.summary.messages > 0 && run.summary.span.above < view.floor => {
+                self.rewrite(std::slice::from_ref(run), view.floor, keep)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Releases the file descriptors and block indexes of the runs that were not read since the last call.
     pub fn close_idle_runs(&self) {
         self.view().runs.iter().for_each(|run| run.close_if_idle());

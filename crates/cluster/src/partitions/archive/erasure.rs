@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use magpie_history::{Entry, Error, Suspects};
 use magpie_state::Position;
+use magpie_state::partition::SinkProgress;
 use tokio::sync::OwnedMutexGuard;
 
 use super::Archive;
@@ -40,8 +41,14 @@ impl Archive {
         let erasures = self
             .group
             .with_state(|state| state.erasures_between(above, upto));
+        let mut backlogs = self.all();
+        backlogs.retain(|it| SinkProgress::sink_of_series(it.spec.id).is_some());
         let rewrite = move || {
             let _exclusive = exclusive;
+            // A push event or dead letter that a sink has delivered may quote an erased message.
+            for backlog in &backlogs {
+                backlog.series.cut_at_floor(&keep)?;
+            }
             let suspects = Suspects {
                 topics: erasures.topics(),
                 senders: erasures.senders(),
