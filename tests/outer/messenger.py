@@ -1,23 +1,30 @@
 #!/usr/bin/env python3
-"""The messenger of docs/tutorials/messenger.md with 200 users and 400 devices that sleep and wake, while nodes and workers are killed and restarted.
+"""The messenger of docs/tutorials/messenger.md with 200 users and 400 devices that sleep and wake, while nodes and the push webhook are killed and restarted.
 
     tests/outer/messenger.py --magpie target/release/magpie [--seed N] [--users N]
 
 Devices publish directly, and users join and leave chats all the time. messenger_members.py decides which messages each device must and must not have. The suite
-also checks senders, order, push notifications, presence events and the history. The seed chooses the writers, the changes of members, and the faults.
+also checks senders, order, push notifications, presence events and the history, the latter also after a node is wiped and all lose power.
+The seed chooses the writers, the changes of members, and the faults.
 """
 
 import argparse
 import contextlib
+import shutil
+import signal
 import sys
+import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
+import disks
 import messenger_alone
 import messenger_browser
 import messenger_checks as checks
+import messenger_history as history
 import packets
+from durable_faults import state_of_process
 from messenger_members import ALL_WITHIN_S, Oracle, Stay, churn
 from messenger_phones import Fleet, PushService
 from messenger_service import Person, Service
@@ -57,6 +64,10 @@ class World:
                 self.mute(large, name)
             list(pool.map(self.add_device, names * 2, [True] * users + [number % 4 != 0 for number in range(users)]))
         self.churning = self.random.sample(names[1:], 3 * CHURNERS)
+
+    def fill_long_chat(self, messages):
+        self.long_chat = history.LongChat(self.service)
+        self.long_chat.write(messages)
 
     def found(self, owner, members):
         stay = Stay(time.monotonic())
@@ -104,18 +115,22 @@ class World:
         return f"{len(devices)} devices, clients per node {[node.status().get('clients') for node in nodes]}"
 
     def talk(self, seconds, meanwhile=lambda: None):
-        """Many users write at the same time, while others join and leave."""
-        until = time.monotonic() + seconds
+        """Many users write at the same time, while others join and leave: for `seconds`, and until `meanwhile` returns."""
+        until, is_over = time.monotonic() + seconds, threading.Event()
         randoms = [type(self.random)(self.random.random()) for _ in range(WRITERS + CHURNERS)]
         with ThreadPoolExecutor(len(randoms)) as pool:
-            writers = [pool.submit(self.write, random, until) for random in randoms[:WRITERS]]
-            churners = [pool.submit(churn, self, random, self.churning[at::CHURNERS], until) for at, random in enumerate(randoms[WRITERS:])]
-            meanwhile()
+            writers = [pool.submit(self.write, random, is_over) for random in randoms[:WRITERS]]
+            churners = [pool.submit(churn, self, random, self.churning[at::CHURNERS], is_over) for at, random in enumerate(randoms[WRITERS:])]
+            try:
+                meanwhile()
+                time.sleep(max(0, until - time.monotonic()))
+            finally:
+                is_over.set()
         return f"{sum(one.result() for one in writers)} messages, {sum(one.result() for one in churners)} joins and leaves"
 
-    def write(self, random, until):
+    def write(self, random, is_over):
         written = 0
-        while time.monotonic() < until:
+        while not is_over.is_set():
             chat = random.choice(list(self.members))
             self.say(chat, random.choice(self.members[chat]), random)
             written += 1
@@ -181,6 +196,7 @@ class World:
         for _, fault in faults:
             time.sleep(4)
             fault(self)
+        time.sleep(2)
 
     def close(self):
         self.fleet.close()
@@ -190,7 +206,7 @@ class World:
 
 
 def faults_of(random):
-    """A node that is away for so long that it is declared down; one that is back at once, or is stopped in order; and a worker of each kind."""
+    """A node that is away for so long that it is declared down; one that is back at once, or is stopped in order; and the push webhook."""
     long, short = random.sample(range(3), 2)
 
     def killed(node, seconds):
@@ -214,39 +230,65 @@ def faults_of(random):
 
         return f"node{node + 1} is restarted", fault
 
-    def worker(kind, number):
-        def fault(world):
-            program = next(program for program in world.service.programs if program.command.endswith(f"{kind}-{number}"))
-            program.kill()
-            time.sleep(1)
-            program.start()
+    def push_killed(world):
+        program = world.service.programs[1]
+        program.kill()
+        time.sleep(1)
+        program.start()
 
-        return f"{kind}-{number} is killed", fault
-
-    found = [killed(long, 14), random.choice((killed(short, 1), stopped(short))), worker("history", random.randint(1, 3)), worker("push", random.randint(1, 2))]
+    found = [killed(long, 14), random.choice((killed(short, 1), stopped(short))), ("push.py is killed", push_killed)]
     random.shuffle(found)
     return found
 
 
+def wipe(world):
+    """The next fault comes as soon as the new member votes, whether or not it has copied the history."""
+    node = world.random.choice(world.service.cluster.nodes)
+    node.kill()
+    shutil.rmtree(node.directory)
+    node.start()
+    wait_until("the wiped node is ready", 120, node.is_ready)
+    wait_until("it has all replicas", 120, lambda: len(groups := node.status()["groups"]) > 8 and all(len(group["voters"]) == 3 for group in groups), every=0.3)
+
+
+def lose_power(world):
+    """All nodes at once. Without loop devices, they are only killed."""
+    cluster = world.service.cluster
+    own_disks = world.service.disks.by_node.values() if world.service.disks else []
+    for disk in own_disks:
+        disk.write_canary()
+    for node in cluster.nodes:
+        node.signal(signal.SIGSTOP)
+    wait_until("the nodes have stopped", 20, lambda: all(state_of_process(node) == "T" for node in cluster.nodes))
+    for disk in own_disks:
+        disk.copy()
+    for node in cluster.nodes:
+        node.kill()
+    left = [disk.replace() for disk in own_disks]
+    for node in cluster.nodes:
+        node.start()
+    cluster.wait_ready()
+    check(not any(left), f"files that were not synced still have {left} bytes")
+
+
 def misbehaving_member(service):
-    """A user with a worker's name reads nothing else than its chats, and no message of it stops a worker."""
-    person = Person(service, "history")
+    """A user reads only their own chats, live and from history. The history keeps unusual messages intact."""
+    person = Person(service, "mallory")
     chat = person.ask("POST", "/api/chats", name="chat")["id"]
     topic, access = f"chat/g/{chat}", person.ask("POST", "/api/token", client=None)
     Person(service, "stranger").ask("POST", "/api/chats", name="other chat")
-    with contextlib.closing(packets.connected(service.phones.port, access["client"], username="history", password=access["token"])) as device:
+    with contextlib.closing(packets.connected(service.phones.port, access["client"], username="mallory", password=access["token"])) as device:
         device.send(packets.subscribe(["chat/g/+", f"chat/g/{chat + 1}", "chat/u/stranger", "$events/push/+"]))
         codes = device.expect(packets.SUBACK)[-4:]
         check(codes == b"\x87" * 4, f"SUBACK {codes.hex()}")
         for qos, key, payload in ((0, "a", b"no id"), (1, None, b"no key"), (1, "b", b"\xff"), (1, "\ufeff", "good \U0001f600".encode())):
             device.send(packets.publish(topic, payload, qos, properties=packets.user_property("magpie-key", key) if key else b""))
             check(not qos or not any(device.expect(packets.PUBACK)[2:3]), f"{payload} is refused")
-
-    def stored():
-        service.check_runs()
-        return [(one["from"], one["text"]) for one in person.ask("GET", f"/api/chats/{chat}/messages")["messages"]]
-
-    wait_until("the good message is stored", 20, lambda: stored() == [("history", "good \U0001f600")], every=0.2)
+    with contextlib.closing((device := history.Device(service, "mallory", access["client"], access["token"])).raw):
+        stored = [(one["sender"], one.get("payload") or one["payload_base64"]) for one in device.ask(topic)["messages"]]
+        check(stored == [("mallory", text) for text in ("good \U0001f600", "/w==", "no key")], f"the history is {stored}")
+        device.raw.send(packets.publish(f"$history/chat/g/{chat + 1}"))
+        check((response := device.receive()).get("code") == "not_authorized", f"the history of another chat is {response}")
 
 
 def main():
@@ -254,6 +296,7 @@ def main():
     parser.add_argument("--magpie", required=True, help="the binary")
     parser.add_argument("--seed", type=int)
     parser.add_argument("--users", type=int, default=200, help="at least 40")
+    parser.add_argument("--long-chat", type=int, default=100_000, help="the number of messages that a new device scrolls back through")
     arguments = parser.parse_args()
     suite = Suite("messenger", arguments.seed)
     suite.step("what fails at the broker can be done again", messenger_alone.try_all)
@@ -262,11 +305,15 @@ def main():
         try:
             service = ends.enter_context(Service(arguments.magpie, push.url))
         except Exception as error:  # noqa: BLE001 - told as a step
-            suite.step("nodes, service and workers start", fail, error)
+            suite.step("nodes and programs start", fail, error)
             return suite.end()
-        suite.step("a member can neither read other chats nor stop a worker", misbehaving_member, service)
+        suite.step("a member cannot read other chats", misbehaving_member, service)
         world = ends.enter_context(contextlib.closing(World(service, push, suite.random)))
-        if suite.step(f"{arguments.users} users sign up, with two devices each", world.settle_in, arguments.users) and suite.step("all are there", world.observe):
+        if (
+            suite.step(f"one chat gets {arguments.long_chat} messages", world.fill_long_chat, arguments.long_chat)
+            and suite.step(f"{arguments.users} users sign up, with two devices each", world.settle_in, arguments.users)
+            and suite.step("all are there", world.observe)
+        ):
             phases(suite, world)
     return suite.end()
 
@@ -286,15 +333,20 @@ def phases(suite, world):
         return done
 
     devices = world.fleet.devices.values()
-    suite.step("two more talk in browsers", messenger_browser.chat, world.service)
+    suite.step("two more talk in browsers", messenger_browser.chat, world.service, world.long_chat)
     suite.step("they talk, join and leave", talk, 10)
-    suite.step(f"the same while {', '.join(name for name, _ in faults)}", talk, 45, lambda: world.disturb(faults))
+    suite.step(f"the same while {', '.join(name for name, _ in faults)}", talk, 0, lambda: world.disturb(faults))
+    suite.step("presence events came in time", checks.presence, devices, world.events, world.kills, time.monotonic())
+    outage = f"are killed (no power loss: {why_not})" if (why_not := disks.why_not()) else "lose power"
+    suite.step(f"the same while a node is wiped, and then all {outage}", talk, 0, lambda: (wipe(world), lose_power(world), time.sleep(3)))
     suite.step("each device has the messages of its memberships, and no others", world.judge)
-    suite.step("messages have their verified sender and one id, and come in order", checks.messages, world.said, world.oracle, devices)
+    suite.step("messages have their verified sender and one id, and come in order", checks.messages, world.said, devices)
     suite.step("who reads along without a session misses nothing while there", checks.observed, world.said, world.observers)
     suite.step("notifications have a preview, and skip former members, the sender and muted chats", checks.pushes, world)
-    suite.step("presence events came in time", checks.presence, devices, world.events, world.kills, time.monotonic())
-    suite.step("three workers wrote the history of each chat in its order", checks.history, world.said, world.service.home / "messenger.db")
+    suite.step("a new device shows the newest messages, scrolls back and goes live, without a gap or duplicate", history.new_device, world)
+    suite.step("on every node, each chat's history equals its acknowledged messages", history.pages, world)
+    suite.step("so do each node's own files", history.files, world)
+    suite.step("after a forced erasure, a deleted message is in no data directory", history.erasure, world)
 
 
 if __name__ == "__main__":

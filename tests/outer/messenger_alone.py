@@ -100,7 +100,7 @@ def sign_up(service, name):
 
 def members(broker, anna, ben, chat):
     path = f"/api/chats/{chat}"
-    for method, part in (("GET", "messages"), ("GET", "members"), ("POST", "members"), ("PUT", "mute")):
+    for method, part in (("DELETE", "messages/1"), ("GET", "members"), ("POST", "members"), ("PUT", "mute")):
         ben(method, f"{path}/{part}", 404, names=["ben"])
 
     def add(status, *failures):

@@ -1,9 +1,7 @@
 """What has to hold of the messenger, judged by what its devices, its people and those who read along have noted."""
 
-import contextlib
 import json
 import os
-import sqlite3
 import time
 from collections import Counter, defaultdict
 
@@ -15,7 +13,6 @@ from report import check, wait_until
 
 # A message that was acknowledged must have arrived after this where somebody is there, also on a busy machine.
 ARRIVES_WITHIN_S = 5
-WRITTEN_WITHIN_S = 20
 PRESENCE_WITHIN_S = 2
 # On a machine that others keep busy, too, each of the processes on the way has to wait for a processor.
 PRESENCE_WHEN_BUSY_S = 20
@@ -23,8 +20,8 @@ BUSY = 4  # Processes that want to run, for each processor. The suite alone make
 DOWN_AFTER_S = 10
 
 
-def token(service, name, *topics):
-    rules = [{"action": "subscribe", "topic": topic} for topic in topics]
+def token(service, name, *topics, actions=("subscribe",)):
+    rules = [{"action": action, "topic": topic} for topic in topics for action in actions]
     claims = {"sub": name, "client": name, "aud": "messenger", "exp": int(time.time()) + 3600, "acl": rules}
     return jwt.encode(claims, (service.home / "token.key").read_text(), "HS256")
 
@@ -73,7 +70,7 @@ class Events:
         self.client.loop_stop()
 
 
-def messages(said, oracle, devices):
+def messages(said, devices):
     """Each message has its publisher as the verified sender and one id, and comes in the order of the ids."""
     for device in devices:
         wrong = [name for name, stamp in device.got.items() if name not in said or said[name][0] != stamp]
@@ -81,9 +78,8 @@ def messages(said, oracle, devices):
         check(not device.doubles, f"{device.client} got duplicates: {device.doubles[:3]}")
         last = {}
         for name, stamp in device.got.items():
-            if oracle.is_ordered(device, name):
-                check(last.get(name[0], "") < stamp, f"{device.client} got {stamp} of {name[0]} after {last.get(name[0])}")
-                last[name[0]] = stamp
+            check(last.get(name[0], "") < stamp, f"{device.client} got {stamp} of {name[0]} after {last.get(name[0])}")
+            last[name[0]] = stamp
     return f"{len(said)} messages, {sum(len(device.got) for device in devices)} deliveries"
 
 
@@ -164,23 +160,3 @@ def common(some, others):
     others = list(others)
     both = [(max(a, c), min(b, d)) for a, b in some for c, d in others]
     return [(since, until) for since, until in both if since < until]
-
-
-def history(said, database):
-    """The database has each message once, and each chat was written in its order."""
-    chats = {int(topic.rpartition("/")[2]) for topic, _, _ in said}
-
-    def read():
-        with contextlib.closing(sqlite3.connect(database)) as opened:
-            rows = opened.execute("SELECT chat, id, sender, key FROM messages ORDER BY number").fetchall()
-        return [row for row in rows if row[0] in chats]
-
-    wait_until("the history is written", WRITTEN_WITHIN_S, lambda: len(read()) >= len(said), every=0.5)
-    rows = read()
-    written = {(f"chat/g/{chat}", sender, key): stamp for chat, stamp, sender, key in rows}
-    check(len(written) == len(rows) and written == {name: stamp for name, (stamp, _, _) in said.items()}, "the history has other messages than were sent")
-    last = {}
-    for chat, stamp, *_ in rows:
-        check(last.get(chat, "") < stamp, f"chat {chat}: {stamp} was written after {last.get(chat)}")
-        last[chat] = stamp
-    return f"{len(rows)} messages of {len(last)} chats"

@@ -60,12 +60,6 @@ class Oracle:
         began = max(first, connection.began) if connection else first
         return device.created <= done and any(stay.joining <= done and began <= stay.left for stay in self.stays[device.user][name[0]])
 
-    def is_ordered(self, device, name):
-        """The guarantees exempt a message that is published during a join or during the session's first CONNECT."""
-        _, first, done = self.said[name]
-        starts = [(device.created, device.connections[0].accepted), *((stay.joining, stay.joined) for stay in self.stays[device.user][name[0]])]
-        return not any(begin <= done and first <= end for begin, end in starts)
-
     def describe(self, device, name):
         now = time.monotonic()
         stays = [[round(at - now, 2) for at in (one.joining, one.joined, one.leaving, one.left)] for one in self.stays[device.user][name[0]]]
@@ -88,11 +82,11 @@ class Oracle:
         return ", ".join(f"{count} {what}" for what, count in counts.items())
 
 
-def churn(world, random, users, until):
+def churn(world, random, users, is_over):
     """Toggles a few memberships of these users, which no other thread changes. Returns the number of changes."""
     pairs = [(user, random.choice([chat for chat in world.members if user not in world.members[chat]])) for user in users]
     changes = 0
-    while time.monotonic() < until:
+    while not is_over.is_set():
         user, chat = random.choice(pairs)
         stays = world.oracle.stays[user][f"chat/g/{chat}"]
         is_joining = not stays or stays[-1].left < NEVER

@@ -1,6 +1,7 @@
 """The service of docs/tutorials/messenger.md as it stands there: its programs, started and supervised as on a server, and people who use its HTTP API."""
 
 import base64
+import contextlib
 import json
 import os
 import shutil
@@ -13,12 +14,12 @@ from http.cookiejar import CookieJar
 from pathlib import Path
 from types import SimpleNamespace
 
+import disks
 from balancer import balancer
 from nodes import Cluster, free_ports, http
 from report import Failure, check, wait_until
 
 EXAMPLE = Path(__file__).parents[2] / "docs" / "examples" / "messenger"
-WORKERS = ("push.py push-1", "push.py push-2", "history.py history-1", "history.py history-2", "history.py history-3")
 PASSWORD = "correct horse"
 
 
@@ -53,9 +54,9 @@ class Service:
         self.home = self.cluster.home / "messenger"
         shutil.copytree(EXAMPLE, self.home, ignore=shutil.ignore_patterns("__pycache__", "node_modules"))
         (self.home / "node_modules").symlink_to(os.environ["NODE_PATH"])
-        for key in ("token", "session"):
+        for key in ("token", "session", "webhook"):
             (self.home / f"{key}.key").write_bytes(base64.b64encode(os.urandom(32)))
-        self.port = free_ports(1)
+        self.port, self.push_port = free_ports(1), free_ports(1)
         self.url = f"http://127.0.0.1:{self.port}"
         self.magpie, self.push_url = Path(magpie).resolve(), push_url
         base = free_ports(3)
@@ -65,42 +66,43 @@ class Service:
             node.arguments.remove("--allow-anonymous")
             node.arguments += ["--ws-listen", f"127.0.0.1:{websocket.mqtt}"]
             node.environment = {"MAGPIE_AUTH__JWT_SECRET_FILE": str(self.home / "token.key"), "MAGPIE_CLUSTER__EVENTS": "true"}
+            # History moves from the log into its files within seconds, and a node that was down has holes to fill.
+            node.environment["MAGPIE_CLUSTER__LOG_RETAIN"] = "4s"
+        self.disks = None if disks.why_not() else disks.Disks(self.cluster)
         self.programs = []
 
     def __enter__(self):
-        self.cluster.__enter__()
-        try:
+        with contextlib.ExitStack() as ends:
+            ends.enter_context(self.cluster.keeping_home())
+            ends.enter_context(self.disks or contextlib.nullcontext())
+            ends.enter_context(self.cluster)
             self.ctl("acl", "add", "--file", "acl.txt")
+            self.ctl("history", "set", "chat/g/+", "--for", "365d", "--bytes", "1GiB")
             (self.home / "api.key").write_text(self.ctl("api-key", "add", "messenger", "--scope", "backend"))
-            self.phones = balancer(self.cluster.nodes).__enter__()
-            self.browsers = balancer(self.websockets).__enter__()
+            self.phones = ends.enter_context(balancer(self.cluster.nodes))
+            self.browsers = ends.enter_context(balancer(self.websockets))
             environment = {
                 **os.environ,
                 "PYTHONUNBUFFERED": "1",
                 "BROKER_API": ",".join(f"http://127.0.0.1:{node.http}" for node in self.cluster.nodes),
-                "BROKER_MQTT": f"mqtt://127.0.0.1:{self.phones.port}",
                 "BROKER_WEBSOCKET": f"ws://127.0.0.1:{self.browsers.port}/mqtt",
                 "ORIGIN": self.url,
                 "LISTEN": f"127.0.0.1:{self.port}",
+                "PUSH_LISTEN": f"127.0.0.1:{self.push_port}",
                 "PUSH_URL": self.push_url,
             }
-            self.programs = [Program(command, self.home, environment) for command in ("service.py", *WORKERS)]
+            for command in ("service.py", "push.py"):
+                self.programs.append(Program(command, self.home, environment))
+                ends.callback(self.programs[-1].kill)
             wait_until("the service answers", 30, lambda: http(self.port, "/")[0] == 200)
-            for program in self.programs[1:]:
-                wait_until(f"{program.command} is connected", 30, lambda program=program: "Success" in program.log.read_text())
-            self.check_runs()
-        except BaseException:
-            self.__exit__(None, None, None)
-            raise
+            wait_until("push.py refuses a request without a signature", 30, lambda: http(self.push_port, "/", "POST")[0] == 401)
+            webhook = ("--url", f"http://127.0.0.1:{self.push_port}/", "--secret-file", "webhook.key", "--batch", "20")
+            self.ctl("sink", "add", "push", "--filter", "$events/push/+", *webhook)
+            self.ends = ends.pop_all()
         return self
 
     def __exit__(self, *error):
-        for program in self.programs:
-            program.kill()
-        for front in ("phones", "browsers"):
-            if hasattr(self, front):
-                getattr(self, front).__exit__(*error)
-        self.cluster.__exit__(*error)
+        self.ends.__exit__(*error)
 
     def ctl(self, *arguments):
         node = self.cluster.nodes[0]

@@ -1,4 +1,4 @@
-"""The database. SQLite needs no installation; for several machines, use a database server. The broker stores the members of each chat."""
+"""The database. SQLite needs no installation; for several machines, use a database server. The broker stores the members and messages of each chat."""
 
 import os
 import sqlite3
@@ -15,17 +15,6 @@ CREATE TABLE IF NOT EXISTS devices (
 CREATE INDEX IF NOT EXISTS devices_of_push ON devices (push);
 CREATE TABLE IF NOT EXISTS chats (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT NOT NULL);
 CREATE TABLE IF NOT EXISTS muted (chat INTEGER NOT NULL REFERENCES chats, user TEXT NOT NULL REFERENCES users, PRIMARY KEY (chat, user));
-CREATE TABLE IF NOT EXISTS messages (
-    number INTEGER PRIMARY KEY AUTOINCREMENT,
-    chat INTEGER NOT NULL,
-    id TEXT NOT NULL, -- From the broker. Within a chat, later messages have higher ids.
-    at_ms INTEGER NOT NULL,
-    sender TEXT NOT NULL,
-    key TEXT NOT NULL, -- The sender's idempotency key.
-    text TEXT NOT NULL,
-    UNIQUE (chat, id),
-    UNIQUE (chat, sender, key)
-);
 """
 
 

@@ -1,60 +1,72 @@
-"""Notifies phones of messages that they have not received. Start several, each with its own name.
+"""Notifies phones of messages that they have not received. A sink of the broker posts the push events here, and repeats a request that fails.
 
-python push.py push-1
+python push.py
 """
 
+import contextlib
 import json
 import os
-import sys
-import time
+import sqlite3
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-import broker
 import database
+import waitress
+from flask import Flask, abort, request
+from standardwebhooks import Webhook, WebhookVerificationError
 
-# Your push service, such as FCM or APNs. Without it, the worker prints the notifications.
+# Your push service, such as FCM or APNs. Without it, notifications are printed.
 PUSH_URL = os.environ.get("PUSH_URL")
-
-DATABASE = database.connect()
+WEBHOOK = Webhook(Path(os.environ.get("WEBHOOK_KEY", "webhook.key")).read_text().strip())
 # An event may name a thousand phones.
 POOL = ThreadPoolExecutor(50)
 
+app = Flask(__name__, static_folder=None)
+app.config["MAX_CONTENT_LENGTH"] = 4 << 20
+
 
 def notify(notification: dict) -> bool:
-    """Returns False if the push service no longer knows the phone."""
+    """Returns False if the push service no longer knows the phone. Raises if a retry may help."""
     if not PUSH_URL:
         print(f"would send {notification}", flush=True)
         return True
-    request = urllib.request.Request(PUSH_URL, json.dumps(notification).encode(), {"Content-Type": "application/json"})
-    for pause_s in (1, 4, 0):
-        try:
-            urllib.request.urlopen(request, timeout=10).close()
-            return True
-        except OSError as error:
-            if isinstance(error, urllib.error.HTTPError) and error.code in (404, 410):
-                return False
-            print(f"cannot notify {notification['to']}: {error}", file=sys.stderr)
-            time.sleep(pause_s)
+    try:
+        urllib.request.urlopen(urllib.request.Request(PUSH_URL, json.dumps(notification).encode(), {"Content-Type": "application/json"}), timeout=10).close()
+    except urllib.error.HTTPError as error:
+        if error.code == 429 or error.code >= 500:
+            raise
+        app.logger.warning("cannot notify %s: %s", notification["to"], error)
+        return error.code not in (404, 410)
     return True
 
 
-def notify_all(packet) -> None:
-    event = json.loads(packet.payload)
+def notifications_for(event: dict, db: sqlite3.Connection) -> list[dict]:
     # The sender's other devices and users who muted the chat get the message when they next connect.
-    phones = DATABASE.execute(
+    phones = db.execute(
         """SELECT push, name FROM devices, chats WHERE chats.id = ? AND push IS NOT NULL AND client IN (SELECT key FROM json_each(?))
            AND user IS NOT ? AND user NOT IN (SELECT user FROM muted WHERE chat = chats.id)""",
         [event["topic"].rpartition("/")[2], json.dumps(event["clients"]), event["sender"]],
     )
     preview = event.get("payload", "") + ("…" if event.get("truncated") else "")
-    # A phone shows only the newest notification of each collapse id.
+    # A phone shows only the newest notification of each collapse id, so a repeated one does no harm.
     content = {"collapse_id": event["topic"], "id": event["id"], "body": f"{event['sender']}: {preview}"}
-    notifications = [{"to": phone["push"], "title": phone["name"], **content} for phone in phones]
-    gone = [[one["to"]] for one, is_known in zip(notifications, POOL.map(notify, notifications), strict=True) if not is_known]
-    with DATABASE:
-        DATABASE.executemany("UPDATE devices SET push = NULL WHERE push = ?", gone)
+    return [{"to": phone["push"], "title": phone["name"], **content} for phone in phones]
 
 
-broker.work("push", sys.argv[1], "$events/push/+", notify_all)
+@app.post("/")
+def receive():
+    try:
+        batch = WEBHOOK.verify(request.get_data(), dict(request.headers))
+    except (WebhookVerificationError, ValueError):
+        abort(401)
+    with contextlib.closing(database.connect()) as db, db:
+        notifications = [one for event in batch for one in notifications_for(event["data"], db)]
+        gone = [[one["to"]] for one, is_known in zip(notifications, POOL.map(notify, notifications), strict=True) if not is_known]
+        db.executemany("UPDATE devices SET push = NULL WHERE push = ?", gone)
+    return "", 204
+
+
+if __name__ == "__main__":
+    waitress.serve(app, listen=os.environ.get("PUSH_LISTEN", "127.0.0.1:8001"), threads=16)

@@ -1,4 +1,4 @@
-"""The service: it logs users in, issues tokens to their devices, manages chats, and serves the history.
+"""The service: it logs users in, issues tokens to their devices, manages chats, and deletes messages.
 
 python service.py
 """
@@ -178,7 +178,7 @@ def set_push(client: str):
 @app.get("/api/chats")
 def chats():
     mine = db().execute(
-        """SELECT id, name, (SELECT max(id) FROM messages WHERE chat = chats.id) AS last, EXISTS (SELECT 1 FROM muted WHERE chat = chats.id AND user = ?) AS muted
+        """SELECT id, name, EXISTS (SELECT 1 FROM muted WHERE chat = chats.id AND user = ?) AS muted
            FROM chats WHERE id IN (SELECT value FROM json_each(?)) ORDER BY id""",
         [me(), json.dumps(my_chats())],
     )
@@ -190,7 +190,7 @@ def begin_chat():
     user, name = me(), field("name", 100)
     with db():
         chat = db().execute("INSERT INTO chats (name) VALUES (?)", [name]).lastrowid
-    change_members(add=[{"user": user, "filter": f"chat/g/{chat}", "publish": True}])
+    change_members(add=[membership(user, chat)])
     return {"id": chat}
 
 
@@ -211,7 +211,7 @@ def add_members(chat: int):
     known = {row["name"] for row in db().execute("SELECT name FROM users WHERE name IN (SELECT value FROM json_each(?))", [json.dumps(names)])}
     if unknown := set(names) - known:
         abort(404, f"there is nobody called {min(unknown)}")
-    change_members(add=[{"user": name, "filter": f"chat/g/{chat}", "publish": True} for name in known])
+    change_members(add=[membership(name, chat) for name in known])
     return {}
 
 
@@ -219,6 +219,10 @@ def add_members(chat: int):
 def leave(chat: int):
     change_members(remove=[{"user": me(), "filter": f"chat/g/{chat}"}])
     return {}
+
+
+def membership(user: str, chat: int) -> dict:
+    return {"user": user, "filter": f"chat/g/{chat}", "publish": True, "history": "all"}
 
 
 def change_members(**changes: list[dict]) -> None:
@@ -242,15 +246,22 @@ def mute(chat: int):
     return {}
 
 
-@app.get("/api/chats/<int:chat>/messages")
-def read(chat: int):
-    """The newest messages, or those before one."""
+@app.delete("/api/chats/<int:chat>/messages/<message>")
+def delete_message(chat: int, message: str):
     require_member(chat)
-    rows = db().execute(
-        "SELECT id, at_ms, key, sender AS 'from', text FROM messages WHERE chat = ? AND id < ? ORDER BY id DESC LIMIT 50",
-        [chat, request.args.get("before", "~")],
-    )
-    return {"messages": [dict(row) for row in rows][::-1]}
+    path = f"/messages/chat%2Fg%2F{chat}/{quote(message, safe='')}"
+    try:
+        sender = broker.call("GET", path)["sender"]
+    except broker.Refused as error:
+        if error.status not in (400, 404):
+            raise
+        abort(404, "there is no such message")
+    if sender != me():
+        abort(403, "only its sender can delete a message")
+    broker.call("DELETE", path)
+    # For open pages. At QoS 0, it is neither stored nor pushed. Users cannot sign up with a colon in their name.
+    broker.call("POST", "/publish", {"topic": f"chat/g/{chat}", "qos": 0, "sender": "service:deleted", "payload": message})
+    return {}
 
 
 # The page
