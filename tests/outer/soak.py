@@ -1,13 +1,16 @@
 #!/usr/bin/env python3
 """Three nodes under a steady load take steady disk and memory, and everything that the load wrote goes away after it.
 
-The default run has rounds of a few seconds and a log that is kept as long. `--long` runs for an hour, with rounds of a minute and default limits.
+The default run has rounds of a few seconds and a log that is kept as long. It also has a history rule and a sink, if the binary supports them.
+`--long` runs for an hour, with rounds of a minute and default limits.
 """
 
 import argparse
 import asyncio
+import base64
 import contextlib
 import dataclasses
+import json
 import os
 import re
 import signal
@@ -21,6 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import packets
+import webhook
 from nodes import Cluster, http
 from report import Failure, Suite, check, say, wait_until
 from soak_load import SUPERUSER, Load, Shape
@@ -32,12 +36,31 @@ MEMORY_MAX = 300 * MIB
 # The short run writes nine times as many bytes a second, and sees few rewrites of the store. So its limits are higher by this factor.
 SHORT_ALLOWANCE = 1.3
 PASSWORDS_MEMORY_MAX = 200 * MIB
+PARTITIONS = 8
+# The retention of history.
+HISTORY_ROUNDS = 5
+# The sink's receiver fails during one of this many rounds, so that the backlog outlasts the log.
+OUTAGE_EVERY_ROUNDS = 7
 # These are zero when no session, retained message or queued message is left.
 LIVE_GAUGES = ("magpie_sessions", "magpie_messages_kept", "magpie_messages_young", "magpie_retained_messages", "magpie_retained_bytes",
                "magpie_share_open_messages", "magpie_share_pending_messages", "magpie_outbox_bytes", "magpie_subscriptions")
 
-# In bytes: the data directory, the store within it, and resident memory.
-Usage = namedtuple("Usage", "disk store memory")
+# In bytes: the data directory, the store within it, resident memory, and the history directory with the sink's backlog. Then the number of its files.
+Usage = namedtuple("Usage", "disk store memory history files")
+
+
+class Receiver:
+    """Records the numbers of the messages that the sink delivers."""
+
+    def __init__(self):
+        self.numbers, self.is_down, self.refusals = set(), False, 0
+
+    def take(self, body):
+        if self.is_down:
+            self.refusals += 1
+            return 503
+        self.numbers.update([int.from_bytes(base64.b64decode(event["data_base64"][:12])[:8]) for event in json.loads(body)])
+        return 200
 
 
 def main():
@@ -55,30 +78,46 @@ def main():
     with tempfile.NamedTemporaryFile("w", suffix=".toml") as config:
         config.write(f'[cluster]\nevents = true\npush_filters = ["inbox/#"]\nlog_retain = "{shape.round_s}s"\n')
         config.flush()
-        with Cluster(arguments.magpie, flags=("--config", config.name)) as cluster:
-            soak(suite, cluster, arguments.magpie, shape, 1 if arguments.long else SHORT_ALLOWANCE)
+        receiver = Receiver()
+        with webhook.receiving(receiver.take) as url, Cluster(arguments.magpie, flags=("--config", config.name)) as cluster:
+            if arguments.long or not has_sinks(arguments.magpie):
+                say("       without history and a sink")
+                receiver = None
+            else:
+                ctl(arguments.magpie, cluster, "history", "set", "inbox/#", "--for", f"{HISTORY_ROUNDS * shape.round_s}s", "--bytes", "1GiB")
+                ctl(arguments.magpie, cluster, "sink", "add", "soak", "--filter", "inbox/#", "--url", url, "--batch", "100")
+            soak(suite, cluster, arguments.magpie, shape, 1 if arguments.long else SHORT_ALLOWANCE, receiver)
     suite.step("hashing passwords leaves no memory behind", passwords, arguments.magpie, 1000 if arguments.long else 100)
     return suite.end()
 
 
-def soak(suite, cluster, magpie, shape, allowance):
+def has_sinks(magpie):
+    usage = subprocess.run([magpie, "ctl", "--help"], capture_output=True, text=True, timeout=60, check=True).stdout
+    return bool(re.search(r"^ +sink ", usage, re.MULTILINE))
+
+
+def soak(suite, cluster, magpie, shape, allowance, receiver):
     ctl(magpie, cluster, "user", "add", SUPERUSER["username"], "--superuser", text=SUPERUSER["password"])
-    rounds = []
-    if not suite.step("every acknowledged message arrives", lambda: asyncio.run(run(cluster, shape, suite.random, rounds))):
+    rounds, load = [], Load(cluster.nodes, shape, suite.random)
+    if not suite.step("every acknowledged message arrives", lambda: asyncio.run(run(cluster, load, rounds, receiver))):
         return
     suite.step("disk and memory level off", levels_off, rounds, allowance)
     suite.step("the store follows the live data", store_follows, rounds, allowance)
     suite.step("a node's memory stays small", stays_small, rounds, allowance)
+    if receiver:
+        suite.step("the sink delivers every acknowledged message", sink_delivers, receiver, load.acknowledged)
+        suite.step("history follows its retention, in size and files", history_follows, rounds, shape)
     suite.step("everything goes away after the load", goes_away, cluster, shape)
 
 
-async def run(cluster, shape, random, rounds):
+async def run(cluster, load, rounds, receiver):
     """Appends the peak usage and the store's live bytes of each round to `rounds`."""
-    load = Load(cluster.nodes, shape, random)
     await load.begin()
     began = time.monotonic()
     with sampling(cluster.nodes) as samples:
-        for number in range(1, shape.rounds + 1):
+        for number in range(1, load.shape.rounds + 1):
+            if receiver:
+                receiver.is_down = number % OUTAGE_EVERY_ROUNDS == 0 and number < load.shape.rounds
             await load.run_round()
             usage, samples[:] = peak(samples), []
             metrics = await asyncio.to_thread(lambda: [gauges(node) for node in cluster.nodes])
@@ -88,7 +127,7 @@ async def run(cluster, shape, random, rounds):
             rounds.append((usage, max(live, kept)))
             say(f"       round {number}, {time.monotonic() - began:.0f} s: {in_mib(usage)}, live {live / MIB:.0f}, queued {kept / MIB:.0f} MiB")
     await load.end()
-    return f"{load.acknowledged} messages"
+    return f"{len(load.acknowledged)} messages"
 
 
 def levels_off(rounds, allowance):
@@ -115,6 +154,25 @@ def stays_small(rounds, allowance):
     return f"{memory / MIB:.0f} MiB"
 
 
+def sink_delivers(receiver, acknowledged):
+    with contextlib.suppress(Failure):
+        wait_until("the sink has caught up", 60, lambda: acknowledged <= receiver.numbers, every=0.5)
+    check(receiver.numbers == acknowledged, f"{len(acknowledged - receiver.numbers)} are missing, and {len(receiver.numbers - acknowledged)} were not sent")
+    return f"{len(acknowledged)} messages, although {receiver.refusals} requests failed"
+
+
+def history_follows(rounds, shape):
+    """A run is written about once a round, and expires whole. The sink's backlog and merges add a few rounds."""
+    half = len(rounds) // 2
+    first, second = (peak([usage for usage, _ in part]) for part in (rounds[:half], rounds[half:]))
+    per_round = (shape.messages + shape.jobs) * shape.payload_bytes
+    found = f"first half {first.history / MIB:.0f} MiB in {first.files} files, second half {second.history / MIB:.0f} MiB in {second.files}"
+    found += f"; a round has {per_round / MIB:.0f} MiB"
+    # A busy machine takes longer for a round, so fewer rounds fit into the retention.
+    check(per_round <= second.history <= (HISTORY_ROUNDS + 6) * per_round and second.files <= (HISTORY_ROUNDS + 6) * 2 * PARTITIONS, found)
+    return found
+
+
 def goes_away(cluster, shape):
     def left():
         metrics = [gauges(node) for node in cluster.nodes]
@@ -124,6 +182,10 @@ def goes_away(cluster, shape):
         # Idempotency keys last for ten minutes or more.
         found["live MiB"] = max(one.get("magpie_store_live_bytes", 0) for one in metrics) // (4 * MIB) * 4
         found["file MiB above 80"] = max(0, max((node.directory / "db" / "db").stat().st_size for node in cluster.nodes) // MIB - 80)
+        # A file without messages is smaller than a payload. Each series keeps at most two, which record its progress.
+        files = [[path.stat().st_size for path in history_files(node)] for node in cluster.nodes]
+        found["history files with messages"] = sum(size > shape.payload_bytes for sizes in files for size in sizes)
+        found["further history files"] = max(0, max(map(len, files)) - 2 * 2 * PARTITIONS)
         return {name: value for name, value in found.items() if value}
 
     def is_empty():
@@ -182,7 +244,12 @@ def sampling(nodes):
 
 def usage_of(node):
     parts = {entry.name: allocated(entry) for entry in list(os.scandir(node.directory))}
-    return Usage(sum(parts.values()), sum(size for name, size in parts.items() if name.startswith("db")), resident(node))
+    store = sum(size for name, size in parts.items() if name.startswith("db"))
+    return Usage(sum(parts.values()), store, resident(node), parts.get("history", 0), len(history_files(node)))
+
+
+def history_files(node):
+    return list(node.directory.glob("history/*/*"))
 
 
 def allocated(entry):
@@ -208,7 +275,7 @@ def peak(usages):
 
 
 def in_mib(usage):
-    return ", ".join(f"{name} {size / MIB:.0f}" for name, size in usage._asdict().items())
+    return ", ".join(f"{name} {size / MIB:.0f}" for name, size in usage._asdict().items() if name != "files")
 
 
 if __name__ == "__main__":

@@ -126,7 +126,7 @@ class Load:
         self.visits = asyncio.Semaphore(VISITS_MAX)
         self.inboxes, self.abandoned = [], []
         self.turns = itertools.cycle(range(shape.clients))
-        self.acknowledged = self.events = 0
+        self.acknowledged, self.events = set(), 0
 
     async def begin(self):
         self.publishers = [await Connection.open(node, f"publisher-{node.name}", **SUPERUSER) for node in self.nodes]
@@ -215,7 +215,7 @@ class Load:
         payload = number.to_bytes(8) + self.random.randbytes(self.shape.payload_bytes - 8)
         inbox.open[number] = False
         await self.random.choice(self.publishers).publish(f"inbox/{inbox.name}", payload, properties=key)
-        self.acknowledged += 1
+        self.acknowledged.add(number)
         if number in inbox.open:
             inbox.open[number] = True
 
