@@ -91,14 +91,14 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 
 /// Waits for a complete status of the oldest sink that meets a condition.
 async fn status(node: &Node, what: &str, holds: impl Fn(&SinkStatus) -> bool) -> SinkStatus {
-    let mut found = None;
-    until(what, async || {
-        let first = node.cluster.sink_status().await.into_iter().next();
-        found = first.filter(|it| it.is_complete && holds(it));
-        found.is_some()
-    })
-    .await;
-    found.unwrap()
+    let deadline = tokio::time::Instant::now() + PATIENCE;
+    loop {
+        match node.cluster.sink_status().await.into_iter().next() {
+            Some(first) if first.is_complete && holds(&first) => return first,
+            other => assert!(tokio::time::Instant::now() < deadline, "{what}: {other:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }
 
 async fn drained(node: &Node) -> SinkStatus {
@@ -125,7 +125,7 @@ async fn first_deliveries_are_complete_and_in_order_across_outages_and_leader_ch
     const TOPICS: [&str; 3] = ["chat/b", "chat/a", "chat/c"];
     let (mut nodes, receiver) = (nodes(3, 1).await, Receiver::start().await);
     publish(&nodes[0], "chat/a", 900..901).await;
-    let new = sink("db", &["chat/#", "+/a"], &receiver, None);
+    let new = sink("db", &["chat/#", "+/a"], &receiver, Some(40));
     nodes[1].cluster.add_sink(new).await.unwrap();
     receiver.answer(Some(503));
     for round in 0..4 {
@@ -145,9 +145,13 @@ async fn first_deliveries_are_complete_and_in_order_across_outages_and_leader_ch
 
     // The leader stalls inside a window, and sends again after it was deposed.
     receiver.answer(None);
-    while receiver.payloads().len() < 50 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    let held = receiver.responses.lock().await;
+    until("a request", async || receiver.payloads().len() >= 40).await;
+    // After this time, the leader commits its cursor before the next request.
+    tokio::time::sleep(Duration::from_millis(250)).await;
+    drop(held);
+    let held = receiver.responses.lock().await;
+    until("the next", async || receiver.payloads().len() >= 80).await;
     let leader = async |nodes: &[Node], except: usize| {
         let mut found = None;
         until("a leader", async || {
@@ -159,6 +163,7 @@ async fn first_deliveries_are_complete_and_in_order_across_outages_and_leader_ch
     };
     let first = leader(&nodes, 3).await;
     nodes[first].freeze(Duration::from_secs(5)).await;
+    drop(held);
     let second = leader(&nodes, first).await;
     for topic in TOPICS {
         publish(&nodes[second], topic, 400..450).await;
