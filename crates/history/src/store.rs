@@ -13,15 +13,20 @@ use crate::run::{Run, remove_file};
 use crate::series::{create_dir, sync_dir};
 use crate::{Error, Series, Span};
 
-/// Begins the name of the empty file that records [`Store::erased`].
-const ERASED: &str = "erased-";
-
 /// The series of one replica. The directory is created with the first run.
 #[derive(Debug)]
 pub struct Store {
     dir: PathBuf,
     series: Mutex<BTreeMap<u64, Arc<Series>>>,
-    erased: AtomicU64,
+    erased: Mark,
+    discarded: Mark,
+}
+
+/// A position that only rises. An empty file has it in its name.
+#[derive(Debug)]
+struct Mark {
+    prefix: &'static str,
+    position: AtomicU64,
 }
 
 impl Store {
@@ -56,20 +61,18 @@ impl Store {
             .map(|(id, runs)| (id, Arc::new(Series::new(id, dir.clone(), runs))));
         let series = Mutex::new(series.collect());
         let names = file_names(&dir)?;
-        let marks = names.iter().filter_map(|name| name.strip_prefix(ERASED));
-        let erased = marks.filter_map(|mark| u64::from_str_radix(mark, 16).ok());
-        let erased = AtomicU64::new(erased.max().unwrap_or(0));
         Ok(Self {
             dir,
             series,
-            erased,
+            erased: Mark::find("erased-", &names),
+            discarded: Mark::find("discarded-", &names),
         })
     }
 
     /// The position up to which the replica has completed all erasures; 0 if it has completed none.
     #[must_use]
     pub fn erased(&self) -> u64 {
-        self.erased.load(Ordering::Acquire)
+        self.erased.get()
     }
 
     /// Raises [`erased`](Self::erased), durably.
@@ -77,23 +80,23 @@ impl Store {
     /// # Errors
     /// [`Error::Io`].
     pub fn set_erased(&self, position: u64) -> Result<(), Error> {
-        if position <= self.erased() {
-            return Ok(());
-        }
-        create_dir(&self.dir)?;
-        // The deletion of the runs that the erasures have replaced must be durable first.
-        sync_dir(&self.dir)?;
-        let older = file_names(&self.dir)?;
-        let path = self.dir.join(format!("{ERASED}{position:x}"));
-        // A rename keeps the directory at one such file.
-        match older.iter().find(|name| name.starts_with(ERASED)) {
-            Some(older) => std::fs::rename(self.dir.join(older), &path),
-            None => std::fs::write(&path, []),
-        }
-        .map_err(Error::io(&path))?;
-        sync_dir(&self.dir)?;
-        self.erased.store(position, Ordering::Release);
-        Ok(())
+        self.erased.raise(&self.dir, position)
+    }
+
+    /// Whether no file has a message of the erasures up to `position`: they were completed, or the files were [discarded](Self::discard).
+    #[must_use]
+    pub fn is_clear_of(&self, position: u64) -> bool {
+        position <= self.erased.get().max(self.discarded.get())
+    }
+
+    /// Deletes all series because they have missed the erasures up to `position`, and records that durably. What is stored afterwards may
+    /// become the only copy, so a restart must not delete it again.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn discard(&self, position: u64) -> Result<(), Error> {
+        self.ids().into_iter().try_for_each(|id| self.remove(id))?;
+        self.discarded.raise(&self.dir, position)
     }
 
     /// The series with this id, which is empty if it is new.
@@ -140,6 +143,39 @@ impl Store {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(dir)(error)),
             _ => Ok(()),
         }
+    }
+}
+
+impl Mark {
+    fn find(prefix: &'static str, file_names: &[String]) -> Self {
+        let marks = file_names.iter().filter_map(|it| it.strip_prefix(prefix));
+        let positions = marks.filter_map(|mark| u64::from_str_radix(mark, 16).ok());
+        let position = AtomicU64::new(positions.max().unwrap_or(0));
+        Self { prefix, position }
+    }
+
+    fn get(&self) -> u64 {
+        self.position.load(Ordering::Acquire)
+    }
+
+    fn raise(&self, dir: &Path, position: u64) -> Result<(), Error> {
+        if position <= self.get() {
+            return Ok(());
+        }
+        create_dir(dir)?;
+        // The deletion of the runs with erased messages must be durable first.
+        sync_dir(dir)?;
+        let older = file_names(dir)?;
+        let path = dir.join(format!("{}{position:x}", self.prefix));
+        // A rename keeps the directory at one such file.
+        match older.iter().find(|name| name.starts_with(self.prefix)) {
+            Some(older) => std::fs::rename(dir.join(older), &path),
+            None => std::fs::write(&path, []),
+        }
+        .map_err(Error::io(&path))?;
+        sync_dir(dir)?;
+        self.position.store(position, Ordering::Release);
+        Ok(())
     }
 }
 

@@ -9,7 +9,6 @@ mod erasure;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,8 +38,6 @@ pub(crate) struct Archive {
     pub(crate) sink_notes: parking_lot::Mutex<BTreeMap<u64, SinkNotes>>,
     /// Held while appending or flushing. A guard moves into the blocking task, so that a cancelled caller does not release it early.
     following: Arc<tokio::sync::Mutex<()>>,
-    /// The files were deleted because the replica had missed the erasures up to this position.
-    discarded: AtomicU64,
 }
 
 /// A history rule as it applies to this replica.
@@ -67,7 +64,6 @@ impl Archive {
             store: Arc::new(store),
             sink_notes: parking_lot::Mutex::default(),
             following: Arc::default(),
-            discarded: AtomicU64::new(0),
         });
         magpie_task::spawn(Arc::clone(&archive).run());
         archive

@@ -1,5 +1,6 @@
 //! History on whole nodes: every replica has every acknowledged message, also after trims, restarts and damage.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -89,7 +90,8 @@ pub(crate) fn files(node: &Node) -> Vec<PathBuf> {
     let files = std::fs::read_dir(node.config.data_dir.join("history/0"));
     let paths = files.into_iter().flatten().map(|file| file.unwrap().path());
     let holds_messages = |path: &PathBuf| {
-        path.extension().unwrap() == "run" && path.metadata().is_ok_and(|it| it.len() > 200)
+        path.extension().is_some_and(|it| it == "run")
+            && path.metadata().is_ok_and(|it| it.len() > 200)
     };
     paths.filter(holds_messages).collect()
 }
@@ -224,6 +226,35 @@ async fn the_node_with_the_only_copy_of_some_history_is_removed_only_by_force() 
     let saved = read(&nodes[0], "chat/1", false).await;
     assert!(!saved.is_empty() && saved.len() < 300, "{}", saved.len());
     assert!(numbered(0..300).ends_with(&saved));
+}
+
+/// Restarts a node as if it had never completed a scrub, like a new replica.
+async fn restart_unscrubbed(node: Node) -> Node {
+    let dir = node.config.data_dir.join("history/0");
+    until("the scrub is recorded", async || {
+        let mut all = std::fs::read_dir(&dir).unwrap().flatten();
+        let mark = all.find(|it| it.file_name().to_string_lossy().starts_with("erased-"));
+        mark.is_some_and(|it| std::fs::remove_file(it.path()).is_ok())
+    })
+    .await;
+    restart(node).await
+}
+
+#[tokio::test]
+async fn a_new_replica_keeps_its_history_if_it_restarts_before_its_first_scrub() {
+    let node = nodes(1).await.remove(0);
+    let left = node.cluster.flush_erasures(PATIENCE).await.unwrap();
+    assert!(left.is_empty(), "{left:?}");
+    let node = restart_unscrubbed(node).await;
+    set_rule(&node, "chat/#", 3600, 1 << 30).await;
+    publish(&node, "chat/1", &numbered(0..20)).await;
+    until("a flush", async || has_on_disk(&node, &numbered(0..20))).await;
+    let run = std::fs::File::open(&files(&node)[0]).unwrap();
+
+    let node = restart_unscrubbed(node).await;
+    assert_eq!(read(&node, "chat/1", false).await, numbered(0..20));
+    // The log may still have the messages, so the read alone proves nothing.
+    assert_eq!(run.metadata().unwrap().nlink(), 1, "the file was deleted");
 }
 
 #[tokio::test]

@@ -1,7 +1,6 @@
 //! Keeps erased messages out of a replica's history files.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use magpie_history::{Entry, Error, Suspects};
 use magpie_state::Position;
@@ -68,22 +67,12 @@ impl Archive {
         let forgotten = self
             .group
             .with_state(|state| state.erasure_progress().forgotten.0);
-        if forgotten
-            <= self
-                .store
-                .erased()
-                .max(self.discarded.load(Ordering::Relaxed))
-        {
+        if self.store.is_clear_of(forgotten) {
             return Ok(following);
         }
         let store = Arc::clone(&self.store);
-        let discard = move || {
-            let removed = store.ids().into_iter().try_for_each(|id| store.remove(id));
-            removed.map(|()| following)
-        };
+        let discard = move || store.discard(forgotten).map(|()| following);
         let discarded = magpie_task::spawn_blocking(discard).await;
-        let following = discarded.map_err(|_| Error::Closed)??;
-        self.discarded.store(forgotten, Ordering::Relaxed);
-        Ok(following)
+        discarded.map_err(|_| Error::Closed)?
     }
 }
