@@ -70,6 +70,9 @@ impl Retention {
         // The state can be ahead of the applied index, up to which the topic index is complete.
         group.wait_applied(upto.index()).await.ok()?;
         trim(partition, group, &index, &query, upto.index(), &mut 0).await?;
+        // The last trim may be that of a retention round. The index must have the messages that it kept.
+        let committed = group.read_index().await.ok()?;
+        group.wait_applied(committed).await.ok()?;
         let erasures = group
             .with_state(|state| state.erasures_between(state.erasure_progress().released, upto));
         let mut after = Position::START;

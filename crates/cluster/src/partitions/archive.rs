@@ -196,10 +196,10 @@ impl Archive {
                         Skip::Records(ordinals) => Some((index, command, ordinals.to_vec())),
                         Skip::Whole => None,
                     });
-            (
-                range.first.max(state.readable_from()),
-                Vec::from_iter(counted),
-            )
+            // A replica that has missed an erasure may still have its messages in the log, and nothing names them any more.
+            let forgotten = state.erasure_progress().forgotten.index();
+            let first = range.first.max(state.readable_from()).max(forgotten + 1);
+            (first, Vec::from_iter(counted))
         });
         if first > next {
             let (gone, keep) = (Position::end_of(first - 1).0, self.keep());
