@@ -1,5 +1,6 @@
 //! The [`Cluster`] methods for erasing messages. ADR 26 has the whole procedure.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all, try_join_all};
@@ -190,32 +191,37 @@ impl Cluster {
     /// At the end of each period with erasures, makes all partitions take part in its batch: they may have copies of the messages.
     /// Never returns.
     pub(crate) async fn spread_erasure_batches(&self) {
-        let mut spread_ms = 0;
+        let (mut spread_ms, mut missing) = (0, Vec::new());
+        let leftovers = Erasure::Leftovers { is_urgent: false };
         loop {
             magpie_task::tick(LOOK_EVERY).await;
             self.inner.recent_erasures.expire();
             let end_ms = self.inner.config.erasure_period_at(wall_ms());
-            if end_ms == spread_ms {
+            if end_ms != spread_ms && self.has_erasures_in(spread_ms..end_ms) {
+                missing = self.all_partitions();
+            }
+            spread_ms = end_ms;
+            if missing.is_empty() {
                 continue;
             }
-            let has_erasures = self.inner.groups.partitions().iter().any(|(_, group)| {
-                group.with_state(|state| {
-                    let mut all = state.erasures_above(Position::START);
-                    all.any(|(_, it)| {
-                        it.erasure.names_messages() && (spread_ms..end_ms).contains(&it.at_ms)
-                    })
-                })
-            });
-            let leftovers = Erasure::Leftovers { is_urgent: false };
-            if !has_erasures
-                || self
-                    .commit_erasure(&self.all_partitions(), &leftovers, end_ms - 1)
-                    .await
-                    .is_ok()
-            {
-                spread_ms = end_ms;
-            }
+            // Retry only where it failed: each further record is due at once, and would make the nodes scrub their disks again.
+            let commits: Vec<_> = missing
+                .chunks(1)
+                .map(|one| self.commit_erasure(one, &leftovers, end_ms.saturating_sub(1)))
+                .collect();
+            let mut results = join_all(commits).await.into_iter();
+            missing.retain(|_| results.next().is_some_and(|it| it.is_err()));
         }
+    }
+
+    /// Whether a local replica has a pending erasure of messages from this period.
+    fn has_erasures_in(&self, period_ms: Range<u64>) -> bool {
+        self.inner.groups.partitions().iter().any(|(_, group)| {
+            group.with_state(|state| {
+                let mut all = state.erasures_above(Position::START);
+                all.any(|(_, it)| it.erasure.names_messages() && period_ms.contains(&it.at_ms))
+            })
+        })
     }
 
     /// Checks that the cluster can erase messages.
