@@ -1,9 +1,11 @@
 //! A scrub leaves no purged entry in any file, and loses no other.
 
 use std::path::Path;
+use std::sync::mpsc;
+use std::time::Duration;
 
 use crate::common::{append, entries, eventually, purged, read_all, small, wait};
-use magpie_storage::{Entry, Error, GroupId, Log, Options, RealDisk, Space};
+use magpie_storage::{Entry, Error, GroupId, Log, Options, RealDisk, SimulatedDisk, Space};
 
 const SECRET: &str = "to be erased";
 
@@ -62,6 +64,31 @@ fn purged_entries_leave_active_sealed_and_recycled_segments() {
         let log = open();
         assert_eq!(read_all(&log, 1), entries(count + 1..count + 5, 1));
         assert_eq!(read_all(&log, 2), entries(1..100, 1));
+    }
+}
+
+#[test]
+fn a_loss_of_power_at_any_step_of_a_scrub_loses_no_entry() {
+    for operations in 0.. {
+        let disk = SimulatedDisk::default();
+        let (log, _) = Log::open("/log", small(), disk.clone()).unwrap();
+        append(&log, 1, 1..500);
+        append(&log, 2, 1..40);
+        wait(|done| log.purge(GroupId(1), purged(450), done)).unwrap();
+        disk.stop_after(operations);
+        let (done, scrubbed) = mpsc::sync_channel(1);
+        log.scrub(move |result| drop(done.send(result)));
+        // A scrub that the disk has stopped never reports.
+        let outcome = scrubbed.recv_timeout(Duration::from_millis(100 + operations));
+        let after = disk.power_loss(operations);
+        drop(log);
+        let (log, _) = Log::open("/log", small(), after).unwrap();
+        scrub(&log).unwrap();
+        assert_eq!(read_all(&log, 1), entries(451..500, 1), "{operations}");
+        assert_eq!(read_all(&log, 2), entries(1..40, 1), "{operations}");
+        if matches!(outcome, Ok(Ok(()))) {
+            return assert!(operations > 10, "it took no steps");
+        }
     }
 }
 
