@@ -327,3 +327,24 @@ async fn a_replay_needs_both_permissions_and_a_member_reads_from_the_join() {
     expect(&mut member, &["chat/a"], 2..6).await;
     member.hears_nothing().await;
 }
+
+#[tokio::test]
+async fn a_client_learns_that_history_was_removed_during_its_replay() {
+    let (node, mut writer) = start().await;
+    write(&mut writer, &["chat/a"], 0..1100).await;
+    let mut reader = TestClient::connect(node.address, "reader").await;
+    reader.subscribe("$from/all/chat/a", QOS1).await;
+    expect(&mut reader, &["chat/a"], 0..1).await;
+    let removal = HistoryChange::Remove {
+        filter: "chat/#".to_owned(),
+    };
+    node.cluster.change_history(removal).await.unwrap();
+    expect(&mut reader, &["chat/a"], 1..1000).await;
+    assert_eq!(topic(&reader.next().await), "$from/gap");
+    write(&mut writer, &["chat/a"], 1100..1101).await;
+    expect(&mut reader, &["chat/a"], 1100..1101).await;
+    assert_eq!(
+        reader.unsubscribe("$from/all/chat/a").await,
+        ReasonCode::Success
+    );
+}

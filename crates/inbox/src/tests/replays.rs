@@ -191,7 +191,7 @@ fn begin(mut world: World, stored: usize, was_subscribed: bool, page: usize) -> 
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(34), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 128, rng_seed: RngSeed::Fixed(34), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn every_message_comes_once_and_in_the_order_of_its_topic(

@@ -16,6 +16,7 @@ mod model;
 mod push;
 mod received;
 mod refused;
+mod replays;
 mod restore;
 mod retained;
 mod shares;
