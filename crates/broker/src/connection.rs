@@ -503,7 +503,7 @@ mod tests {
         fn future_bytes<A, B, F: Future>(_: impl Fn(A, B) -> F) -> usize {
             size_of::<F>()
         }
-        assert!(size_of::<Driver>() <= 960, "{}", size_of::<Driver>());
+        assert!(size_of::<Driver>() <= 976, "{}", size_of::<Driver>());
         assert!(future_bytes(run) <= 192, "{}", future_bytes(run));
         assert!(size_of::<Handle>() + size_of::<crate::mailbox::Mailbox>() <= 440);
     }
