@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tonic::{Code, Status};
 
-use super::proto::{AppendReply, AppendRequest, Heartbeat, HeartbeatsRequest};
+use super::proto::{AppendReply, AppendRequest, Heartbeat, HeartbeatsRequest, LogId};
 use super::transport::Client;
 
 /// How long a round waits for its heartbeats. Later ones are sent alone.
@@ -46,13 +46,20 @@ pub(super) struct Follower {
     all: Arc<Heartbeats>,
     group: u32,
     node: u64,
+    /// The entries that the last two periodic heartbeats named, the newer first.
+    named: Mutex<[Option<LogId>; 2]>,
 }
 
 impl Heartbeats {
     pub(super) fn follower(self: &Arc<Self>, group: u32, node: u64) -> Follower {
         self.state.lock().followers += 1;
         let all = Arc::clone(self);
-        Follower { all, group, node }
+        Follower {
+            all,
+            group,
+            node,
+            named: Mutex::default(),
+        }
     }
 
     /// Sends the heartbeats that `start` causes, with one request per node. `within` is its timeout.
@@ -76,8 +83,8 @@ impl Heartbeats {
 }
 
 impl Follower {
-    /// Sends a heartbeat with the current round. `None` if the caller must send it alone: between rounds, as for a read index, or because
-    /// the node's release takes no batches.
+    /// Sends a heartbeat with the current round. `None` if the caller must send it alone: between rounds, as for a read index; in a
+    /// busy group; or because the node's release takes no batches.
     pub(super) async fn send(
         &self,
         client: &Client,
@@ -86,6 +93,12 @@ impl Follower {
         let replied = {
             let mut state = self.all.state.lock();
             state.missing = state.missing.checked_sub(1)?;
+            if state.missing == 0 {
+                self.all.is_complete.notify_waiters();
+            }
+            if self.is_busy(request.prev) {
+                return None;
+            }
             let batch = state.batches.entry(self.node).or_insert_with(|| Batch {
                 client: client.clone(),
                 heartbeats: Vec::new(),
@@ -97,12 +110,17 @@ impl Follower {
                 group: self.group,
                 request: Some(request.clone()),
             });
-            if state.missing == 0 {
-                self.all.is_complete.notify_waiters();
-            }
             replied
         };
         replied.await.ok()
+    }
+
+    /// Whether the log has grown in both of the last two intervals. The reply of such a group waits for the disk, and would delay the others.
+    fn is_busy(&self, now: Option<LogId>) -> bool {
+        let mut named = self.named.lock();
+        let [last, earlier] = *named;
+        *named = [now, last];
+        now != last && last != earlier
     }
 }
 
