@@ -96,6 +96,7 @@ mod tests {
                 is_suspended: false,
             },
             is_complete: true,
+            complete_partitions: 1,
             lag_messages: 5,
             lag_ms: 1000,
             backlog_bytes: 0,

@@ -264,6 +264,31 @@ async fn a_sink_over_its_budget_keeps_its_backlog_and_counts_what_it_misses() {
 }
 
 #[tokio::test]
+async fn a_resumed_sink_over_its_budget_is_suspended_by_growth_and_not_by_a_new_leader() {
+    let (mut nodes, receiver) = (nodes(1, 3).await, Receiver::start().await);
+    let node = nodes.remove(0);
+    receiver.answer(Some(503));
+    let new = NewSink {
+        bytes_max: Some(SINK_BYTES_MIN),
+        ..sink("db", &["a"], &receiver, Some(100))
+    };
+    node.cluster.add_sink(new).await.unwrap();
+    publish(&node, "a", 0..400).await;
+    status(&node, "the suspension", |it| it.sink.is_suspended).await;
+    node.cluster.resume_sink("db").await.unwrap();
+
+    let node = restart(node).await;
+    status(&node, "the backlog", |it| it.lag_messages == 400).await;
+    tokio::time::sleep(Duration::from_millis(2500)).await;
+    assert!(!node.cluster.sinks()[0].is_suspended);
+    until("the next suspension", async || {
+        publish(&node, "a", 400..401).await;
+        node.cluster.sinks()[0].is_suspended
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_rejected_message_becomes_one_dead_letter_which_causes_no_other() {
     let nodes = nodes(1, 3).await;
     let node = &nodes[0];

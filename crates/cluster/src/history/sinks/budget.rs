@@ -2,7 +2,6 @@
 //!
 //! The budget is not divided among the partitions, because one topic may carry most of a sink's messages.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use magpie_state::SinkChange;
@@ -25,34 +24,29 @@ const GAUGES: [&str; 7] = [
 ];
 
 pub(super) async fn watch(groups: &Groups, membership: &Membership) {
-    // The name of each sink, and the number of messages in its backlog in the previous round.
-    let mut previous: HashMap<u64, (String, u64)> = HashMap::new();
+    let mut previous: Vec<SinkStatus> = Vec::new();
     loop {
         magpie_task::tick(ROUND_EVERY).await;
         let sinks = match groups.control().is_some_and(|it| it.is_leader()) {
             true => status::collect(membership).await,
             false => Vec::new(),
         };
-        let before = std::mem::take(&mut previous);
-        for (name, _) in before.values() {
+        for name in previous.iter().map(|it| &it.sink.name) {
             if sinks.iter().all(|it| it.sink.name != *name) {
                 set_gauges(name, [0; 7]);
             }
         }
-        for status in sinks {
-            set_gauges(&status.sink.name, gauges_of(&status));
-            let lag_before = before.get(&status.sink.id).map_or(0, |(_, lag)| *lag);
-            // Only growth suspends, so that a resumed sink can work off a backlog that is over its budget.
-            let SinkStatus {
-                sink,
-                backlog_bytes,
-                lag_messages,
-                ..
-            } = status;
-            if !sink.is_suspended && backlog_bytes > sink.bytes_max && lag_messages > lag_before {
+        for status in &sinks {
+            let sink = &status.sink;
+            set_gauges(&sink.name, gauges_of(status));
+            let before = previous.iter().find(|it| it.sink.id == sink.id);
+            if !sink.is_suspended
+                && status.backlog_bytes > sink.bytes_max
+                && has_grown(status, before)
+            {
                 tracing::error!(
                     sink = sink.name,
-                    backlog_bytes,
+                    backlog_bytes = status.backlog_bytes,
                     "a sink has exceeded its budget and is suspended; it misses new messages until magpie ctl sink resume"
                 );
                 let revision = sink.revision;
@@ -60,9 +54,20 @@ pub(super) async fn watch(groups: &Groups, membership: &Membership) {
                 // If this fails, further growth repeats it.
                 let _ = membership.propose(command).await;
             }
-            previous.insert(sink.id, (sink.name, lag_messages));
         }
+        previous = sinks;
     }
+}
+
+/// Only growth suspends, so that a resumed sink can work off a backlog that is over its budget. A new leader's first round is no evidence of
+/// growth, and neither is a partition that reports again.
+fn has_grown(now: &SinkStatus, before: Option<&SinkStatus>) -> bool {
+    let was_never_resumed = now.sink.revision == now.sink.id;
+    was_never_resumed
+        || before.is_some_and(|before| {
+            now.lag_messages > before.lag_messages
+                && now.complete_partitions <= before.complete_partitions
+        })
 }
 
 /// The values of [`GAUGES`].

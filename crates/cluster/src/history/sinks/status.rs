@@ -29,6 +29,8 @@ pub struct SinkStatus {
     pub sink: Sink,
     /// False if a partition did not report, so that the figures are too low.
     pub is_complete: bool,
+    /// The number of partitions whose figures are complete.
+    pub complete_partitions: usize,
     /// The number of messages in the backlog.
     pub lag_messages: u64,
     /// The age of the oldest of them.
@@ -80,8 +82,10 @@ pub(crate) async fn collect(membership: &Membership) -> Vec<SinkStatus> {
         let errors = parts
             .iter()
             .filter_map(|it| Some((it.error_ms, it.error.clone()?)));
+        let complete_partitions = parts.iter().filter(|it| it.is_complete).count();
         SinkStatus {
-            is_complete: parts.len() == replies.len() && parts.iter().all(|it| it.is_complete),
+            is_complete: complete_partitions == replies.len(),
+            complete_partitions,
             lag_messages: sum(|it| it.messages),
             lag_ms: oldest_ms.map_or(0, |oldest_ms| now_ms.saturating_sub(oldest_ms)),
             backlog_bytes: sum(|it| it.bytes),
