@@ -85,7 +85,7 @@ class ExampleReceiver:
     def start(self):
         command = [sys.executable, "-B", EXAMPLE, "--secret-file", self.secret_file, "--listen", f"127.0.0.1:{self.port}"]
         with self.log.open("a") as log:
-            self.process = subprocess.Popen(command, env={**os.environ, "DATABASE_URL": self.postgres.url}, stderr=log)
+            self.process = subprocess.Popen(command, env={**os.environ, "DATABASE_URL": self.postgres.url}, stderr=log, start_new_session=True)
         wait_until("the example receiver listens", 60, self._is_ready)
 
     def kill(self):
