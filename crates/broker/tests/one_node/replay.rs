@@ -150,6 +150,7 @@ async fn a_stalled_reader_loses_nothing_and_keeps_its_other_subscriptions() {
     write(&mut writer, &["chat/a"], 0..1200).await;
     let greeting = Greeting {
         receive_maximum: NonZeroU16::new(4),
+        change: |connect| connect.keep_alive_s = 0,
         ..Greeting::default()
     };
     let (mut reader, _) = TestClient::greet(node.address, "reader", greeting).await;
