@@ -60,7 +60,7 @@ enum Command {
     /// Generate load against an MQTT broker and measure it.
     Bench(Box<bench::BenchArgs>),
     /// Operate a node and its cluster.
-    Ctl(ctl::CtlArgs),
+    Ctl(Box<ctl::CtlArgs>),
     /// Make the first node of a new cluster from a backup, or from the data directories of stopped nodes.
     Restore(restore::RestoreArgs),
     /// Check whether a node is ready; exit code 0 if it is.

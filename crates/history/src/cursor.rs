@@ -139,10 +139,6 @@ pub(crate) fn merge<B>(
     Ok(None)
 }
 
-#[expect(
-    clippy::vec_box,
-    reason = "cursors are large, and move with every entry"
-)]
 fn requeue<'a>(
     cursors: &mut Vec<Box<Cursor<'a>>>,
     mut cursor: Box<Cursor<'a>>,

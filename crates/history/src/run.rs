@@ -31,7 +31,7 @@ const TRAILER_BYTES: usize = 9 * 8;
 /// The error number of a failed read from the medium.
 const EIO: i32 = 5;
 
-/// What is known of a run without reading its entries.
+/// The facts about a run that are known without opening its file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// The positions that it covers.

@@ -166,7 +166,7 @@ impl Replica<'_> {
         &self,
         state: &PartitionState,
         span: Span,
-        each: &mut dyn FnMut(Span, &[Entry<'_>]) -> Result<(), Error>,
+        mut each: impl FnMut(Span, &[Entry<'_>]) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let mut above = span.above;
         let mut end_chunk = |records: Vec<(Position, Bytes)>, upto: u64| {

@@ -251,7 +251,7 @@ impl Parent<'_> {
         else {
             return Ok(());
         };
-        replica.for_each_chunk(state, Span { above, ..logged }, &mut |span, entries| {
+        replica.for_each_chunk(state, Span { above, ..logged }, |span, entries| {
             self.series.iter_mut().try_for_each(|series| {
                 let matching: Vec<_> = entries
                     .iter()
