@@ -40,7 +40,7 @@ pub struct PartitionSplit {
 
 /// A [`ClusterMark`] for one message, in the four bytes that a delivery has for it.
 ///
-/// The mark's bits are below those of the partition count at the message's position, which is [`PARTITIONS_ANY`] if no split has followed.
+/// The mark's bits are below those of the partition count at the message's position, which is `PARTITIONS_ANY` if no split has followed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeliveryMark(NonZeroU32);
 
