@@ -238,14 +238,17 @@ impl Cluster {
             return Err(invalid("dead_letter_topic", why));
         };
         let direct = (self.inner.membership).state(|state| state.settings().direct_filters.clone());
-        let mut direct = direct
-            .into_iter()
-            .filter_map(|it| TopicFilter::try_from(it).ok());
-        if direct.any(|filter| filter.matches(&topic)) {
-            return Err(invalid(
-                "dead_letter_topic",
-                "the dead-letter topic must not be in the direct class",
-            ));
+        let is_in = |filters: &[String]| {
+            let mut filters = filters
+                .iter()
+                .filter_map(|it| TopicFilter::try_from(it.as_str()).ok());
+            filters.any(|filter| filter.matches(&topic))
+        };
+        // A push event about a dead letter could be rejected, and become a dead letter in turn.
+        if is_in(&direct) || is_in(self.inner.membership.push_filters()) {
+            let why =
+                "the dead-letter topic must match neither direct_filters nor cluster.push_filters";
+            return Err(invalid("dead_letter_topic", why));
         }
         Ok(())
     }

@@ -171,6 +171,10 @@ impl Membership {
         self.inner.config.down_after
     }
 
+    pub(crate) fn push_filters(&self) -> &[String] {
+        &self.inner.config.push_filters
+    }
+
     pub(crate) fn set_readiness(&self, now: Readiness) {
         self.inner.readiness.send_if_modified(|then| {
             let changed = *then != now;

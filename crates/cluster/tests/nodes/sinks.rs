@@ -456,8 +456,8 @@ async fn an_erased_message_is_not_sent_even_if_it_was_read_already() {
 
 #[tokio::test]
 async fn an_invalid_sink_is_refused_with_its_field() {
-    let (nodes, receiver) = (nodes(1, 1).await, Receiver::start().await);
-    let cluster = &nodes[0].cluster;
+    let nodes = nodes_with(1, |config| config.push_filters = vec!["chat/#".into()]).await;
+    let (cluster, receiver) = (&nodes[0].cluster, Receiver::start().await);
     let valid = sink("db", &["a"], &receiver, None);
     let field_after = |change: fn(&mut NewSink)| {
         let mut new = valid.clone();
@@ -476,6 +476,10 @@ async fn an_invalid_sink_is_refused_with_its_field() {
     );
     assert_eq!(field_after(|it| it.bytes_max = Some(1)), "bytes");
     assert_eq!(field_after(|it| it.destination.url.clear()), "url");
+    assert_eq!(
+        field_after(|it| it.dead_letter_topic = Some("chat/dead".into())),
+        "dead_letter_topic"
+    );
     assert_eq!(
         field_after(|it| it.dead_letter_topic = Some("a/#".into())),
         "dead_letter_topic"
