@@ -36,6 +36,8 @@ MEMORY_MAX = 300 * MIB
 # The short run writes nine times as many bytes a second, and sees few rewrites of the store. So its limits are higher by this factor.
 SHORT_ALLOWANCE = 1.3
 PASSWORDS_MEMORY_MAX = 200 * MIB
+# History and a sink may add this much.
+HISTORY_MEMORY_MAX = 200 * MIB
 PARTITIONS = 8
 # The retention of history.
 HISTORY_ROUNDS = 5
@@ -103,7 +105,7 @@ def soak(suite, cluster, magpie, shape, allowance, receiver):
         return
     suite.step("disk and memory level off", levels_off, rounds, allowance)
     suite.step("the store follows the live data", store_follows, rounds, allowance)
-    suite.step("a node's memory stays small", stays_small, rounds, allowance)
+    suite.step("a node's memory stays small", stays_small, rounds, MEMORY_MAX * allowance + (HISTORY_MEMORY_MAX if receiver else 0))
     if receiver:
         suite.step("the sink delivers every acknowledged message", sink_delivers, receiver, load.acknowledged)
         suite.step("history follows its retention, in size and files", history_follows, rounds, shape)
@@ -148,9 +150,9 @@ def store_follows(rounds, allowance):
     return found
 
 
-def stays_small(rounds, allowance):
+def stays_small(rounds, memory_max):
     memory = max(usage.memory for usage, _ in rounds)
-    check(memory < MEMORY_MAX * allowance, f"{memory / MIB:.0f} MiB")
+    check(memory < memory_max, f"{memory / MIB:.0f} MiB")
     return f"{memory / MIB:.0f} MiB"
 
 
