@@ -182,6 +182,7 @@ fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule 
             "the budget gives each of the {partitions} partitions less than 8 MiB; history is dropped in whole files, so even recent messages may be dropped"
         ));
     }
+    warnings.extend(disk_warning(cluster));
     HistoryRule {
         filter: rule.filter.as_str().to_owned(),
         for_s: rule.retention_s,
@@ -191,6 +192,15 @@ fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule 
         complete_from_ms: None,
         warnings,
     }
+}
+
+/// Says so if history and sinks could fill this node's disk, which queued messages need too.
+pub(super) fn disk_warning(cluster: &Cluster) -> Option<String> {
+    let gib = cluster.history_disk_shortfall()?.div_ceil(1 << 30);
+    let node = cluster.name_of(cluster.node_id());
+    Some(format!(
+        "the budgets of all history rules and sinks need {gib} GiB more than the disk of {node} has free, and a full disk refuses publishes; lower them, or add space"
+    ))
 }
 
 /// Parses a filter that selects messages from the logs, for history or for a sink.

@@ -12,7 +12,7 @@ use magpie_state::SinkPause;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::history_rules::bypass_warnings;
+use super::history_rules::{bypass_warnings, disk_warning};
 use crate::audit::Details;
 use crate::error::ApiError;
 use crate::extract::{Body, LIST_BYTES_MAX, Path};
@@ -280,6 +280,7 @@ fn describe(cluster: &Cluster, status: SinkStatus) -> Sink {
         .collect();
     warnings.sort();
     warnings.dedup();
+    warnings.extend(disk_warning(cluster));
     let state = match (&sink.pause, sink.is_suspended, status.is_failing) {
         (Some(_), ..) => "paused",
         (_, true, _) => "suspended",

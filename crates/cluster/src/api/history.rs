@@ -14,6 +14,8 @@ use crate::{Error, HistoryPage, HistorySelection, proto};
 
 /// The timeout of one leader's report.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
+/// The free space that the budgets should leave for the log and the store.
+const DISK_RESERVE_BYTES: u64 = 1 << 30;
 
 /// A history rule with the size of its history.
 #[derive(Debug, Clone)]
@@ -108,6 +110,28 @@ impl Cluster {
             done.map_err(|_| Error::Unknown("a partition has not taken the history rules yet"))?
                 .map(drop)
         })
+    }
+
+    /// The free space that this node's disk lacks for all history rules and sinks to use their whole budgets, if it lacks any.
+    #[must_use]
+    pub fn history_disk_shortfall(&self) -> Option<u64> {
+        let (membership, groups) = (&self.inner.membership, &self.inner.groups);
+        let rules = self.history_rules().into_iter().map(|it| it.bytes_max);
+        let budgets = rules.chain(self.sinks().into_iter().map(|it| it.bytes_max));
+        let share = budgets.fold(0, u64::saturating_add) / u64::from(self.partitions().max(1));
+        let growth = groups.partitions().into_iter().map(|(partition, _)| {
+            let all = groups
+                .archive(partition)
+                .map(|it| it.all())
+                .unwrap_or_default();
+            let sizes = all
+                .iter()
+                .map(|it| it.series.view().runs().map(|run| run.bytes).sum::<u64>());
+            share.saturating_sub(sizes.sum())
+        });
+        let disk = rustix::fs::statvfs(&membership.config().data_dir).ok()?;
+        let needed = growth.fold(DISK_RESERVE_BYTES, u64::saturating_add);
+        needed.checked_sub(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
     /// The history rules with their sizes, as the partitions' leaders report them.

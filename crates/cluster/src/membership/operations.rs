@@ -171,8 +171,8 @@ impl Membership {
         self.inner.config.down_after
     }
 
-    pub(crate) fn push_filters(&self) -> &[String] {
-        &self.inner.config.push_filters
+    pub(crate) fn config(&self) -> &crate::Config {
+        &self.inner.config
     }
 
     pub(crate) fn set_readiness(&self, now: Readiness) {

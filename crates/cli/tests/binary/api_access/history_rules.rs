@@ -57,6 +57,8 @@ fn a_history_rule_that_is_invalid_or_without_effect_is_explained() {
     node.file_flag("config", "config");
     node.start();
     node.wait_for("listening");
+    let quiet = outcome(&node, "history set other/# --for 1d --bytes 64MiB");
+    assert_eq!(quiet, (0, String::new()));
     for (arguments, expected_code, expected) in [
         ("a --for 90", 2, "such as 30min"),
         ("a --for 200y", 1, "100 years"),
@@ -69,6 +71,7 @@ fn a_history_rule_that_is_invalid_or_without_effect_is_explained() {
         ("chat/# --for 1d", 0, "\"chat/+/typing\" use the direct"),
         ("chat/a --for 1d", 0, "\"chat/#\" are stored twice"),
         ("tiny --for 1d --bytes 1MiB", 0, "less than 8 MiB"),
+        ("tiny --for 1d --bytes 1000TiB", 0, "GiB more than the disk"),
     ] {
         let (code, error) = outcome(&node, &format!("history set {arguments}"));
         assert!(
@@ -76,8 +79,6 @@ fn a_history_rule_that_is_invalid_or_without_effect_is_explained() {
             "{arguments}: {code} {error}"
         );
     }
-    let quiet = outcome(&node, "history set other/# --for 1d");
-    assert_eq!(quiet, (0, String::new()));
     let rules = json_of(&node, "history list");
     assert_eq!(rules["rules"].as_array().unwrap().len(), 5, "{rules}");
 }
