@@ -59,7 +59,7 @@ impl StartArgs {
         let metrics = Metrics::install()?;
         #[cfg(target_env = "gnu")]
         {
-            free_memory::speed_up_messages();
+            free_memory::set_limits();
             free_memory::return_periodically();
         }
         let runtime = tokio::runtime::Builder::new_multi_thread()

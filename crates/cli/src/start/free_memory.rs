@@ -10,12 +10,18 @@ const PAUSE_PER_TRIM: u32 = 200;
 /// glibc's upper limit for blocks that it frees without a lock. Its default of 128 is just too small for a shared message.
 const FAST_BLOCK_BYTES: libc::c_int = 160;
 
-/// Lets a subscriber's thread free a message cheaply, although another thread allocated it.
-pub(super) fn speed_up_messages() {
+/// Larger blocks get a mapping of their own, and an arena keeps at most twice as much unused at its end. By default glibc raises both
+/// limits to fit the largest block that was freed, and `malloc_trim` leaves the ends of threads' arenas alone.
+const ARENA_BLOCK_BYTES: libc::c_int = 2 << 20;
+
+/// Lets a subscriber's thread free a message cheaply, although another thread allocated it, and returns large buffers to the system at once.
+pub(super) fn set_limits() {
     #[expect(unsafe_code, reason = "the standard library has no such call")]
     // SAFETY: it takes no pointer, and ignores a value that it does not support.
     unsafe {
         libc::mallopt(libc::M_MXFAST, FAST_BLOCK_BYTES);
+        libc::mallopt(libc::M_MMAP_THRESHOLD, ARENA_BLOCK_BYTES);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 2 * ARENA_BLOCK_BYTES);
     }
 }
 
