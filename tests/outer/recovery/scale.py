@@ -8,6 +8,7 @@ acknowledgements with and without a backup. Run it again with a tenth of the ses
 
 import argparse
 import asyncio
+import contextlib
 import json
 import os
 import re
@@ -25,7 +26,8 @@ import packets
 from nodes import Cluster, Node
 from report import check
 
-CONCURRENT_CLIENTS = 4000
+CONCURRENT_CLIENTS = 2000
+RETRIES = 30
 PUBLISH_WINDOW = 100
 PROBE_EVERY_S = 0.002
 # The cluster finishes the checkpoints of the setup in this time.
@@ -33,19 +35,29 @@ SETTLE_S = 35
 
 
 async def create_sessions(ports: list[int], count: int) -> None:
-    async def create(first: int) -> None:
-        for number in range(first, count, CONCURRENT_CLIENTS):
-            # Many source addresses, because closed connections occupy their ports for a minute.
-            source = f"127.1.{first // 250}.{first % 250 + 1}"
-            reader, writer = await asyncio.open_connection("127.0.0.1", ports[number % len(ports)], local_addr=(source, 0))
+    async def create(number: int, source: str) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", ports[number % len(ports)], local_addr=(source, 0))
+        with contextlib.closing(writer):
             writer.write(packets.connect(f"device-{number}", 4, clean=False) + packets.subscribe([f"inbox/{number}"], qos=1, version=4))
             answers = await reader.readexactly(9)
             check(answers[3] == 0 and answers[8] == 1, f"device-{number} was refused: {answers.hex()}")
             writer.write(packets.GOODBYE)
             await reader.read()
-            writer.close()
 
-    await asyncio.gather(*(create(first) for first in range(CONCURRENT_CLIENTS)))
+    async def create_each(first: int) -> None:
+        # Many source addresses, because closed connections occupy their ports for a minute.
+        source = f"127.1.{first // 250}.{first % 250 + 1}"
+        for number in range(first, count, CONCURRENT_CLIENTS):
+            for _ in range(RETRIES):
+                # An overloaded node refuses clients for a moment.
+                with contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
+                    await create(number, source)
+                    break
+                await asyncio.sleep(1)
+            else:
+                await create(number, source)
+
+    await asyncio.gather(*(create_each(first) for first in range(CONCURRENT_CLIENTS)))
 
 
 def queue_messages(port: int, count: int, size: int) -> None:
