@@ -37,7 +37,7 @@ MEMORY_MAX = 300 * MIB
 SHORT_ALLOWANCE = 1.3
 PASSWORDS_MEMORY_MAX = 200 * MIB
 # History and a sink may add this much.
-HISTORY_MEMORY_MAX = 100 * MIB
+HISTORY_MEMORY_MAX = 150 * MIB
 PARTITIONS = 8
 # The retention of history.
 HISTORY_ROUNDS = 5
