@@ -1,9 +1,11 @@
 """What nodes tell monitoring: from the first scrape on, and when partitions move."""
 
 import re
+import subprocess
 import time
 from pathlib import Path
 
+import webhook
 from nodes import Cluster, Node, free_ports, http
 from report import check, wait_until
 
@@ -36,8 +38,11 @@ def from_the_start(magpie):
     """Every counter that the manual names is there before it counts: an alert on an increase misses what begins with its first event."""
     named = COUNTER.findall(OPERATIONS.read_text())
     check(len(named) > 20, f"only {len(named)} counters in the manual")
-    with Cluster(magpie, 1) as cluster:
+    with webhook.receiving(lambda _: 200) as url, Cluster(magpie, 1) as cluster:
         node = cluster.nodes[0]
+        # The counters of a sink begin with the sink.
+        ctl = [magpie, "ctl", "--http", f"127.0.0.1:{node.http}", "--token-file", cluster.home / "token"]
+        subprocess.run([*ctl, "sink", "add", "idle", "--filter", "none", "--url", url], capture_output=True, timeout=60, check=True)
         until = time.monotonic() + TENDED_WITHIN_S
         while (absent := without_sample(named, node)) and time.monotonic() < until:
             time.sleep(0.5)
