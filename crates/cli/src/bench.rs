@@ -20,6 +20,7 @@ mod report;
 mod scenario;
 mod sequence;
 mod stamp;
+mod subscribe;
 mod subscriber;
 mod target;
 
@@ -51,6 +52,8 @@ enum Scenario {
     Fanin(scenario::FaninArgs),
     /// Connection rate, and the cost of an idle connection
     Connect(connect::ConnectBenchArgs),
+    /// Subscription rate
+    Subscribe(subscribe::SubscribeArgs),
     /// Queue messages for offline persistent sessions, then reconnect them all at once
     Offline(offline::OfflineArgs),
     /// Latency of publisher-subscriber pairs at a steady rate
@@ -77,6 +80,10 @@ impl BenchArgs {
                     report.failure.as_deref(),
                     &interrupt,
                 )
+            }
+            Scenario::Subscribe(args) => {
+                let report = runtime(args.target.threads)?.block_on(args.bench(&interrupt))?;
+                print(&report, args.target.json, true, None, &interrupt)
             }
             Scenario::Connect(args) => {
                 let report = runtime(args.target.threads)?.block_on(args.bench(&interrupt))?;

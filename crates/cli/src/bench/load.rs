@@ -69,6 +69,8 @@ pub(super) struct Load {
     /// Topic and host of each publisher.
     pub(super) publishers: Vec<(String, usize)>,
     pub(super) subscribers: Vec<Listener>,
+    /// Whether the subscribers are the members of one shared subscription.
+    pub(super) is_shared: bool,
 }
 
 /// A subscriber to be.
@@ -152,7 +154,11 @@ impl Load {
         Ok(report.with_end(was_interrupted, run.failure))
     }
 
+    /// The number of deliveries of each message.
     fn hearers(&self, publisher: usize) -> u64 {
+        if self.is_shared {
+            return 1;
+        }
         self.subscribers
             .iter()
             .filter(|listener| listener.hears.contains(&publisher))
@@ -200,15 +206,16 @@ impl Run {
             let mut established = target
                 .connect(listener.host, &format!("sub-{id}"), lifetime)
                 .await?;
-            target
-                .subscribe(&mut established, &listener.filter, args.qos)
-                .await?;
+            let share = if load.is_shared { "$share/bench/" } else { "" };
+            let filter = format!("{share}{}", listener.filter);
+            target.subscribe(&mut established, &[filter], args.qos).await?;
             let subscriber = Subscriber {
                 id,
                 read: ReadBuf::new(&established.read),
                 stream: established.stream,
                 version: target.version(),
                 hears: listener.hears.clone(),
+                is_shared: load.is_shared,
                 flows: Arc::clone(&flows),
                 board: Arc::clone(&board),
             };
@@ -367,6 +374,7 @@ impl Run {
                 counts.unacknowledged += sent - flow.acked.load(Ordering::Relaxed);
             }
         }
+        let mut received = vec![0; self.flows.len()];
         while let Some(seen) = self.subscribers.join_next().await {
             let seen = seen
                 .context("a subscriber task failed")
@@ -375,14 +383,16 @@ impl Run {
                 continue;
             };
             for (publisher, sequence) in hears.zip(sequences) {
-                let flow = &self.flows[publisher];
-                // What was refused is not expected.
-                let expected =
-                    flow.sent.load(Ordering::Relaxed) - flow.refused.load(Ordering::Relaxed);
-                counts.missing += sequence.missing(expected);
+                received[publisher] += sequence.received;
                 counts.duplicates += sequence.duplicates;
                 counts.out_of_order += sequence.out_of_order;
             }
+        }
+        for ((flow, hearers), received) in self.flows.iter().zip(&self.hearers).zip(received) {
+            let accepted = flow.sent.load(Ordering::Relaxed) - flow.refused.load(Ordering::Relaxed);
+            counts.missing += (accepted * hearers).saturating_sub(received);
+            // Only members of a shared subscription can exceed it.
+            counts.duplicates += received.saturating_sub(flow.sent.load(Ordering::Relaxed) * hearers);
         }
         if self.failure.is_some() {
             // What has not come may be on its way.

@@ -219,7 +219,7 @@ impl OfflineArgs {
                 let mut established = target
                     .connect(host, &session.to_string(), Lifetime::Durable)
                     .await?;
-                target.subscribe(&mut established, &filter, qos).await?;
+                target.subscribe(&mut established, &[filter], qos).await?;
                 established.stream.write_all(&DISCONNECT).await?;
                 // Until the server has closed, the session is not away.
                 let mut rest = [0; 16];

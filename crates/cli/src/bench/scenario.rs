@@ -46,6 +46,9 @@ pub(crate) struct FaninArgs {
     /// Number of subscribers, each with a wildcard for all topics
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     subscribers: u32,
+    /// Use a shared subscription, so that each message goes to one subscriber
+    #[arg(long)]
+    shared: bool,
     #[command(flatten)]
     load: LoadArgs,
     #[command(flatten)]
@@ -90,6 +93,7 @@ enum Shape {
     Fanin {
         publishers: usize,
         subscribers: usize,
+        is_shared: bool,
     },
 }
 
@@ -133,6 +137,7 @@ impl FaninArgs {
             shape: Shape::Fanin {
                 publishers,
                 subscribers,
+                is_shared: self.shared,
             },
         }
     }
@@ -179,6 +184,7 @@ impl Shape {
         match *self {
             Self::Pairs { scenario, pairs } => Load {
                 scenario,
+                is_shared: false,
                 publishers: (0..pairs)
                     .map(|pair| (target.topic(&pair.to_string()), target.publisher_host(pair)))
                     .collect(),
@@ -195,6 +201,7 @@ impl Shape {
                 subscribers,
             } => Load {
                 scenario: "fanout",
+                is_shared: false,
                 publishers: (0..publishers)
                     .map(|publisher| (target.topic("all"), target.publisher_host(publisher)))
                     .collect(),
@@ -203,8 +210,10 @@ impl Shape {
             Self::Fanin {
                 publishers,
                 subscribers,
+                is_shared,
             } => Load {
                 scenario: "fanin",
+                is_shared,
                 publishers: (0..publishers)
                     .map(|publisher| {
                         (

@@ -39,11 +39,6 @@ impl Sequence {
         0
     }
 
-    /// How many of the first `sent` did not come.
-    pub(super) const fn missing(&self, sent: u64) -> u64 {
-        sent.saturating_sub(self.received)
-    }
-
     fn fill_gap(&mut self, seq: u64) -> bool {
         let Some((&start, &end)) = self.gaps.range(..=seq).next_back() else {
             return false;
@@ -76,7 +71,7 @@ mod tests {
             out_of_order,
             ..
         } = sequence;
-        let missing = sequence.missing(sent);
+        let missing = sent - received;
         assert_eq!(
             [received, missing, duplicates, out_of_order],
             expected,

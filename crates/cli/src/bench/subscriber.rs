@@ -26,6 +26,8 @@ pub(super) struct Subscriber {
     pub(super) version: ProtocolVersion,
     /// The publishers that it hears.
     pub(super) hears: Range<usize>,
+    /// A member of a shared subscription receives only some of a publisher's messages.
+    pub(super) is_shared: bool,
     /// Of all publishers.
     pub(super) flows: Arc<[Arc<Flow>]>,
     pub(super) board: Arc<Board>,
@@ -97,7 +99,8 @@ impl Subscriber {
                         .context(
                             "a message from a publisher that this subscriber did not subscribe to",
                         )?;
-                    passed += sequence.see(stamp.seq);
+                    let moved = sequence.see(stamp.seq);
+                    passed += if self.is_shared { 1 } else { moved };
                     delivered += 1;
                     delivered_bytes += payload.len() as u64;
                     if let Some(latencies) = &mut latencies {

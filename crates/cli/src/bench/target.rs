@@ -224,8 +224,10 @@ impl Target {
             properties,
         };
         let mut read = BytesMut::new();
-        let connect = Packet::Connect(Box::new(connect));
-        match ask(&mut stream, self.version, &connect, &mut read).await? {
+        let mut out = BytesMut::new();
+        encode(self.version, &Packet::Connect(Box::new(connect)), None, &mut out)?;
+        stream.write_all(&out).await?;
+        match receive(&mut stream, self.version, &mut read).await? {
             Packet::ConnAck(connack) if connack.reason.is_error() => {
                 bail!("{}", reason_in_words(connack.reason))
             }
@@ -334,48 +336,52 @@ impl Target {
         }
     }
 
-    /// Subscribes on a new connection and waits for SUBACK.
+    /// Sends one SUBSCRIBE for each filter, all at once, and waits for their SUBACKs.
     pub(super) async fn subscribe(
         &self,
         established: &mut Established,
-        filter: &str,
+        filters: &[String],
         qos: QoS,
     ) -> anyhow::Result<()> {
         let options = SubscriptionOptions {
             qos,
             ..SubscriptionOptions::default()
         };
-        let subscribe = Packet::Subscribe(Subscribe {
-            packet_id: PacketId::MIN,
-            subscription_id: None,
-            user_properties: Vec::new(),
-            filters: vec![(TopicFilter::try_from(filter)?, options)],
-        });
-        let Established { stream, read, .. } = established;
-        let answer = tokio::time::timeout(ANSWER_WAIT, ask(stream, self.version, &subscribe, read))
-            .await
-            .with_context(|| format!("no answer to the subscription to {filter}"))??;
-        match answer {
-            Packet::SubAck(suback) => match suback.reasons[..] {
-                [granted] if u8::from(granted) == u8::from(qos) => Ok(()),
-                [reason] => bail!("the subscription to {filter}: {}", reason_in_words(reason)),
-                _ => bail!("a SUBACK with {} reason codes", suback.reasons.len()),
-            },
-            other => bail!("unexpected {:?}", other.packet_type()),
+        let mut out = BytesMut::new();
+        for (id, filter) in (1..).zip(filters) {
+            let subscribe = Packet::Subscribe(Subscribe {
+                packet_id: PacketId::new(id).context("too many subscriptions at once")?,
+                subscription_id: None,
+                user_properties: Vec::new(),
+                filters: vec![(TopicFilter::try_from(filter.as_str())?, options)],
+            });
+            encode(self.version, &subscribe, None, &mut out)?;
         }
+        let Established { stream, read, .. } = established;
+        stream.write_all(&out).await?;
+        for filter in filters {
+            let answer = tokio::time::timeout(ANSWER_WAIT, receive(stream, self.version, read))
+                .await
+                .with_context(|| format!("no answer to the subscription to {filter}"))??;
+            match answer {
+                Packet::SubAck(suback) => match suback.reasons[..] {
+                    [granted] if u8::from(granted) == u8::from(qos) => {}
+                    [reason] => bail!("the subscription to {filter}: {}", reason_in_words(reason)),
+                    _ => bail!("a SUBACK with {} reason codes", suback.reasons.len()),
+                },
+                other => bail!("unexpected {:?}", other.packet_type()),
+            }
+        }
+        Ok(())
     }
 }
 
-/// Sends a packet and reads the next one.
-async fn ask(
+/// Reads the next packet.
+async fn receive(
     stream: &mut TcpStream,
     version: ProtocolVersion,
-    packet: &Packet,
     read: &mut BytesMut,
 ) -> anyhow::Result<Packet> {
-    let mut out = BytesMut::new();
-    encode(version, packet, None, &mut out)?;
-    stream.write_all(&out).await?;
     let mut decoder = Decoder::client(version, Limits::default());
     loop {
         if let Some(packet) = decoder.decode(read)? {
