@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use magpie_state::partition::{PartitionCommand, PartitionState};
 use magpie_state::{NodeId, PartitionId, Position};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::retention::{Retention, sweep, trim};
@@ -24,6 +25,9 @@ use crate::proto;
 const ROUND_EVERY: Duration = Duration::from_millis(400);
 /// The timeout of one replica's report.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// How long a batch waits for nodes to report their clients' acknowledgements. A node reports no further than the last message that it
+/// has received, so the wait needs a bound.
+const REPORTED_WITHIN: Duration = Duration::from_secs(10);
 /// The interval at which a report checks an outbox that it waits for.
 const OUTBOX_LOOK_EVERY: Duration = Duration::from_millis(20);
 
@@ -32,7 +36,7 @@ const GAUGES: [&str; 2] = ["magpie_erasures_pending", "magpie_erasure_overdue_se
 impl Retention {
     /// Never returns.
     pub(super) async fn lead_erasures(self, partition: PartitionId, group: Partition) {
-        let mut gauges = None;
+        let (mut gauges, mut due_since) = (None, None);
         loop {
             magpie_task::tick(ROUND_EVERY).await;
             let (pending, oldest_ms) = match group.is_leader() {
@@ -40,7 +44,7 @@ impl Retention {
                 false => (0, None),
             };
             let Some(oldest_ms) = oldest_ms else {
-                gauges = None;
+                (gauges, due_since) = (None, None);
                 continue;
             };
             let overdue_s = self.config.erasure_overdue_ms(oldest_ms).div_ceil(1000);
@@ -50,8 +54,16 @@ impl Retention {
             // A later round, or the next leader, completes unfinished work.
             let _ = self.forget_erasures(partition, &group).await;
             if let Some(upto) = group.with_state(|state| self.config.due_erasures(state)) {
-                let _ = self.release_erasures(partition, &group, upto).await;
+                let since = *due_since.get_or_insert_with(Instant::now);
+                if self
+                    .release_erasures(partition, &group, upto, since)
+                    .await
+                    .is_none()
+                {
+                    continue;
+                }
             }
+            due_since = None;
         }
     }
 
@@ -60,12 +72,15 @@ impl Retention {
         partition: PartitionId,
         group: &Partition,
         upto: Position,
+        due_since: Instant,
     ) -> Option<u64> {
         let index = self.groups.index(partition)?;
         let partitions = self.membership.settings().borrow().as_ref()?.partitions;
         let query = UndeliveredQuery {
             asking: self.membership.asking(),
             partitions,
+            // Acknowledged messages go as well: a push event among them may quote an erased one.
+            awaits_reports: due_since.elapsed() < REPORTED_WITHIN,
         };
         // The state can be ahead of the applied index, up to which the topic index is complete.
         group.wait_applied(upto.index()).await.ok()?;
@@ -84,7 +99,6 @@ impl Retention {
             }
             after = next;
         }
-        // Delivered messages go as well. A push event among them may quote an erased one.
         let mut swept = Position::START;
         sweep(partition, group, &index, &query, &mut swept, usize::MAX).await?;
         propose(group, &PartitionCommand::ReleaseErasures { upto }).await

@@ -160,6 +160,7 @@ impl Retention {
         let undelivered_query = UndeliveredQuery {
             asking: self.membership.asking(),
             partitions,
+            awaits_reports: false,
         };
         let settled = group.settled(self.config.log_retain_bytes, self.config.log_retain);
         let settled = settled.unwrap_or(0).min(group.applied());
@@ -212,7 +213,7 @@ pub(super) async fn trim(
     while group.with_state(PartitionState::trimmed) < settled {
         let young = index.oldest_young(settled, MESSAGES_MAX, TOPICS_MAX);
         let young = young.await.ok()?;
-        let mut needed = undelivered_query.ask(partition, &young.topics).await?;
+        let mut needed = undelivered_query.ask(partition, &young).await?;
         if group.with_state(PartitionState::share_generation) > 0 {
             needed.add_shares(&young.topics, group);
         }
@@ -302,7 +303,7 @@ pub(super) async fn sweep(
             break;
         };
         let last = last.position;
-        let mut needed = undelivered_query.ask(partition, &kept.topics).await?;
+        let mut needed = undelivered_query.ask(partition, &kept).await?;
         if group.with_state(PartitionState::share_generation) > 0 {
             needed.add_shares(&kept.topics, group);
         }

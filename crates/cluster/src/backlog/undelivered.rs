@@ -11,6 +11,7 @@ use magpie_state::partition::PartitionState;
 use magpie_state::{PartitionId, Position};
 use tonic::Status;
 
+use crate::index::Waiting;
 use crate::partitions::groups::Groups;
 use crate::partitions::query::{QueryContext, partition_id};
 use crate::proto;
@@ -30,6 +31,8 @@ pub(crate) struct UndeliveredQuery<'a> {
     pub(crate) asking: QueryContext<'a>,
     /// The cluster's partition count.
     pub(crate) partitions: u16,
+    /// Whether the query fails while a node has yet to report how far its clients have acknowledged the messages.
+    pub(crate) awaits_reports: bool,
 }
 
 /// The messages of some topics that are still needed.
@@ -93,13 +96,15 @@ impl Undelivered {
 }
 
 impl UndeliveredQuery<'_> {
-    /// Queries all partition leaders about the messages of `topics` in `partition`. Returns `None` if one did not respond; the caller must
+    /// Queries all partition leaders about these messages of `partition`. Returns `None` if one did not respond; the caller must
     /// then assume that every message is needed.
     pub(crate) async fn ask(
         &self,
         partition: PartitionId,
-        topics: &[TopicName],
+        waiting: &Waiting,
     ) -> Option<Undelivered> {
+        let topics = &waiting.topics;
+        let last = waiting.messages.last().filter(|_| self.awaits_reports);
         let mut needed = Undelivered::nobody(topics.len());
         let mut from = 0;
         while from < topics.len() {
@@ -114,13 +119,14 @@ impl UndeliveredQuery<'_> {
                     sessions: u32::from(sessions),
                     partition: u32::from(partition.0),
                     topics: some.iter().map(|topic| topic.as_str().to_owned()).collect(),
+                    reported_upto: last.map(|it| it.position.0),
                 };
                 self.asking
                     .leader(PartitionId(sessions), request, ANSWER_WITHIN)
             });
             for reply in futures::future::join_all(asked).await {
                 let reply = reply?;
-                if reply.above.len() != some.len() {
+                if reply.is_pending || reply.above.len() != some.len() {
                     return None;
                 }
                 needed.add(from, &reply);
@@ -157,6 +163,14 @@ pub(crate) async fn serve(
     for topic in request.topics {
         let topic =
             TopicName::try_from(topic).map_err(|_| Status::invalid_argument("not a topic name"))?;
+        if let Some(upto) = request.reported_upto
+            && group.with_state(|state| state.awaits_progress(partition, &topic, Position(upto)))
+        {
+            return Ok(proto::NeededReply {
+                is_pending: true,
+                ..Default::default()
+            });
+        }
         // Releases the state lock between topics, because a topic with many sessions is slow to check.
         let needed = group.with_state(|state| state.needed_above(partition, &topic));
         above.push(needed.map_or(NOBODY, |above| above.0));
@@ -166,5 +180,6 @@ pub(crate) async fn serve(
     Ok(proto::NeededReply {
         above,
         inflight: inflight.into_iter().map(|position| position.0).collect(),
+        is_pending: false,
     })
 }

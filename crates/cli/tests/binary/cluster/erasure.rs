@@ -238,6 +238,30 @@ async fn erased_messages_reach_no_client_and_leave_every_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_flush_removes_a_copy_that_was_acknowledged_just_before() {
+    let cluster = Cluster::start_with(&[("MAGPIE_PARTITIONS", "1")]).await;
+    let (ann, mut ben) = add_users(&cluster).await;
+    let one = &cluster.nodes[0];
+    ben.subscribe("#", QOS1).await.unwrap();
+    // A message that stays queued for another session must not hold up the flush.
+    let offline = connected(one, "phone", "ann").await;
+    offline.subscribe("kept", QOS1).await.unwrap();
+    offline.disconnect().await.unwrap();
+    for (topic, text) in [("kept", "first"), ("preview", "secret-preview")] {
+        // The node reports acknowledgements a second or two late.
+        until("nothing is queued", async || {
+            get(one, "/users/ben/devices").await["devices"][0]["waiting_messages"] == 0
+        })
+        .await;
+        ann.publish(topic, text, QOS1, false, None).await.unwrap();
+        assert_eq!(next_text(&mut ben).await, text);
+    }
+    change(one, &["erasure", "flush"]);
+    let mut dirs = cluster.nodes.iter().map(Node::data_dir);
+    assert!(dirs.all(|dir| !has(&dir, SECRET)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_history_or_force_the_deadline_holds_or_raises_an_alarm() {
     let mut cluster = Cluster::start_with(&[
         ("MAGPIE_PARTITIONS", "3"),
