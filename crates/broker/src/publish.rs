@@ -240,18 +240,16 @@ impl Publisher {
         compact(&mut message, &found);
         let published = Published::new(&self.client, qos, retain, self.published_ms, &message);
         self.deliverer.deliver_to(&found, published);
-        let mut elsewhere = cluster.choose_direct_shares(&message.topic);
-        let this_node = cluster.node_id();
-        elsewhere.retain_mut(|share| {
-            if share.node != this_node {
-                return true;
+        let shares = cluster.choose_direct_shares(&message.topic);
+        let elsewhere = shares.filter_map(|share| {
+            if share.node != cluster.node_id() {
+                return Some(share);
             }
-            let redirect = || cluster.redirect_share(share, &message.topic);
-            let target = self
-                .deliverer
-                .deliver_to_any_member(&share.filter, published, redirect);
-            target.map(|target| *share = target).is_some()
+            let redirect = || cluster.redirect_share(&share, &message.topic);
+            self.deliverer
+                .deliver_to_any_member(&share.filter, published, redirect)
         });
+        let elsewhere = elsewhere.collect();
         let direct = Direct {
             publisher: self.client.clone(),
             qos,

@@ -398,9 +398,11 @@ impl Cluster {
 
     /// Chooses a node for each share group that matches a message of the direct class. Where the choice is this node, the caller delivers
     /// to a local member; it passes the other choices to [`forward`](Self::forward).
-    #[must_use]
-    pub fn choose_direct_shares(&self, topic: &TopicName) -> Vec<ShareTarget> {
-        self.inner.forwarder.choose_shares(topic)
+    pub fn choose_direct_shares(
+        &self,
+        topic: &TopicName,
+    ) -> impl Iterator<Item = ShareTarget> + use<> {
+        self.inner.forwarder.choose_shares(topic).into_iter()
     }
 
     /// Whether the operator has configured the direct class for QoS 1 and 2 messages to `topic`.

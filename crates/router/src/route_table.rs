@@ -89,9 +89,9 @@ impl<N: Copy + Eq> RouteTable<N> {
             None if members == 0 => return Ok(0),
             None => self.nodes.free_place().ok_or(Error::TooManyNodes)?,
         };
-        let before = match filter.share_name() {
-            Some(name) => self.set_share(filter, name, 1 << at, members)?,
-            None => self.set_plain(filter, 1 << at, members > 0)?,
+        let before = match filter.is_shared() {
+            true => self.set_share(filter, 1 << at, members)?,
+            false => self.set_plain(filter, 1 << at, members > 0)?,
         };
         let after = if filter.is_shared() {
             members
@@ -114,10 +114,9 @@ impl<N: Copy + Eq> RouteTable<N> {
 
     /// Calls `f` with each shared subscription that matches the topic and has a member.
     pub fn for_each_share(&self, topic: &TopicName, mut f: impl FnMut(ShareRoute<'_, N>)) {
-        self.shared.for_each_match(topic, |id, rows| {
-            let filter = self.shared.filter(id).unwrap_or_default();
+        self.shared.for_each_match(topic, |_, rows| {
             for row in rows {
-                f(ShareRoute::new(filter, row, &self.nodes));
+                f(ShareRoute::new(row, &self.nodes));
             }
         });
     }
@@ -130,11 +129,8 @@ impl<N: Copy + Eq> RouteTable<N> {
 
     /// All shared subscriptions.
     pub fn shares(&self) -> impl Iterator<Item = ShareRoute<'_, N>> {
-        let all = self
-            .shared
-            .iter()
-            .flat_map(|(_, filter, rows)| rows.iter().map(move |row| (filter, row)));
-        all.map(|(filter, row)| ShareRoute::new(filter, row, &self.nodes))
+        let all = self.shared.iter().flat_map(|(_, _, rows)| rows);
+        all.map(|row| ShareRoute::new(row, &self.nodes))
     }
 
     /// Changes with every change of a route.
@@ -173,7 +169,7 @@ impl<N: Copy + Eq> RouteTable<N> {
             .and_then(|id| self.shared.value(id))
             .into_iter()
             .flatten();
-        rows.map(|row| ShareRoute::new(filter.filter(), row, &self.nodes))
+        rows.map(|row| ShareRoute::new(row, &self.nodes))
             .filter(|route| route.name() == name)
             .flat_map(|route| route.members().collect::<SmallVec<[_; 8]>>())
             .collect()
@@ -208,13 +204,12 @@ impl<N: Copy + Eq> RouteTable<N> {
     fn set_share(
         &mut self,
         filter: &TopicFilter,
-        name: &str,
         place: NodeSet,
         members: u32,
     ) -> Result<u32, Error> {
         if members > 0 {
             let (_, rows) = self.shared.get_or_insert_with(filter, Vec::new)?;
-            return Ok(share_routes::set(rows, name, place, members));
+            return Ok(share_routes::set(rows, filter, place, members));
         }
         let Some(id) = self.shared.id_of(filter) else {
             return Ok(0);
@@ -222,7 +217,7 @@ impl<N: Copy + Eq> RouteTable<N> {
         let Some(rows) = self.shared.value_mut(id) else {
             return Ok(0);
         };
-        let before = share_routes::set(rows, name, place, 0);
+        let before = share_routes::set(rows, filter, place, 0);
         if rows.is_empty() {
             self.shared.remove_id(id);
         }

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use magpie_codec::{TopicFilter, TopicName};
+use magpie_codec::TopicName;
 use magpie_state::control::ControlState;
 use magpie_state::{NodeId, NodeLife, Version};
+use smallvec::SmallVec;
 
 use crate::direct::link::{Links, Targets};
 use crate::membership::Membership;
@@ -82,18 +83,14 @@ impl Forwarder {
     }
 
     /// Chooses a node for each share group that matches `topic`, a reachable one if possible.
-    pub(crate) fn choose_shares(&self, topic: &TopicName) -> Vec<ShareTarget> {
+    pub(crate) fn choose_shares(&self, topic: &TopicName) -> SmallVec<[ShareTarget; 1]> {
         self.membership.state(|state| {
-            let mut chosen = Vec::new();
+            let mut chosen = SmallVec::new();
             state.routes().for_each_share(topic, |route| {
                 let node = route.pick(|node| self.is_reachable(state, node));
-                let text = format!("$share/{}/{}", route.name(), route.filter());
-                if let (Some(node), Ok(filter)) = (
-                    node.or_else(|| route.pick(|_| true)),
-                    TopicFilter::try_from(text),
-                ) {
+                if let Some(node) = node.or_else(|| route.pick(|_| true)) {
                     chosen.push(ShareTarget {
-                        filter,
+                        filter: route.shared_filter().clone(),
                         node,
                         declined_by: Vec::new(),
                     });
@@ -113,7 +110,6 @@ impl Forwarder {
         if !self.membership.allows(Version::FOURTH) {
             return None;
         }
-        let (name, filter) = (share.filter.share_name()?, share.filter.unshared());
         let mut chosen = None;
         self.membership.state(|state| {
             let is_candidate = |node| {
@@ -122,7 +118,7 @@ impl Forwarder {
                     && self.is_reachable(state, node)
             };
             state.routes().for_each_share(topic, |route| {
-                if route.name() == name && route.filter() == filter.as_str() {
+                if *route.shared_filter() == share.filter {
                     let nodes = route.members().map(|(node, _)| node);
                     let nodes: Vec<_> = nodes.filter(|node| is_candidate(*node)).collect();
                     let turn = self.redirects.fetch_add(1, Ordering::Relaxed);
@@ -138,9 +134,10 @@ impl Forwarder {
     }
 
     fn is_reachable(&self, state: &ControlState, node: NodeId) -> bool {
-        state.members().get(&node).is_some_and(|member| {
-            let incarnation = member.incarnation;
-            self.membership.is_reachable(NodeLife { node, incarnation })
-        })
+        node == self.node
+            || state.members().get(&node).is_some_and(|member| {
+                let incarnation = member.incarnation;
+                self.membership.is_reachable(NodeLife { node, incarnation })
+            })
     }
 }

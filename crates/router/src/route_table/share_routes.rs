@@ -1,15 +1,16 @@
 //! Share groups whose members are spread over nodes: which node gets the next message.
 
+use magpie_codec::TopicFilter;
 use smallvec::SmallVec;
 
 use super::{NodeSet, Nodes};
 use crate::share_group::Cursor;
-use crate::short_text::ShortText;
 
 /// The members of one share group under one filter.
 #[derive(Clone, Debug)]
 pub(super) struct ShareRow {
-    name: ShortText,
+    /// With its share name. Each routed message takes a copy.
+    filter: TopicFilter,
     /// Place of a node, and its members: more than 0.
     members: SmallVec<[(NodeSet, u32); 2]>,
     cursor: Cursor,
@@ -18,24 +19,28 @@ pub(super) struct ShareRow {
 /// A shared subscription and the nodes that have members of it.
 #[derive(Clone, Copy, Debug)]
 pub struct ShareRoute<'a, N> {
-    filter: &'a str,
     row: &'a ShareRow,
     nodes: &'a Nodes<N>,
 }
 
 impl<'a, N: Copy + Eq> ShareRoute<'a, N> {
-    pub(super) const fn new(filter: &'a str, row: &'a ShareRow, nodes: &'a Nodes<N>) -> Self {
-        Self { filter, row, nodes }
+    pub(super) const fn new(row: &'a ShareRow, nodes: &'a Nodes<N>) -> Self {
+        Self { row, nodes }
     }
 
     /// The share name.
     pub fn name(&self) -> &'a str {
-        self.row.name.as_str()
+        self.row.filter.share_name().unwrap_or_default()
     }
 
     /// The filter without the share name.
-    pub const fn filter(&self) -> &'a str {
-        self.filter
+    pub fn filter(&self) -> &'a str {
+        self.row.filter.filter()
+    }
+
+    /// The filter as its members have subscribed to it.
+    pub const fn shared_filter(&self) -> &'a TopicFilter {
+        &self.row.filter
     }
 
     /// The nodes with members, and how many each has.
@@ -71,16 +76,19 @@ impl<'a, N: Copy + Eq> ShareRoute<'a, N> {
 }
 
 /// Sets a node's members in a group, and gives how many it had. Groups without members go.
-pub(super) fn set(rows: &mut Vec<ShareRow>, name: &str, place: NodeSet, members: u32) -> u32 {
-    let found = rows
-        .iter()
-        .position(|row| row.name.as_bytes() == name.as_bytes());
+pub(super) fn set(
+    rows: &mut Vec<ShareRow>,
+    filter: &TopicFilter,
+    place: NodeSet,
+    members: u32,
+) -> u32 {
+    let found = rows.iter().position(|row| row.filter == *filter);
     let at = match found {
         Some(at) => at,
         None if members == 0 => return 0,
         None => {
             rows.push(ShareRow {
-                name: ShortText::new(name),
+                filter: filter.compact(),
                 members: SmallVec::new(),
                 cursor: Cursor::new(),
             });
