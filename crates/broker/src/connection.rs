@@ -406,8 +406,16 @@ impl Driver {
         }
     }
 
-    /// Submits the messages and QoS 2 state that this round collected, and updates the traffic counters.
+    /// Submits the subscription changes, messages and QoS 2 state that this round collected, and updates the traffic counters.
     fn end_burst(&mut self) {
+        if self.unanswered == 0 && !self.subscribing.is_idle() {
+            let persistent = self.persistent.as_deref();
+            self.subscribing.begin(Self::subscribe_context(
+                &self.node,
+                &self.handle,
+                persistent,
+            ));
+        }
         if self.submitting.is_none()
             && let Some(publisher) = &mut self.publisher
             && let Some(submitting) = publisher.end_burst(&self.node.cluster)

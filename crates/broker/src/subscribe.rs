@@ -38,7 +38,7 @@ use context::Inserting;
 pub(crate) use context::SubscribeContext;
 pub(crate) use resumed::resume;
 pub(crate) use watch::concerned;
-use watch::{give_back, pass_all, watch_all};
+use watch::{WatchBatch, give_back, pass_all, watch_all};
 
 /// The pending operations of one connection. The session limits the number of SUBSCRIBE and UNSUBSCRIBE packets; the connection task limits the held
 /// bytes.
@@ -188,9 +188,9 @@ impl Subscribing {
     /// Starts the operations ahead of the first held PUBLISH; their results arrive through the mailbox. Call it only when all published messages are
     /// acknowledged.
     pub(crate) fn begin(&mut self, context: SubscribeContext<'_>) {
-        let mut number = self.first;
+        let (cluster, handle) = (context.cluster, context.handle);
+        let (mut number, mut batch) = (self.first, WatchBatch::default());
         for pending in &mut self.pending {
-            let (cluster, handle) = (context.cluster, context.handle);
             match pending {
                 Pending::Subscribe {
                     subscriptions,
@@ -198,14 +198,9 @@ impl Subscribing {
                     ..
                 } => {
                     *step = Step::Watching;
-                    task::spawn(watch_all(
-                        cluster.clone(),
-                        Arc::clone(context.shares),
-                        Arc::clone(handle),
-                        subscriptions.iter().map(wanted).collect(),
-                        subscriptions.iter().any(context::wants_retained),
-                        number,
-                    ));
+                    batch.packets.push((number, subscriptions.len()));
+                    batch.filters.extend(subscriptions.iter().map(wanted));
+                    batch.wants_retained |= subscriptions.iter().any(context::wants_retained);
                 }
                 Pending::Unsubscribe {
                     filters,
@@ -221,13 +216,22 @@ impl Subscribing {
                         number,
                     ));
                 }
-                Pending::Publish(_) => return,
+                Pending::Publish(_) => break,
                 Pending::Subscribe { .. }
                 | Pending::Unsubscribe { .. }
                 | Pending::Leaving { .. }
                 | Pending::Note => {}
             }
             number = number.wrapping_add(1);
+        }
+        if !batch.packets.is_empty() {
+            let shares = Arc::clone(context.shares);
+            task::spawn(watch_all(
+                cluster.clone(),
+                shares,
+                Arc::clone(handle),
+                batch,
+            ));
         }
     }
 
@@ -315,8 +319,8 @@ impl Subscribing {
                     } else {
                         HashSet::new()
                     };
-                    context.settle(commit, retained, owed, replays);
-                    return None;
+                    let settled = context.settle(commit, retained, owed, replays)?;
+                    return self.settled(context, inbox, settled);
                 }
                 self.settled(context, inbox, Settled::at_once())
             }
@@ -332,13 +336,10 @@ impl Subscribing {
                         filters: filters.clone(),
                         inflight: session.map_or_else(Vec::new, Inbox::unbound),
                     };
-                    context.settle(
-                        Some(record),
-                        RetainedRead::default(),
-                        HashSet::new(),
-                        Vec::new(),
-                    );
-                    return None;
+                    let retained = RetainedRead::default();
+                    let settled =
+                        context.settle(Some(record), retained, HashSet::new(), Vec::new())?;
+                    return self.settled(context, inbox, settled);
                 }
                 self.settled(context, inbox, Settled::at_once())
             }
@@ -507,21 +508,18 @@ async fn note(cluster: Cluster, handle: Arc<Handle>, record: Record) {
 
 async fn settle(
     cluster: Cluster,
-    handle: Arc<Handle>,
+    client: ClientId,
     mut commit: Option<Record>,
     mut retained: RetainedRead,
     owed: HashSet<TopicFilter>,
     mut replays: Vec<Replay>,
-) {
-    let Some(client) = handle.client() else {
-        return;
-    };
+) -> Settled {
     if !retained.is_empty() {
         let filters: Vec<_> = retained.filters().cloned().collect();
         retained.require(&cluster.settle_retained(&filters).await);
     }
     // The read precedes the commit, which records whether retained messages are still to be delivered.
-    let mut error = inbox_reads::retained(&cluster, client, &mut retained)
+    let mut error = inbox_reads::retained(&cluster, &client, &mut retained)
         .await
         .err();
     for replay in &mut replays {
@@ -535,15 +533,14 @@ async fn settle(
     let committed = match (error, commit) {
         // The subscription fails if its retained messages or its starting point cannot be read.
         (Some(error), _) => Err(error),
-        (None, Some(record)) => commit_with(&cluster, client, record, &replays).await,
+        (None, Some(record)) => commit_with(&cluster, &client, record, &replays).await,
         (None, None) => Ok(true),
     };
-    // A closed connection needs no result; the commit stays with its session.
-    let _ = handle.mailbox.post(MailboxEvent::Settled(Box::new(Settled {
+    Settled {
         committed,
         retained,
         replays,
-    })));
+    }
 }
 
 /// Commits a record, and then the replays that begin with its subscriptions.

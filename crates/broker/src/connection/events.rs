@@ -142,9 +142,6 @@ impl Driver {
             self.update_memberships(now);
             let context =
                 Self::subscribe_context(&self.node, &self.handle, self.persistent.as_deref());
-            if self.unanswered == 0 {
-                self.subscribing.begin(context);
-            }
             let session = self.session.session();
             let (permissions, access) = (&mut self.permissions, &self.node.access);
             let basis_of = |it: &Subscription| match permissions {

@@ -126,14 +126,12 @@ impl Driver {
                     return self.session.handle_answer(ticket, answer, now);
                 }
                 self.subscribing.subscribe(ticket, subscriptions, denied);
-                self.advance_subscribing(now);
             }
             Output::Unsubscribe { ticket, filters } => {
                 if let Some(permissions) = &mut self.permissions {
                     permissions.unsubscribed(&filters);
                 }
                 self.subscribing.unsubscribe(ticket, filters);
-                self.advance_subscribing(now);
             }
             Output::SubscriptionChanged { number, outcome } => {
                 self.subscription_changed(number, outcome)

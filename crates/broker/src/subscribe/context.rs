@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use magpie_cluster::{Cluster, Watch};
 use magpie_codec::{QoS, ReasonCode, RetainHandling, TopicFilter};
 use magpie_inbox::{Inbox, QueueLock, RetainedRead};
@@ -203,17 +204,29 @@ impl SubscribeContext<'_> {
         Ok(inserted)
     }
 
+    /// Returns the result if it takes no waiting, as when there is only a local read of retained messages. Otherwise a task posts it.
     pub(super) fn settle(
         self,
         commit: Option<Record>,
         retained: RetainedRead,
         owed: HashSet<TopicFilter>,
         replays: Vec<Replay>,
-    ) {
-        let (cluster, handle) = (self.cluster.clone(), Arc::clone(self.handle));
-        task::spawn(super::settle(
-            cluster, handle, commit, retained, owed, replays,
+    ) -> Option<Settled> {
+        let (cluster, client) = (self.cluster.clone(), self.handle.client()?.clone());
+        let mut settling = Box::pin(super::settle(
+            cluster, client, commit, retained, owed, replays,
         ));
+        if let Some(settled) = settling.as_mut().now_or_never() {
+            return Some(settled);
+        }
+        let handle = Arc::clone(self.handle);
+        task::spawn(async move {
+            // A closed connection needs no result; the commit stays with its session.
+            let _ = handle
+                .mailbox
+                .post(MailboxEvent::Settled(Box::new(settling.await)));
+        });
+        None
     }
 
     /// Posts `Settled` once the share groups among these filters have committed the leave.

@@ -29,27 +29,42 @@ const POLL_EVERY: Duration = Duration::from_millis(5);
 /// A filter to be watched, and the options of its subscription.
 pub(crate) type FilterToWatch = (TopicFilter, SubscriptionOptions);
 
-/// Watches the filters of SUBSCRIBE `number`, and posts the results. If it `wants_retained` messages, it also waits for those in transit to this
-/// node, which would otherwise arrive as live messages.
+/// The SUBSCRIBE packets of one connection that begin together.
+#[derive(Default)]
+pub(super) struct WatchBatch {
+    /// The sequence number of each, and how many of the filters it has.
+    pub(super) packets: Vec<(u32, usize)>,
+    pub(super) filters: Vec<FilterToWatch>,
+    pub(super) wants_retained: bool,
+}
+
+/// Watches the filters of a batch, and posts the results of each packet. If one wants retained messages, it also waits for those in transit to
+/// this node, which would otherwise arrive as live messages.
 pub(super) async fn watch_all(
     cluster: Cluster,
     shares: Arc<ShareGroups>,
     handle: Arc<Handle>,
-    filters: Vec<FilterToWatch>,
-    wants_retained: bool,
-    number: u32,
+    batch: WatchBatch,
 ) {
     let arrived = async {
-        if wants_retained {
+        if batch.wants_retained {
             cluster.retained_arrived().await;
         }
     };
-    let (watched, ()) = tokio::join!(watch_some(&cluster, &shares, &handle, &filters), arrived);
-    if let Err(MailboxEvent::Watched { watched, .. }) = handle
-        .mailbox
-        .post(MailboxEvent::Watched { number, watched })
-    {
-        give_back(&cluster, &shares, &handle, &filters, &watched);
+    let (watched, ()) = tokio::join!(
+        watch_some(&cluster, &shares, &handle, &batch.filters),
+        arrived
+    );
+    let (mut watched, mut rest) = (watched.into_iter(), &batch.filters[..]);
+    for (number, count) in batch.packets {
+        let (filters, watched) = (&rest[..count], watched.by_ref().take(count).collect());
+        rest = &rest[count..];
+        let posted = handle
+            .mailbox
+            .post(MailboxEvent::Watched { number, watched });
+        if let Err(MailboxEvent::Watched { watched, .. }) = posted {
+            give_back(&cluster, &shares, &handle, filters, &watched);
+        }
     }
 }
 
