@@ -4,7 +4,7 @@
 //! mailboxes. It does not know the subscribers.
 
 use std::collections::HashMap;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ use crate::{Event, proto};
 
 /// Capacity of the queue of outgoing acknowledgements.
 const ACKS: usize = 16;
+/// The longest delay of an acknowledgement that nothing waits for.
+const ACK_WITHIN: Duration = Duration::from_millis(200);
 /// How long an `Applied` call waits for the control log.
 const APPLIED_WITHIN: Duration = Duration::from_secs(1);
 
@@ -73,10 +75,16 @@ impl LinkService {
             let mut all = self.taken.lock();
             Arc::clone(all.entry(peer.node).or_default())
         };
+        let (mut delayed, mut delays) = (None, magpie_task::ticks(ACK_WITHIN));
+        let mut stopped = pin!(self.stop.cancelled());
         loop {
             let frame = tokio::select! {
-                () = self.stop.cancelled() => return None,
+                () = &mut stopped => return None,
                 frame = frames.message() => frame.ok()??,
+                _ = delays.tick(), if delayed.is_some() => {
+                    acks.send(Ok(delayed.take()?)).await.ok()?;
+                    continue;
+                }
             };
             let mut taken = taken.lock().await;
             if taken.incarnation != peer.incarnation {
@@ -86,7 +94,7 @@ impl LinkService {
                 // On the first frame from an incarnation, start at the sender's current number: this node may have restarted.
                 *taken = Received {
                     incarnation: peer.incarnation,
-                    upto: frame.first.saturating_sub(1),
+                    upto: frame.first.saturating_sub(1).max(frame.delayed_upto),
                 };
             }
             if frame.count > 0 {
@@ -99,11 +107,14 @@ impl LinkService {
             }
             let ack = proto::LinkAck { upto: taken.upto };
             drop(taken);
-            acks.send(Ok(ack)).await.ok()?;
+            delayed = frame.may_delay_ack.then_some(ack);
+            if delayed.is_none() {
+                acks.send(Ok(ack)).await.ok()?;
+            }
         }
     }
 
-    /// Passes the messages of a frame that are above `upto` to the broker, and waits until they are in the mailboxes.
+    /// Passes the messages of a frame that are above `upto` to the broker. If they are awaited, waits until they are in the mailboxes.
     async fn deliver(&self, peer: NodeId, frame: &proto::LinkFrame, upto: u64) -> Option<()> {
         let mut rest = frame.messages.clone();
         let mut messages = Vec::with_capacity((frame.count as usize).min(frame.messages.len()));
@@ -127,7 +138,8 @@ impl LinkService {
             .send(Event::Direct { messages, taken })
             .await
             .ok()?;
-        done.await.ok()
+        // The broker handles events in order, so a later frame that is awaited waits for this one too.
+        (frame.may_delay_ack || done.await.is_ok()).then_some(())
     }
 }
 

@@ -28,6 +28,8 @@ const FRAME_MESSAGES: usize = 1024;
 const FRAMES_AHEAD: usize = 4;
 /// Bookkeeping overhead that each message adds to the queue's size.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
+/// A longer queue asks for prompt acknowledgements.
+const DELAYED_BYTES_MAX: usize = 16 << 10;
 /// Timeout for opening the call, after which it is retried.
 const OPEN_WITHIN: Duration = Duration::from_secs(2);
 /// Delay before a broken link is reopened.
@@ -69,6 +71,10 @@ struct Queue {
     has_resumed: bool,
     /// The number of acknowledged messages at which no retained message is left in the queue.
     retained_until: u64,
+    /// The number of messages that are awaited.
+    awaited: usize,
+    /// The last message that was sent in a frame whose acknowledgement may be delayed.
+    delayed_upto: u64,
     bytes: usize,
     closed: bool,
 }
@@ -77,6 +83,8 @@ struct Queued {
     bytes: Bytes,
     at: Instant,
     pending: Option<Arc<Pending>>,
+    /// Whether a publisher or a flush of retained messages may wait for its acknowledgement.
+    is_awaited: bool,
 }
 
 impl LinkQueue {
@@ -112,7 +120,7 @@ impl LinkQueue {
     pub(super) fn push(&self, burst: Burst, pending: Option<&Arc<Pending>>) -> Vec<QoS> {
         let mut dropped = Vec::new();
         let mut queue = self.inner.queue.lock();
-        let at = Instant::now();
+        let (at, is_awaited) = (Instant::now(), pending.is_some() || burst.has_retained);
         for (qos, bytes) in burst.messages {
             let weight = weight(&bytes);
             if queue.closed || queue.bytes + weight > self.inner.bytes_max {
@@ -120,8 +128,14 @@ impl LinkQueue {
                 continue;
             }
             queue.bytes += weight;
+            queue.awaited += usize::from(is_awaited);
             let pending = pending.cloned();
-            queue.messages.push_back(Queued { bytes, at, pending });
+            queue.messages.push_back(Queued {
+                bytes,
+                at,
+                pending,
+                is_awaited,
+            });
         }
         if burst.has_retained {
             queue.retained_until = *self.inner.acknowledged.borrow() + queue.messages.len() as u64;
@@ -190,11 +204,7 @@ impl LinkQueue {
         let mut client =
             proto::links_client::LinksClient::new(self.inner.channels.forwarding(self.inner.node));
         let (frames, sent_frames) = mpsc::channel(FRAMES_AHEAD);
-        // Announce the oldest unacknowledged number: the peer may have restarted, and must not expect earlier ones.
-        let hello = proto::LinkFrame {
-            first: self.inner.queue.lock().first,
-            ..Default::default()
-        };
+        let hello = self.inner.queue.lock().hello();
         frames.send(hello).await.ok()?;
         let call = client.link(ReceiverStream::new(sent_frames));
         let mut acks = tokio::time::timeout(OPEN_WITHIN, call)
@@ -238,6 +248,7 @@ impl LinkQueue {
                 break;
             };
             queue.bytes -= weight(&queued.bytes);
+            queue.awaited -= usize::from(queued.is_awaited);
             queue.first += 1;
             settled.extend(queued.pending);
         }
@@ -265,6 +276,15 @@ impl LinkQueue {
 }
 
 impl Queue {
+    /// Announces the oldest unacknowledged number: the peer may have restarted, and must not expect earlier ones.
+    fn hello(&self) -> proto::LinkFrame {
+        proto::LinkFrame {
+            first: self.first,
+            delayed_upto: self.delayed_upto,
+            ..Default::default()
+        }
+    }
+
     /// On the first connection, continues numbering after the peer's `upto`: this link may replace an earlier one to the same peer.
     fn resume_after(&mut self, upto: u64) {
         if !std::mem::replace(&mut self.has_resumed, true) {
@@ -281,7 +301,7 @@ impl Queue {
     }
 
     /// Builds a frame from as many [unsent](Self::unsent) messages as fit.
-    fn frame(&self, next: u64) -> proto::LinkFrame {
+    fn frame(&mut self, next: u64) -> proto::LinkFrame {
         let (mut count, mut bytes) = (0, 0);
         for message in self.unsent(next).take(FRAME_MESSAGES) {
             if count > 0 && bytes + message.len() > FRAME_BYTES {
@@ -294,10 +314,17 @@ impl Queue {
         for message in self.unsent(next).take(count as usize) {
             messages.extend_from_slice(message);
         }
+        let first = next.max(self.first);
+        let may_delay_ack = self.awaited == 0 && self.bytes < DELAYED_BYTES_MAX;
+        if may_delay_ack {
+            self.delayed_upto = first + u64::from(count) - 1;
+        }
         proto::LinkFrame {
-            first: next.max(self.first),
+            first,
             count,
             messages: messages.freeze(),
+            may_delay_ack,
+            delayed_upto: 0,
         }
     }
 }
@@ -379,6 +406,31 @@ mod tests {
         assert!(flushing.now_or_never().is_some());
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn an_acknowledgement_may_be_delayed_only_while_nothing_depends_on_it() {
+        let peer = SilentLeader::of(PartitionId(0));
+        let stop = CancellationToken::new();
+        let link = LinkQueue::start(NodeId(2), peer.channels, usize::MAX, Duration::MAX, stop);
+        let may_delay_after = |bytes: usize, has_retained| {
+            let messages = vec![(QoS::AtMostOnce, vec![0; bytes].into())];
+            link.push(
+                Burst {
+                    messages,
+                    has_retained,
+                },
+                None,
+            );
+            link.inner.queue.lock().frame(0).may_delay_ack
+        };
+        assert!(may_delay_after(1, false));
+        assert!(!may_delay_after(1, true));
+        assert!(!may_delay_after(1, false), "behind the retained message");
+        assert_eq!(link.inner.queue.lock().hello().delayed_upto, 1);
+        link.acknowledge(2);
+        assert!(may_delay_after(1, false));
+        assert!(!may_delay_after(DELAYED_BYTES_MAX, false));
+    }
+
     /// Else the other side would take all that comes for repeats: as when a node restarts, is told the numbers by the link to its former life, and
     /// that link is then ended with that life.
     #[test]
@@ -391,6 +443,7 @@ mod tests {
             bytes: Bytes::from_static(b"message"),
             at: Instant::now(),
             pending: None,
+            is_awaited: false,
         });
         queue.resume_after(1_000_000);
         let frame = queue.frame(0);
