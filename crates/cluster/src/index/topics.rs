@@ -9,6 +9,8 @@ use magpie_codec::{TopicFilter, TopicName};
 #[derive(Debug, Default)]
 pub(super) struct Topics {
     by_name: BTreeMap<TopicName, u32>,
+    /// The length of all names.
+    name_bytes: usize,
     topics: Vec<Topic>,
     free: Vec<u32>,
     /// Changes whenever a number gets another meaning.
@@ -83,6 +85,7 @@ impl Topics {
                 u32::try_from(self.topics.len() - 1).expect("fewer topics than messages")
             }
         };
+        self.name_bytes += name.as_str().len();
         self.by_name.insert(name, number);
         number
     }
@@ -110,6 +113,7 @@ impl Topics {
             return;
         }
         if let Some(name) = topic.name.take() {
+            self.name_bytes -= name.as_str().len();
             self.by_name.remove(&name);
             self.free.push(number);
         }
@@ -163,9 +167,8 @@ impl Topics {
 
     /// Bytes that the topics take, about.
     pub(super) fn memory(&self) -> usize {
-        let texts: usize = self.by_name.keys().map(|name| name.as_str().len()).sum();
         let fixed = size_of::<Topic>() + size_of::<(TopicName, u32)>() * 3 / 2 + 64;
-        self.topics.len() * fixed + texts
+        self.topics.len() * fixed + self.name_bytes
     }
 }
 
