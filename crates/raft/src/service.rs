@@ -188,7 +188,7 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 }
 
 /// Whether this node's vote is still `vote`, and that leader's log is durable here through `last`.
-async fn follows_durably(raft: &Raft, vote: Vote, last: Option<LogId>) -> bool {
+async fn follows_durably(raft: Raft, vote: Vote, last: Option<LogId>) -> bool {
     let flushed = raft.watch_log_progress().get();
     flushed.is_some_and(|flushed| flushed.vote == vote && flushed.last_log_id >= last)
         && raft
@@ -256,16 +256,18 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
             let (vote, prev) = (request.vote, request.prev_log_id);
             let arrived = Instant::now();
             let is_empty = request.entries.is_empty();
-            let mut answers = self.stream_append(stream::iter([request]).boxed());
+            let last = request.entries.last().map(|entry| entry.log_id).or(prev);
             // openraft replies only when all earlier entries are durable, so a slow disk would end the leader's lease (ADR 19). A heartbeat
             // reply confirms only the vote and `prev`, so we can send it ourselves if those two are durable.
             let is_confirmed = async {
                 tokio::time::sleep(self.config.heartbeat_every / 4).await;
-                follows_durably(&self.raft, vote, prev).await
+                // In a task, because openraft logs an error if its query is cancelled.
+                let follows = magpie_task::spawn(follows_durably(self.raft.clone(), vote, prev));
+                follows.await.unwrap_or(false)
             };
             let answer = tokio::select! {
                 biased;
-                answer = answers.next() => answer.ok_or_else(|| stopped("the group is stopped"))??,
+                answer = self.raft.append_entries(request) => answer.map_err(stopped)?.into_stream_result(prev, last),
                 true = is_confirmed, if is_empty => Ok(prev),
             };
             if answer.is_ok() {
