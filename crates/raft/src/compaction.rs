@@ -16,6 +16,9 @@ use super::driver::AppliedState;
 use super::group::RaftGroup;
 use super::log_store::LogStore;
 
+/// A group that has applied nothing since its checkpoint evaluates the policies so many times less often.
+const IDLE_FACTOR: u32 = 5;
+
 pub(super) struct Compaction<M: StateMachine> {
     pub(super) raft: Raft,
     pub(super) shared: Arc<AppliedState<M>>,
@@ -28,13 +31,14 @@ pub(super) struct Compaction<M: StateMachine> {
 impl<M: StateMachine> Compaction<M> {
     /// Evaluates both policies periodically, until the group stops.
     pub(super) async fn run(self, stop: CancellationToken) {
-        let mut tick = magpie_task::ticks(self.config.retention_every);
+        let mut applied = self.shared.applied();
         let mut last_checkpoint = Instant::now();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                _ = tick.tick() => {}
+                () = magpie_task::tick(self.config.retention_every) => {}
             }
+            applied.mark_unchanged();
             let (bytes, is_dirty) = self.shared.since_checkpoint();
             let is_due = bytes >= self.config.checkpoint_bytes
                 || last_checkpoint.elapsed() >= self.config.checkpoint_every
@@ -46,6 +50,14 @@ impl<M: StateMachine> Compaction<M> {
             }
             if let Some(upto) = self.purge_upto() {
                 let _ = self.raft.trigger().purge_log(upto).await;
+            } else if !is_dirty {
+                // Only the age of the entries changes meanwhile.
+                let rest = magpie_task::tick(self.config.retention_every * IDLE_FACTOR);
+                tokio::select! {
+                    () = stop.cancelled() => return,
+                    _ = applied.changed() => {}
+                    () = rest => {}
+                }
             }
         }
     }

@@ -19,7 +19,7 @@ use magpie_storage::{GroupId, KeyValue};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, alias};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::checkpoint::{self, Checkpoint, LatestMeta, Rows, Staging};
 use super::entry::{LogId, Reply, SnapshotMeta, StoredMembership, Types};
@@ -70,6 +70,8 @@ impl<M: StateMachine> Clone for Driver<M> {
 pub(super) struct AppliedState<M: StateMachine> {
     state: RwLock<State<M>>,
     applied: watch::Sender<u64>,
+    /// The callers of [`until`](Self::until). Locked after `state`.
+    conditions: Mutex<Vec<Condition<M>>>,
     store: LogStore,
     /// Gives access to the checkpoint's rows without its lock, which is held for long while a checkpoint is written.
     rows: RwLock<Rows>,
@@ -93,6 +95,8 @@ pub(super) struct AppliedState<M: StateMachine> {
     /// The value of `applied_bytes` when the last checkpoint collected its rows.
     checkpointed_bytes: AtomicU64,
 }
+
+type Condition<M> = (fn(&M) -> bool, oneshot::Sender<()>);
 
 struct State<M> {
     machine: M,
@@ -142,6 +146,7 @@ impl<M: StateMachine> Driver<M> {
                     membership: meta.last_membership,
                 }),
                 applied: watch::Sender::new(applied),
+                conditions: Mutex::default(),
                 observer,
                 checkpoint: Arc::new(tokio::sync::RwLock::new(checkpoint)),
                 latest,
@@ -192,6 +197,21 @@ impl<M: StateMachine> AppliedState<M> {
 
     pub(super) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
+    }
+
+    /// See [`RaftGroup::until`](crate::RaftGroup::until).
+    pub(super) async fn until(&self, holds: fn(&M) -> bool) {
+        let (is_met, met) = oneshot::channel();
+        self.conditions.lock().push((holds, is_met));
+        self.test_conditions();
+        // The sender is dropped when the condition holds.
+        let _ = met.await;
+    }
+
+    fn test_conditions(&self) {
+        let state = self.state.read();
+        let mut conditions = self.conditions.lock();
+        conditions.retain(|(holds, is_met)| !is_met.is_closed() && !holds(&state.machine));
     }
 
     /// The rows of the last checkpoint.
@@ -391,6 +411,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
                     });
                 }
             }
+            shared.test_conditions();
             if let Some(error) = failed {
                 return Err(error);
             }
@@ -443,6 +464,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         self.shared.latest.set(meta);
         self.shared.observer.jumped(index);
         self.shared.applied.send_replace(index);
+        self.shared.test_conditions();
         fail_point!("snapshot.installed", [index.to_le_bytes()]);
         // Drop the old rows last, so that a reader that finds rows missing also sees the changed count.
         magpie_task::spawn_blocking(move || {

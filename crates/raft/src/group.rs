@@ -357,6 +357,12 @@ impl<M: StateMachine> RaftGroup<M> {
         self.inner.shared.with_state(read)
     }
 
+    /// Resolves once `holds` has been true of the state. The apply task calls it after each batch of entries, so it must be short. In
+    /// return, the caller is not woken for entries that do not concern it.
+    pub async fn until(&self, holds: fn(&M) -> bool) {
+        self.inner.shared.until(holds).await;
+    }
+
     /// Reads the applied commands in `range` from the log: about `bytes_max` bytes of entries, but at least one entry.
     ///
     /// # Errors

@@ -9,4 +9,4 @@ mod ticks;
 
 pub use opaque_arc::OpaqueArc;
 pub use spawn::{spawn, spawn_blocking};
-pub use ticks::{tick, ticks};
+pub use ticks::{tick, tick_after, ticks};

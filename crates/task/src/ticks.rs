@@ -7,21 +7,25 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep};
 
 /// Sleeps until the next multiple of `period` that is at least half a period away.
 pub fn tick(period: Duration) -> Sleep {
-    tokio::time::sleep_until(next_multiple(period))
+    tick_after(Instant::now() + period / 2, period)
+}
+
+/// Sleeps until the first multiple of `period` after `earliest`.
+pub fn tick_after(earliest: Instant, period: Duration) -> Sleep {
+    tokio::time::sleep_until(next_multiple(earliest, period))
 }
 
 /// Ticks at every multiple of `period`, from the first [`tick`] on. Missed ticks are skipped.
 #[must_use]
 pub fn ticks(period: Duration) -> Interval {
-    let mut ticks = tokio::time::interval_at(next_multiple(period), period);
+    let mut ticks = tokio::time::interval_at(tick(period).deadline(), period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
 }
 
-fn next_multiple(period: Duration) -> Instant {
+fn next_multiple(earliest: Instant, period: Duration) -> Instant {
     static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    let (origin, earliest) = (*ORIGIN, Instant::now() + period / 2);
-    let past = (earliest - origin).as_nanos() % period.as_nanos().max(1);
+    let past = (earliest - *ORIGIN).as_nanos() % period.as_nanos().max(1);
     earliest + period.saturating_sub(Duration::from_nanos(past as u64))
 }
 

@@ -75,6 +75,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "router",
             "session",
             "state",
+            "task",
             "transport",
         ],
     ),

@@ -19,7 +19,7 @@ use magpie_state::{
     partition_of,
 };
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -144,8 +144,7 @@ async fn report_to_partition(
     subscribers: &Subscribers,
     partition: PartitionId,
 ) {
-    let mut ticks = tokio::time::interval(EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = magpie_task::ticks(EVERY);
     let mut reported = Reported {
         floors: Vec::new(),
         unsent: VecDeque::new(),

@@ -12,7 +12,7 @@ use magpie_cluster::{Load, NodeLoad};
 use magpie_codec::{Message, QoS, Text, TopicName};
 use magpie_router::CacheLimits;
 use magpie_state::ClientId;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use crate::clock;
 use crate::context::NodeContext;
@@ -36,8 +36,7 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
     }
     let subscribers = Arc::clone(&node.subscribers);
     let mut deliverer = Deliverer::new(subscribers, CACHE, Arc::clone(&node.metrics));
-    let mut ticks = tokio::time::interval(POLL_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = magpie_task::ticks(POLL_EVERY);
     let mut due_at = Instant::now();
     let mut heard_by = HashSet::new();
     let mut generation = 0;

@@ -208,7 +208,9 @@ impl Run {
                 .await?;
             let share = if load.is_shared { "$share/bench/" } else { "" };
             let filter = format!("{share}{}", listener.filter);
-            target.subscribe(&mut established, &[filter], args.qos).await?;
+            target
+                .subscribe(&mut established, &[filter], args.qos)
+                .await?;
             let subscriber = Subscriber {
                 id,
                 read: ReadBuf::new(&established.read),
@@ -392,7 +394,8 @@ impl Run {
             let accepted = flow.sent.load(Ordering::Relaxed) - flow.refused.load(Ordering::Relaxed);
             counts.missing += (accepted * hearers).saturating_sub(received);
             // Only members of a shared subscription can exceed it.
-            counts.duplicates += received.saturating_sub(flow.sent.load(Ordering::Relaxed) * hearers);
+            counts.duplicates +=
+                received.saturating_sub(flow.sent.load(Ordering::Relaxed) * hearers);
         }
         if self.failure.is_some() {
             // What has not come may be on its way.

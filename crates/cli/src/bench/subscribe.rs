@@ -64,9 +64,12 @@ impl SubscribeArgs {
         }
         let (started, before) = (Instant::now(), usage_of_all(&self.target.pids)?);
         let clients = clients.iter_mut().enumerate();
-        try_join_all(clients.map(|(number, client)| self.subscribe(&target, number, client))).await?;
+        try_join_all(clients.map(|(number, client)| self.subscribe(&target, number, client)))
+            .await?;
         let took = started.elapsed();
-        let cpu = usage_of_all(&self.target.pids)?.cpu.saturating_sub(before.cpu);
+        let cpu = usage_of_all(&self.target.pids)?
+            .cpu
+            .saturating_sub(before.cpu);
         let subscribed = u64::from(self.clients) * u64::from(self.subscriptions);
         Ok(SubscribeReport {
             scenario: "subscribe",

@@ -225,7 +225,12 @@ impl Target {
         };
         let mut read = BytesMut::new();
         let mut out = BytesMut::new();
-        encode(self.version, &Packet::Connect(Box::new(connect)), None, &mut out)?;
+        encode(
+            self.version,
+            &Packet::Connect(Box::new(connect)),
+            None,
+            &mut out,
+        )?;
         stream.write_all(&out).await?;
         match receive(&mut stream, self.version, &mut read).await? {
             Packet::ConnAck(connack) if connack.reason.is_error() => {

@@ -38,6 +38,11 @@ impl Retention {
     pub(super) async fn lead_erasures(self, partition: PartitionId, group: Partition) {
         let (mut gauges, mut due_since) = (None, None);
         loop {
+            if gauges.is_none() {
+                group
+                    .until(|it| it.newest_erasure() > it.erasure_progress().forgotten)
+                    .await;
+            }
             magpie_task::tick(ROUND_EVERY).await;
             let (pending, oldest_ms) = match group.is_leader() {
                 true => group.with_state(measure),

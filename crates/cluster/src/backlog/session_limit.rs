@@ -21,7 +21,7 @@ impl Retention {
     /// Enforces the limit on one partition's sessions whenever this node leads it. Never returns.
     pub(super) async fn limit_session_bytes(self, partition: PartitionId, group: Partition) {
         loop {
-            tokio::time::sleep(self.round_every()).await;
+            magpie_task::tick(self.round_every()).await;
             if group.is_leader() {
                 // A later round, or the next leader, completes unfinished work.
                 let _ = self.limit_offline_sessions(partition, &group).await;

@@ -22,7 +22,6 @@ impl History {
     pub(super) async fn lead(self, partition: PartitionId, group: Partition) {
         let mut control = self.membership.applied();
         loop {
-            tokio::time::sleep(ROUND_PAUSE).await;
             let revision = self.membership.state(|state| state.history().revision);
             // The next round repeats a proposal that failed.
             if revision > 0 && group.is_leader() {
@@ -37,8 +36,8 @@ impl History {
                 self.raise_floors(partition, &group).await;
             }
             tokio::select! {
-                Ok(()) = control.changed() => {}
-                () = tokio::time::sleep(ROUND_EVERY) => {}
+                Ok(()) = control.changed() => magpie_task::tick(ROUND_PAUSE).await,
+                () = magpie_task::tick(ROUND_EVERY) => {}
             }
         }
     }

@@ -39,7 +39,7 @@ impl History {
         // Since when the rounds have ended with a hole.
         let mut stalled_since: Option<Instant> = None;
         loop {
-            tokio::time::sleep(ROUND_EVERY).await;
+            magpie_task::tick(ROUND_EVERY).await;
             // Only a replica that has caught up knows the rules. Before that, it would delete the files of a new one.
             let Some(archive) = self.groups.archive(partition) else {
                 continue;

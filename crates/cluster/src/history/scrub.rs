@@ -13,6 +13,7 @@ use super::{History, blocking};
 use crate::partitions::archive::Archive;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+const IDLE_LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Replicas that are ready wait at most this long for the others.
 const GATHER_WITHIN: Duration = Duration::from_secs(5);
 /// The pause after a failure.
@@ -24,10 +25,15 @@ type Ready = (Arc<Archive>, Position);
 impl History {
     /// Never returns.
     pub(super) async fn scrub(&self) {
-        let mut ready_since = None;
+        let (mut ready_since, mut pause) = (None, IDLE_LOOK_EVERY);
         loop {
-            magpie_task::tick(LOOK_EVERY).await;
+            magpie_task::tick(pause).await;
             let (ready, are_more_coming) = self.prepare_replicas().await;
+            pause = if are_more_coming {
+                LOOK_EVERY
+            } else {
+                IDLE_LOOK_EVERY
+            };
             if ready.is_empty() {
                 ready_since = None;
                 continue;

@@ -59,7 +59,7 @@ impl PartitionIndex {
             }
             let more = async {
                 let changed = applied.changed().await;
-                tokio::time::sleep(LINGER).await;
+                magpie_task::tick(LINGER).await;
                 changed
             };
             tokio::select! {

@@ -18,6 +18,7 @@ use crate::partitions::replica_task::Partition;
 use crate::stream::{Done, Stopping};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+const FOLLOWER_LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The timeout of a membership change or a proposal. The next round checks its outcome.
 const CHANGE_WITHIN: Duration = Duration::from_secs(5);
 /// The timeout of a leadership transfer.
@@ -44,9 +45,10 @@ impl Membership {
         let mut term = None;
         let mut leadership = group.watch_leadership();
         loop {
+            let is_follower = group.leader().is_some_and(|leader| leader != self.node());
             tokio::select! {
                 changed = leadership.changed() => if changed.is_err() { return },
-                () = magpie_task::tick(LOOK_EVERY) => {}
+                () = magpie_task::tick(if is_follower { FOLLOWER_LOOK_EVERY } else { LOOK_EVERY }) => {}
             }
             let now = *leadership.borrow_and_update();
             if let Some(leader) = now.leader {

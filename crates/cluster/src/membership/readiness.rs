@@ -14,6 +14,8 @@ use crate::{Event, Readiness};
 /// A node that resumes after a stall briefly looks isolated, so isolation must last this long to count.
 const ALONE_FOR: Duration = Duration::from_millis(300);
 
+const READY_LOOK_EVERY: Duration = Duration::from_millis(200);
+
 /// The beginning of every reason that a lost majority can cause.
 const NO_QUORUM: &str = "no quorum";
 /// After so many times `down_after` without a quorum, the reason names the runbook.
@@ -111,6 +113,10 @@ impl Membership {
                 }
                 _ => quorum_lost_at = None,
             }
+            let pause = match now {
+                Readiness::Ready => READY_LOOK_EVERY.min(self.inner.config.heartbeat),
+                Readiness::NotReady(_) => self.look_every(),
+            };
             self.set_readiness(now);
             let cut_off = self.cut_off_for();
             let limit = self.down_after() / 2;
@@ -141,7 +147,7 @@ impl Membership {
             }
             tokio::select! {
                 () = self.stopped() => return,
-                () = magpie_task::tick(self.look_every()) => {}
+                () = magpie_task::tick(pause) => {}
             }
         }
     }

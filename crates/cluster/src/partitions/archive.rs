@@ -118,7 +118,7 @@ impl Archive {
                     // Fails only if the replica has stopped.
                     let _ = applied.changed().await;
                 }
-                tokio::time::sleep(LINGER).await;
+                magpie_task::tick(LINGER).await;
             };
             tokio::select! {
                 biased;

@@ -11,6 +11,8 @@ use tokio::time::Instant;
 use crate::partitions::replica_task::{Partition, propose};
 
 const TICK_EVERY: Duration = Duration::from_secs(1);
+/// How late a wake-up may be. A first tick that fell short of a second by this much would delay timers by a whole further tick.
+const JITTER: Duration = Duration::from_millis(25);
 /// After a longer gap, the clock does not catch up: while nothing could be committed, no client could reconnect either.
 const MADE_UP_MAX: Duration = Duration::from_secs(3);
 
@@ -35,16 +37,15 @@ pub(crate) async fn keep_time(group: Partition) {
                 // No timer is running, so the time until now must not count towards a later one.
                 measured = Some(Measured {
                     term: led.term,
-                    since: Instant::now(),
+                    since: Instant::now() - JITTER,
                 });
             }
         } else {
             measured = None;
         }
-        let next = measured.map(|measured| measured.since + TICK_EVERY);
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return },
-            () = sleep_until(next) => {}
+            () = next_tick(measured) => {}
         }
     }
 }
@@ -85,9 +86,10 @@ impl Measured {
     }
 }
 
-async fn sleep_until(next: Option<Instant>) {
-    match next {
-        Some(next) => tokio::time::sleep_until(next).await,
+/// All partitions that a node leads tick at the same time, so their entries share the wake-ups and a write to disk.
+async fn next_tick(measured: Option<Measured>) {
+    match measured {
+        Some(it) => magpie_task::tick_after(it.since + 2 * JITTER, TICK_EVERY).await,
         None => std::future::pending().await,
     }
 }

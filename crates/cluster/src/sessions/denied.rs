@@ -62,8 +62,9 @@ async fn tend(membership: Membership, stream: Stream, group: Partition) {
                 .await
                 .is_ok()
         };
-        if tokio::time::timeout(LOOK_EVERY, changed).await == Ok(false) {
-            return;
+        tokio::select! {
+            is_open = changed => if !is_open { return },
+            () = magpie_task::tick(LOOK_EVERY), if has_named.1 => {}
         }
     }
 }

@@ -77,6 +77,11 @@ async fn tend(parts: Arc<OutboxParts>, source: PartitionId, group: Partition) {
     let mut leadership = group.watch_leadership();
     let (mut sending, mut targets) = (JoinSet::new(), HashSet::new());
     loop {
+        if sending.is_empty() {
+            group
+                .until(|state| !state.outbox_targets().is_empty())
+                .await;
+        }
         applied.mark_unchanged();
         if leadership.borrow_and_update().is_here {
             for (target, _) in group.with_state(PartitionState::outbox_targets) {

@@ -47,8 +47,9 @@ pub(super) async fn run(parts: Arc<ShareParts>, partition: PartitionId, group: P
     let mut applied = group.watch_applied();
     let mut leadership = group.watch_leadership();
     loop {
+        group.until(has_groups).await;
         applied.mark_unchanged();
-        if leadership.borrow_and_update().is_here && has_groups(&group) {
+        if leadership.borrow_and_update().is_here && group.with_state(has_groups) {
             let dispatcher = Dispatcher::new(Arc::clone(&parts), partition, group.clone());
             dispatcher.run_while_leading().await;
         }
@@ -60,8 +61,8 @@ pub(super) async fn run(parts: Arc<ShareParts>, partition: PartitionId, group: P
     }
 }
 
-fn has_groups(group: &Partition) -> bool {
-    group.with_state(|state| state.share_generation() > 0 && state.share_groups().next().is_some())
+fn has_groups(state: &PartitionState) -> bool {
+    state.share_generation() > 0 && state.share_groups().next().is_some()
 }
 
 /// The members that can be assigned messages, each with its remaining capacity.

@@ -249,7 +249,7 @@ impl Sender {
                         return LinkEnd::Retry { pause: false };
                     }
                 }
-                _ = deadlines.tick() => {
+                _ = deadlines.tick(), if !self.unanswered.is_empty() => {
                     self.expire_deadlines();
                     let leads_here = matches!(&link, Link::Local { group, .. } if group.is_leader());
                     if !leads_here && self.is_stalled() {

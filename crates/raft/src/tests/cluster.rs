@@ -322,3 +322,23 @@ fn a_call_for_another_node_is_refused() {
     assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
     assert!(refused.message().contains(&two.id.to_string()), "{refused}");
 }
+
+#[test]
+fn a_condition_resolves_with_the_entry_that_meets_it() {
+    use futures::FutureExt as _;
+
+    let nodes = Nodes::formed(quick());
+    let follower = nodes
+        .running
+        .values()
+        .find(|it| !it.group.is_leader())
+        .unwrap();
+    let mut two = Box::pin(follower.group.until(|tally| tally.count == 2));
+    nodes.put("a", "1");
+    nodes.agree(1);
+    assert!(two.as_mut().now_or_never().is_none());
+    nodes.put("a", "2");
+    eventually("the condition is met", || two.as_mut().now_or_never());
+    let met = follower.group.until(|tally| tally.count == 2);
+    assert!(met.now_or_never().is_some(), "it holds already");
+}

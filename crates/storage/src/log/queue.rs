@@ -154,6 +154,8 @@ struct State {
     urgent: usize,
     bytes: usize,
     wakers: Vec<Waker>,
+    /// Whether the committer waits without a timeout. Otherwise only an urgent operation needs to wake it.
+    is_asleep: bool,
     is_closed: bool,
     stopped: Option<Error>,
 }
@@ -189,7 +191,7 @@ impl Queue {
         let urgent = operation.action.is_urgent();
         state.urgent += usize::from(urgent);
         state.operations.push_back(operation);
-        let wake = state.operations.len() == 1 || (urgent && state.urgent == 1);
+        let wake = std::mem::take(&mut state.is_asleep) || (urgent && state.urgent == 1);
         drop(state);
         if wake {
             self.changed.notify_one();
@@ -223,6 +225,7 @@ impl Queue {
             // Operations that are not urgent must not stay queued forever either.
             let wait = match (idle_after, state.operations.is_empty()) {
                 (None, true) => {
+                    state.is_asleep = true;
                     self.changed.wait(&mut state);
                     continue;
                 }

@@ -27,7 +27,7 @@ use crate::mailbox::MailboxEvent;
 use crate::metrics::Metrics;
 
 /// How often the members are sampled.
-const SAMPLE_EVERY: Duration = Duration::from_millis(250);
+const SAMPLE_EVERY: Duration = Duration::from_millis(200);
 /// A member is paused when it was sent none of its queued messages for this long. The time doubles with each pause; otherwise a worker with long
 /// jobs would return its whole queue after every job.
 const PAUSE_AFTER_MIN: Duration = Duration::from_secs(1);
@@ -121,7 +121,7 @@ pub(super) async fn watch(
 ) {
     let mut detectors: HashMap<u64, Detector, foldhash::fast::RandomState> = HashMap::default();
     while stop
-        .run_until_cancelled(tokio::time::sleep(SAMPLE_EVERY))
+        .run_until_cancelled(magpie_task::tick(SAMPLE_EVERY))
         .await
         .is_some()
     {
