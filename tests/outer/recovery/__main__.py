@@ -33,7 +33,8 @@ def main():
     options.random = suite.random
     repeated = list(under_load.CASES.items()) * 2 if options.long else []
     for name, case in [*CASES.items(), *repeated]:
-        if options.only in name:
+        # Five nodes take a minute, for which the default run has no time.
+        if options.only in name and (options.long or options.only or "of five" not in name):
             suite.step(name, case, options)
     return suite.end()
 
