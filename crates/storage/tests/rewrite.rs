@@ -57,8 +57,8 @@ fn batch(number: u64, model: &mut Rows) -> Batch {
     batch
 }
 
-#[test]
-fn a_file_that_an_older_release_has_grown_shrinks_by_itself() {
+/// Opens a store whose file plain sled has grown to 100 MiB. Also returns the key of the only row that is left.
+fn grown() -> (tempfile::TempDir, SledStore, u32) {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("db/db");
     let config = sled::Config::new().path(home.path().join("db"));
@@ -78,6 +78,19 @@ fn a_file_that_an_older_release_has_grown_shrinks_by_itself() {
     drop((tree, db));
 
     let store = open(home.path());
+    (home, store, count - 1)
+}
+
+#[test]
+fn a_file_that_an_older_release_has_grown_shrinks_by_itself() {
+    // Now and then sled has moved the row and truncated the file itself, so that no rewrite is due.
+    let is_large =
+        |home: &Path| fs::metadata(home.join("db/db")).is_ok_and(|it| it.len() >= 64 << 20);
+    let (home, store, key) = std::iter::repeat_with(grown)
+        .take(10)
+        .find(|(home, store, _)| is_large(home.path()) || store.usage().rewrites > 0)
+        .unwrap();
+    let file = home.path().join("db/db");
     let deadline = Instant::now() + Duration::from_secs(120);
     while store.usage().rewrites == 0 {
         assert!(Instant::now() < deadline, "{:?}", store.usage());
@@ -85,7 +98,7 @@ fn a_file_that_an_older_release_has_grown_shrinks_by_itself() {
     }
     assert!(fs::metadata(&file).unwrap().len() <= 16 << 20);
     assert_eq!(names_in(home.path()), ["db"]);
-    let last = ((count - 1).to_be_bytes().to_vec(), vec![7; 60_000]);
+    let last = (key.to_be_bytes().to_vec(), vec![7; 60_000]);
     assert!(rows(&store, "one") == Rows::from([last]));
     assert_eq!(store.usage().live_bytes, 4 + 60_000 + 16);
 }
