@@ -177,7 +177,8 @@ impl Membership {
 
     pub(crate) fn set_readiness(&self, now: Readiness) {
         self.inner.readiness.send_if_modified(|then| {
-            let changed = *then != now;
+            // A drain may have begun since the caller looked.
+            let changed = *then != now && !(now == Readiness::Ready && self.is_draining());
             if changed {
                 match &now {
                     Readiness::Ready => tracing::debug!("ready"),
@@ -189,7 +190,7 @@ impl Membership {
         });
     }
 
-    /// The interval between readiness checks.
+    /// The interval between readiness checks while the node is not ready.
     pub(crate) fn look_every(&self) -> Duration {
         (self.inner.config.heartbeat / 2).min(Duration::from_millis(50))
     }
@@ -282,6 +283,7 @@ impl Membership {
     /// Transfers all leaderships to other nodes, and declines transfers until [`undrain`](Self::undrain). Waits for at most `deadline`.
     pub(crate) async fn hand_over(&self, deadline: Duration) {
         self.inner.is_draining.store(true, Ordering::Relaxed);
+        self.set_readiness(Readiness::NotReady(super::readiness::DRAINING.into()));
         let partitions = self.inner.groups.partitions();
         let moves = partitions.iter().map(|(_, group)| self.give_away(group));
         let all = async {

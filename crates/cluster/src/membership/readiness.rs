@@ -16,6 +16,7 @@ const ALONE_FOR: Duration = Duration::from_millis(300);
 
 const READY_LOOK_EVERY: Duration = Duration::from_millis(200);
 
+pub(super) const DRAINING: &str = "the node is draining";
 /// The beginning of every reason that a lost majority can cause.
 const NO_QUORUM: &str = "no quorum";
 /// After so many times `down_after` without a quorum, the reason names the runbook.
@@ -49,7 +50,7 @@ pub(crate) struct Facts<'a> {
 pub(crate) fn readiness(facts: &Facts<'_>) -> Readiness {
     let not = |why: String| Readiness::NotReady(why);
     if facts.is_draining {
-        return not(String::from("the node is draining"));
+        return not(String::from(DRAINING));
     }
     if let Some(why) = &facts.waiting {
         return not(why.clone());
