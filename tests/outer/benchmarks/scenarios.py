@@ -101,7 +101,7 @@ IDLE = [
     for offline in (False, True)
 ]
 ARRIVALS = [
-    Scenario("Connect and disconnect", 1, "connect --clients 20000", BUT_NATS, connections),
+    Scenario("Connect and disconnect", 1, "connect --clients 10000", BUT_NATS, connections),
     Scenario("Subscribe", 1, "subscribe", BUT_NATS, subscriptions),
 ]
 HELD = Scenario("An idle connection", 1, "connect --clients 5000 --rate 5000 --hold 1s", BUT_NATS, connections)
