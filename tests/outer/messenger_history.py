@@ -282,6 +282,8 @@ def erasure(world):
             device.send(packets.publish(topic, text.encode(), 1))
             stamp = user_properties(device.expect(packets.PUBACK)[3:])[0]["magpie-id"]
     wait_until("the preview is pushed", 30, lambda: any(secret in shown["body"] for shown in world.push.shown))
+    # Erasure leaves a push event alone while it is queued, and this suite's own subscriber may be slow.
+    wait_until("the event is acknowledged", 30, lambda: call(nodes[0], "GET", "/users/events/devices")["devices"][0]["waiting_messages"] == 0)
     for node in nodes:
         wait_until(f"{node.name} has it in history", ON_DISK_WITHIN_S, lambda node=node: any("/history/" in path for path in found_in(node, secret)), every=1)
     places = sorted({path.split("/")[1] for node in nodes for path in found_in(node, secret)})
