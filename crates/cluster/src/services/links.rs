@@ -1,7 +1,7 @@
 //! The `Links` service: the receiving end of peer links, and the barriers for routes and retained messages.
 //!
 //! It deduplicates direct-class messages by sequence number, passes them to the broker, and acknowledges them once they are in the
-//! mailboxes. It does not know the subscribers.
+//! mailboxes; those that nothing waits for, at the next tick. It does not know the subscribers.
 
 use std::collections::HashMap;
 use std::pin::{Pin, pin};
@@ -98,7 +98,7 @@ impl LinkService {
                 };
             }
             if frame.count > 0 {
-                if frame.first > taken.upto + 1 {
+                if frame.first > taken.upto.saturating_add(1) {
                     // A gap means that the sender has lost its position. Close the link, so that it asks again.
                     return None;
                 }
