@@ -38,7 +38,7 @@ pub(crate) struct SubscribeArgs {
 pub(super) struct SubscribeReport {
     scenario: &'static str,
     clients: u32,
-    subscribed: u64,
+    subscribed: usize,
     subscribed_per_s: f64,
     servers_cpu_us_per_subscription: Option<f64>,
 }
@@ -64,13 +64,14 @@ impl SubscribeArgs {
         }
         let (started, before) = (Instant::now(), usage_of_all(&self.target.pids)?);
         let clients = clients.iter_mut().enumerate();
-        try_join_all(clients.map(|(number, client)| self.subscribe(&target, number, client)))
-            .await?;
+        let counts =
+            try_join_all(clients.map(|(number, client)| self.subscribe(&target, number, client)))
+                .await?;
         let took = started.elapsed();
         let cpu = usage_of_all(&self.target.pids)?
             .cpu
             .saturating_sub(before.cpu);
-        let subscribed = u64::from(self.clients) * u64::from(self.subscriptions);
+        let subscribed: usize = counts.iter().sum();
         Ok(SubscribeReport {
             scenario: "subscribe",
             clients: self.clients,
@@ -81,19 +82,22 @@ impl SubscribeArgs {
         })
     }
 
+    /// Returns the number of granted subscriptions.
     async fn subscribe(
         &self,
         target: &Target,
         number: usize,
         client: &mut Established,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<usize> {
+        let mut granted = 0;
         let mut filters = (0..self.subscriptions).map(|it| target.topic(&format!("{number}/{it}")));
         while let window = Vec::from_iter(filters.by_ref().take(self.window.into()))
             && !window.is_empty()
         {
             target.subscribe(client, &window, self.qos).await?;
+            granted += window.len();
         }
-        Ok(())
+        Ok(granted)
     }
 }
 
