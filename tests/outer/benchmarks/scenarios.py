@@ -1,0 +1,109 @@
+"""The scenarios, and how one broker is measured in one of them."""
+
+import json
+import subprocess
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import packets
+from brokers import Broker, Running
+from report import say
+
+Figures = dict[str, float]
+# Log files are preallocated and leaders have moved to their preferred nodes by then, and an idle cluster has written its first checkpoints.
+SETTLE_S, IDLE_SETTLE_S = 2, 6
+ALL, OURS, BUT_NATS = ("MagpieMQ", "Mosquitto", "NATS"), ("MagpieMQ",), ("MagpieMQ", "Mosquitto")
+
+
+def deliveries(report: Any) -> Figures:
+    return {"cpu": report["servers"]["cpu_us_per_delivered"], "rate": report["delivered_per_s"], "p50": report["latency"]["p50_ms"], "p99": report["latency"]["p99_ms"]}
+
+
+def connections(report: Any) -> Figures:
+    return {"cpu": report["servers_cpu_us_per_connection"], "rate": report["connected_per_s"], "kib": (report["servers_resident_bytes_per_connection"] or 0) / 1024}
+
+
+def subscriptions(report: Any) -> Figures:
+    return {"cpu": report["servers_cpu_us_per_subscription"], "rate": report["subscribed_per_s"]}
+
+
+def queues(report: Any) -> Figures:
+    return {"queued": report["published_per_s"], "delivered": report["drained_per_s"]}
+
+
+@dataclass(frozen=True)
+class Scenario:
+    title: str
+    nodes: int
+    # The arguments of `magpie bench`. Without any, the brokers are idle.
+    bench: str = ""
+    # NATS 2.9 has neither QoS 2 nor shared subscriptions.
+    brokers: tuple[str, ...] = ALL
+    read: Callable[[Any], Figures] = deliveries
+    partitions: int = 8
+    offline_sessions: int = 0
+
+    def measure(self, broker: Broker, generator: Path, seconds: int) -> Figures | None:
+        """Returns None if the broker has not kept the guarantees of the QoS, or has dropped a client."""
+        flags = ("--partitions", str(self.partitions)) if broker.name in OURS else ()
+        with broker.start(self.nodes, *flags) as running:
+            if not self.bench:
+                return self.measure_idle(running, seconds)
+            time.sleep(SETTLE_S)
+            hosts, pids = ",".join(f"127.0.0.1:{port}" for port in running.ports), ",".join(map(str, running.pids))
+            duration = ["--duration", f"{seconds}s"] if self.read is deliveries else []
+            command = [str(generator), "bench", *self.bench.split(), *duration, "--hosts", hosts, "--pid", pids, "--json"]
+            ran = subprocess.run(command, capture_output=True, text=True, timeout=seconds + 300, check=False)
+        if ran.returncode != 0:
+            say(f"{broker.name} failed in `{self.bench}`: {ran.stderr.strip() or ran.stdout}")
+            return None
+        return self.read(json.loads(ran.stdout))
+
+    def measure_idle(self, running: Running, seconds: int) -> Figures:
+        for number in range(self.offline_sessions):
+            client = packets.connected(running.ports[number % self.nodes], f"device-{number}", 5, clean=False, properties=packets.session_expiry(86400))
+            client.close(in_order=True)
+        time.sleep(IDLE_SETTLE_S)
+        before = running.cpu_s()
+        time.sleep(seconds)
+        return {"percent": (running.cpu_s() - before) / seconds * 100}
+
+
+QOS0 = Scenario("One node, QoS 0", 1, "pubsub -q 0")
+QOS1 = Scenario("One node, QoS 1", 1, "pubsub -q 1")
+FANOUT = Scenario("One node, fan-out to 500", 1, "fanout -q 0")
+QOS0_ACROSS = Scenario("Three nodes, QoS 0", 3, "pubsub -q 0 --cross")
+QOS1_ACROSS = Scenario("Three nodes, QoS 1, persistent sessions", 3, "pubsub -q 1 --cross --durable")
+QOS2_ACROSS = Scenario("Three nodes, QoS 2, persistent sessions", 3, "pubsub -q 2 --cross --durable", OURS)
+SATURATED = [
+    QOS0,
+    QOS1,
+    Scenario("One node, QoS 1, direct class", 1, "pubsub -q 1 --topic-prefix direct/x", OURS),
+    Scenario("One node, QoS 2, persistent sessions", 1, "pubsub -q 2 --durable", BUT_NATS),
+    FANOUT,
+    Scenario("One node, shared subscription", 1, "fanin -q 0 --publishers 100 --subscribers 4 --shared", BUT_NATS),
+    QOS0_ACROSS,
+    QOS1_ACROSS,
+    QOS2_ACROSS,
+]
+# By QoS and messages per second.
+PACED = {
+    (qos, rate): Scenario(f"QoS {qos}, {rate:,} per second", 3, f"latency -q {qos} --cross --rate {rate}")
+    for qos in (0, 1)
+    for rate in (200, 1000, 5000, 20000)
+}
+IDLE = [
+    Scenario(f"{partitions} partitions{', 500 offline sessions' * offline}", 3, "", OURS if offline or partitions > 8 else ALL, partitions=partitions, offline_sessions=500 * offline)
+    for partitions in (8, 64)
+    for offline in (False, True)
+]
+ARRIVALS = [
+    Scenario("Connect and disconnect", 1, "connect --clients 10000", BUT_NATS, connections),
+    Scenario("Subscribe", 1, "subscribe", BUT_NATS, subscriptions),
+]
+HELD = Scenario("An idle connection", 1, "connect --clients 5000 --rate 5000 --hold 1s", BUT_NATS, connections)
+OFFLINE = [Scenario(f"QoS {qos}", 3, f"offline -q {qos}", OURS, queues) for qos in (1, 2)]
+SCENARIOS = [*SATURATED, *PACED.values(), *IDLE, *ARRIVALS, HELD, *OFFLINE]
