@@ -78,8 +78,11 @@ impl Detaching {
     }
 
     fn begin(&self, client: &ClientId) -> UnderWay {
-        self.under_way
-            .send_modify(|all| *all.entry(client.clone()).or_default() += 1);
+        // Nobody waits for a detach to begin.
+        self.under_way.send_if_modified(|all| {
+            *all.entry(client.clone()).or_default() += 1;
+            false
+        });
         UnderWay {
             all: Arc::clone(&self.under_way),
             client: client.clone(),
@@ -96,13 +99,15 @@ impl Detaching {
 
 impl Drop for UnderWay {
     fn drop(&mut self) {
-        self.all.send_modify(|all| {
+        self.all.send_if_modified(|all| {
             if let Some(count) = all.get_mut(&self.client) {
                 *count -= 1;
                 if *count == 0 {
                     all.remove(&self.client);
                 }
             }
+            // A receiver that subscribes later waits for this lock, and sees the change.
+            self.all.receiver_count() > 0
         });
     }
 }
@@ -148,10 +153,12 @@ impl Takeover {
         let takeover = self.clone();
         magpie_task::spawn(async move {
             // Stay attached while a submission may still commit: a newer connection must find this one, and raise a fence.
-            let settled = takeover.streams().iter();
-            let settled = settled.map(|stream| stream.settled(&detach.client));
-            if futures::future::try_join_all(settled).await.is_err() {
-                return;
+            for stream in takeover.streams() {
+                if stream.is_overdue(&detach.client)
+                    && stream.settled(&detach.client).await.is_err()
+                {
+                    return;
+                }
             }
             let client = detach.client.clone();
             let records = detach.into_records();
