@@ -57,6 +57,10 @@ impl<'a, N: Copy + Eq> ShareRoute<'a, N> {
             .filter(|(node, _)| available(*node))
             .map(|(node, members)| (node, u64::from(members)))
             .collect();
+        if let [(only, _)] = there[..] {
+            // All publishers share the cursor, so advancing it moves a cache line between cores.
+            return Some(only);
+        }
         let all = there.iter().map(|(_, members)| members).sum::<u64>();
         if all == 0 {
             return None;
