@@ -46,6 +46,23 @@ struct Received {
     upto: u64,
 }
 
+impl Received {
+    /// Checks that a frame of `incarnation` continues the sequence. If not, the link is closed, and the sender asks again where to resume.
+    fn admits(&mut self, incarnation: Incarnation, frame: &proto::LinkFrame) -> bool {
+        if frame.first.max(frame.delayed_upto) > frame::NUMBER_MAX
+            || self.incarnation.counter > incarnation.counter
+        {
+            return false;
+        }
+        if self.incarnation != incarnation {
+            // On the first frame from an incarnation, start at the sender's current number: this node may have restarted.
+            let upto = frame.first.saturating_sub(1).max(frame.delayed_upto);
+            *self = Self { incarnation, upto };
+        }
+        frame.count == 0 || frame.first <= self.upto + 1
+    }
+}
+
 impl LinkService {
     pub(crate) fn new(
         node: NodeId,
@@ -87,21 +104,10 @@ impl LinkService {
                 }
             };
             let mut taken = taken.lock().await;
-            if taken.incarnation != peer.incarnation {
-                if taken.incarnation.counter > peer.incarnation.counter {
-                    return None;
-                }
-                // On the first frame from an incarnation, start at the sender's current number: this node may have restarted.
-                *taken = Received {
-                    incarnation: peer.incarnation,
-                    upto: frame.first.saturating_sub(1).max(frame.delayed_upto),
-                };
+            if !taken.admits(peer.incarnation, &frame) {
+                return None;
             }
             if frame.count > 0 {
-                if frame.first > taken.upto.saturating_add(1) {
-                    // A gap means that the sender has lost its position. Close the link, so that it asks again.
-                    return None;
-                }
                 self.deliver(peer.node, &frame, taken.upto).await?;
                 taken.upto = taken.upto.max(frame.first + u64::from(frame.count) - 1);
             }
@@ -188,5 +194,48 @@ impl proto::links_server::Links for LinkService {
         // A node makes one such call at a time, and cancels it on timeout.
         self.cluster.inner.links.flush_retained(peer.node).await;
         Ok(Response::new(proto::FlushRetainedReply {}))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SENDER: Incarnation = Incarnation {
+        counter: 2,
+        nonce: 7,
+    };
+
+    fn frame(first: u64, count: u32, delayed_upto: u64) -> proto::LinkFrame {
+        proto::LinkFrame {
+            first,
+            count,
+            delayed_upto,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_restarted_receiver_skips_the_messages_that_it_may_have_delivered() {
+        let mut received = Received::default();
+        assert!(received.admits(SENDER, &frame(5, 0, 9)));
+        assert_eq!(received.upto, 9);
+        // Without a restart, it knows what it has delivered.
+        assert!(received.admits(SENDER, &frame(10, 0, 20)));
+        assert_eq!(received.upto, 9);
+    }
+
+    #[test]
+    fn gaps_older_incarnations_and_numbers_that_would_overflow_are_refused() {
+        let mut received = Received::default();
+        assert!(!received.admits(SENDER, &frame(u64::MAX, 2, 0)));
+        assert!(!received.admits(SENDER, &frame(1, 0, u64::MAX)));
+        assert!(received.admits(SENDER, &frame(10, 1, 0)));
+        assert!(!received.admits(SENDER, &frame(11, 1, 0)));
+        let older = Incarnation {
+            counter: 1,
+            ..SENDER
+        };
+        assert!(!received.admits(older, &frame(10, 1, 0)));
     }
 }

@@ -6,6 +6,9 @@ use magpie_state::{Epoch, NodeId, PublishHead, Record, encode_publish};
 
 use crate::{Direct, ShareTarget};
 
+/// No link reaches this sequence number. A higher one from a peer closes the link, so that counting cannot overflow.
+pub(crate) const NUMBER_MAX: u64 = u64::MAX / 2;
+
 const PLAIN: u8 = 1;
 /// Each share group is followed by the nodes that have declined the message. Sent only in a cluster that writes data format 4.
 const REDIRECTED: u8 = 2;

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
+use super::frame::NUMBER_MAX;
 use super::{Pending, spawn_link_task};
 use crate::DirectOutcome;
 use crate::proto;
@@ -217,7 +218,7 @@ impl LinkQueue {
             .await
             .ok()?
             .ok()??;
-        self.inner.queue.lock().resume_after(resume.upto);
+        self.inner.queue.lock().resume_after(resume.upto)?;
         self.acknowledge(resume.upto);
         tracing::debug!(upto = resume.upto, "outgoing link opened");
         let mut next = 0;
@@ -286,10 +287,15 @@ impl Queue {
     }
 
     /// On the first connection, continues numbering after the peer's `upto`: this link may replace an earlier one to the same peer.
-    fn resume_after(&mut self, upto: u64) {
-        if !std::mem::replace(&mut self.has_resumed, true) {
-            self.first = upto.saturating_add(1);
+    /// `None` if the number is invalid.
+    fn resume_after(&mut self, upto: u64) -> Option<()> {
+        if upto > NUMBER_MAX {
+            return None;
         }
+        if !std::mem::replace(&mut self.has_resumed, true) {
+            self.first = upto + 1;
+        }
+        Some(())
     }
 
     /// The unacknowledged messages from number `next` on.
@@ -445,6 +451,7 @@ mod tests {
             pending: None,
             is_awaited: false,
         });
+        assert_eq!(queue.resume_after(u64::MAX), None);
         queue.resume_after(1_000_000);
         let frame = queue.frame(0);
         assert_eq!((frame.first, frame.count), (1_000_001, 1));
