@@ -34,11 +34,7 @@ pub(crate) async fn keep_time(group: Partition) {
             if group.with_state(PartitionState::has_timers) {
                 measured = tick(&group, led.term, measured).await;
             } else {
-                // No timer is running, so the time until now must not count towards a later one.
-                measured = Some(Measured {
-                    term: led.term,
-                    since: Instant::now() - JITTER,
-                });
+                measured = Some(Measured::without_timers(led.term));
             }
         } else {
             measured = None;
@@ -72,6 +68,12 @@ async fn tick(group: &Partition, term: u64, measured: Option<Measured>) -> Optio
 }
 
 impl Measured {
+    /// No timer is running, so the time until now must not count towards a later one.
+    fn without_timers(term: u64) -> Self {
+        let since = Instant::now() - JITTER;
+        Self { term, since }
+    }
+
     /// Takes the milliseconds for one tick, at most `TICK_MS_MAX`.
     fn take(self, now: Instant) -> (Self, u32) {
         let elapsed = now.saturating_duration_since(self.since);
@@ -97,6 +99,14 @@ async fn next_tick(measured: Option<Measured>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_tick_is_a_whole_second_although_the_wake_up_before_it_was_late() {
+        let next_tick = Instant::now() + TICK_EVERY;
+        tokio::time::advance(JITTER / 2).await;
+        let measured = Measured::without_timers(1);
+        assert_eq!(measured.take(next_tick).1, 1000);
+    }
 
     #[test]
     fn what_one_tick_cannot_tell_the_next_one_does_within_bounds() {
