@@ -56,6 +56,7 @@ def blocks(brokers: list[Broker], results: Results, method: str) -> dict[str, st
 
     everyday = [scenarios.PACED[1, rate] for rate in (1000, 5000)]
     across = (scenarios.QOS0_ACROSS, scenarios.QOS1_ACROSS, scenarios.QOS2_ACROSS)
+    connection_kib = ours(scenarios.HELD, "kib")
     versions = ", ".join(f"{it.name} {it.version}" for it in brokers)
     return {
         "method": f"Measured with {versions} on {os.cpu_count()} cores: {method}.",
@@ -66,6 +67,7 @@ def blocks(brokers: list[Broker], results: Results, method: str) -> dict[str, st
         "held": compared("Memory", [scenarios.HELD], lambda it: f"{number(it['kib'])} KiB"),
         "offline": compared("Messages per second", scenarios.OFFLINE, lambda it: f"{number(it['queued'])} queued, {number(it['delivered'])} delivered"),
         "summary": compared("Load", [scenarios.QOS0, scenarios.QOS1, scenarios.FANOUT, scenarios.QOS1_ACROSS], lambda it: f"{number(it['cpu'])} µs", False),
+        "connection": f"An idle connection without TLS takes {number(connection_kib)} KiB, so 1 GiB holds {number(2**20 / connection_kib)}.",
         "capacity": table(
             ["At saturation", "Deliveries per second and core, all nodes together"],
             ([it.title, number(1e6 / ours(it, "cpu"))] for it in across),
