@@ -11,7 +11,6 @@ from clients import PahoClient, properties
 
 EXPIRY_S = 3600
 KEEP_ALIVE_S = 5
-TAKEN_OVER = 0x8E
 
 
 class Resuming(PahoClient):
@@ -360,7 +359,7 @@ class Mortal(Client):
             self.pending = self.will, time.monotonic() + 1.9
             wills.due[self.will] = None
         else:
-            wills.due[self.will] = 1
+            self._will_is_due()
 
     def leave(self):
         ended = super().leave()
@@ -370,8 +369,11 @@ class Mortal(Client):
 
     def _is_lost(self):
         super()._is_lost()
-        if self.paho.reason == TAKEN_OVER and self.given_up:
-            # An attempt to resume that was given up came through late. If its node saw the client there, its will is due in place of this one.
+        self._will_is_due()
+
+    def _will_is_due(self):
+        if self.given_up:
+            # An abandoned attempt to resume may still commit. If its node has not seen the socket close, its will replaces this one.
             self.rig.wills.one_of(self.will, *self.given_up)
         else:
             self.rig.wills.due[self.will] = 1

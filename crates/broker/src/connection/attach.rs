@@ -121,10 +121,13 @@ impl Driver {
             true => self.recheck_access(),
             false => Some(Eviction::TakenOver),
         };
-        if let Some(why) = eviction_reason {
+        if eviction_reason.is_some() || self.has_given_up(now) {
             let waiters = self.waiters.get_or_insert_default();
             waiters.unused = outcome.attached.undo(client).last;
-            return self.session.handle_close(why, now);
+            return match eviction_reason {
+                Some(why) => self.session.handle_close(why, now),
+                None => self.session.handle_disconnected(now),
+            };
         }
         // The client's older connection has closed by now, and has left its budget.
         if let (Some(rate), Some(permissions)) = (&mut self.rate, &self.permissions) {

@@ -125,8 +125,8 @@ impl Driver {
         true
     }
 
-    /// Whether the client closed the connection during authentication, while the socket was not being read. Attaching such a connection would take
-    /// over from the one that the client has opened since.
+    /// Whether the client closed the connection during authentication or the attach, while the socket was not being read. Such a connection must not
+    /// take over from the one that the client has opened since, nor replace that one's will with its own.
     pub(super) fn has_given_up(&mut self, now: Instant) -> bool {
         let was_quick = now - self.active_at < GIVES_UP_AFTER;
         if was_quick || !self.unread.is_empty() || self.session.is_connected() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use magpie_client::Client;
-use magpie_codec::{ProtocolVersion, QoS};
+use magpie_codec::{ProtocolVersion, QoS, Text, TopicName, Will};
 use tokio::time::{sleep, timeout};
 
 use super::load::Load;
@@ -163,6 +163,45 @@ async fn a_subscribe_gives_up_on_a_frozen_node_and_that_is_counted() {
     let got = timeout(PATIENCE, client.next()).await.unwrap().unwrap();
     assert_eq!((&got.payload[..], got.retain), (&b"on"[..], true));
     assert!(!has_none_failed().await);
+}
+
+/// The attach commits after the client has stopped waiting for CONNACK.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_abandoned_connect_leaves_no_will() {
+    let cluster = Cluster::start_with(PATIENT).await;
+    let (node, others) = cluster.nodes.split_first().unwrap();
+    let mut reader = node.client(ProtocolVersion::V5).await;
+    reader.subscribe("status", QoS::AtLeastOnce).await.unwrap();
+    let mut options = node.options(ProtocolVersion::V5);
+    options.client_id = Text::from_static("phone");
+    let mut with_will = options.clone();
+    with_will.will = Some(Will {
+        topic: TopicName::from_static("status"),
+        payload: "offline".into(),
+        qos: QoS::AtLeastOnce,
+        retain: false,
+        delay_interval_s: 0,
+        properties: None,
+    });
+
+    others.iter().for_each(Node::freeze);
+    let abandoned = timeout(Duration::from_secs(2), Client::connect(with_will)).await;
+    assert!(abandoned.is_err());
+    others.iter().for_each(Node::thaw);
+    let closing = async {
+        let closed = "magpie_connections_closed_total{cause=\"lost\"} 1";
+        while !node.http("GET /metrics", "").await.contains(closed) {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(PATIENCE, closing).await.unwrap();
+
+    // A will would precede this message.
+    let phone = Client::connect(options).await.unwrap();
+    let online = phone.publish("status", "online", QoS::AtLeastOnce, false, None);
+    online.await.unwrap();
+    let first = timeout(PATIENCE, reader.next()).await.unwrap().unwrap();
+    assert_eq!(first.payload, "online");
 }
 
 /// Without a quorum, the recorded state of the dead nodes stays `up`.

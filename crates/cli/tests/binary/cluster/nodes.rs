@@ -282,6 +282,12 @@ impl Node {
         kill_process(Pid::from_child(process), Signal::STOP).unwrap();
     }
 
+    /// Lets a frozen node continue.
+    pub(super) fn thaw(&self) {
+        let process = self.process.as_ref().unwrap();
+        kill_process(Pid::from_child(process), Signal::CONT).unwrap();
+    }
+
     /// Whether the HTTP port is open.
     pub(super) async fn is_listening(&self) -> bool {
         TcpStream::connect(("127.0.0.1", self.http)).await.is_ok()
