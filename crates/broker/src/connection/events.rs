@@ -201,6 +201,8 @@ impl Driver {
                 // Before MQTT 5, UNSUBACK cannot report a failure. The subscription of a topic membership stays without notice.
                 self.session.handle_close(Eviction::Busy, now);
             }
+            // CONNACK waits for the subscriptions that come with the client's credentials.
+            Next::Answer(..) if self.has_given_up(now) => self.session.handle_disconnected(now),
             Next::Answer(ticket, answer, retained) => {
                 self.session.handle_answer(ticket, answer, now);
                 self.inbox.handle_retained(&*self.handle.mailbox, retained);

@@ -5,7 +5,7 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::BytesMut;
 use magpie_codec::Packet;
@@ -15,6 +15,7 @@ use tokio_util::io::poll_read_buf;
 
 use super::Driver;
 use super::buffer_pool;
+use crate::clock;
 use crate::limits::publish_rate::RateVerdict;
 use crate::packet_trace::From;
 
@@ -26,7 +27,7 @@ const COPIED_BYTES_MAX: usize = 16 * 1024;
 const HELD_BYTES_MAX: u32 = 256 * 1024;
 
 /// No client times out sooner than this. An earlier end of stream may be a half-close by a client that still waits for CONNACK.
-const GIVES_UP_AFTER: Duration = Duration::from_secs(1);
+const GIVES_UP_AFTER_MS: u64 = 1000;
 
 impl Driver {
     /// Reads once, and handles all complete packets. Returns whether it made progress.
@@ -125,11 +126,13 @@ impl Driver {
         true
     }
 
-    /// Whether the client closed the connection during authentication or the attach, while the socket was not being read. Such a connection must not
+    /// Whether the client closed the connection while it waited for CONNACK, when the socket is not read. Such a connection must not
     /// take over from the one that the client has opened since, nor replace that one's will with its own.
     pub(super) fn has_given_up(&mut self, now: Instant) -> bool {
-        let was_quick = now - self.active_at < GIVES_UP_AFTER;
-        if was_quick || !self.unread.is_empty() || self.session.is_connected() {
+        if self.session.is_connected()
+            || !self.unread.is_empty()
+            || clock::wall_ms_at(now) < self.handle.heard_ms() + GIVES_UP_AFTER_MS
+        {
             return false;
         }
         let mut buffer = buffer_pool::take_read();
