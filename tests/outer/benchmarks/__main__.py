@@ -19,8 +19,9 @@ from scenarios import SCENARIOS, Figures
 
 
 def median(runs: list[Figures | None]) -> Figures | None:
+    """None if any run failed."""
     good = [it for it in runs if it]
-    return {key: statistics.median(it[key] for it in good) for key in good[0]} if 2 * len(good) > len(runs) else None
+    return {key: statistics.median(it[key] for it in good) for key in good[0]} if len(good) == len(runs) else None
 
 
 def main() -> None:

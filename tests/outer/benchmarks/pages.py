@@ -17,7 +17,7 @@ BLOCK = re.compile(r"(<!-- benchmarks: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL
 # A broker has kept up with a rate if it has delivered this part of it.
 KEPT_UP = 0.97
 
-# By scenario and name of the broker. None if most of its runs failed.
+# By scenario and name of the broker. None if a run failed.
 Results = dict[tuple[Scenario, str], Figures | None]
 
 
