@@ -43,6 +43,7 @@ LOADS = {
     "qos1-user": Load(1, "pubsub -q 1 -u user-12345 -P secret"),
     "qos2-lasting": Load(1, "pubsub -q 2 --durable"),
     "fanout": Load(1, "fanout -q 0"),
+    "shared": Load(1, "fanin -q 0 --publishers 100 --subscribers 4 --shared"),
     "qos0-across": Load(3, "pubsub -q 0 --cross"),
     "qos1-across": Load(3, "pubsub -q 1 --cross --durable"),
     # Long enough for flushes and merges.

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
-use magpie_codec::TopicName;
 
-/// Topic -> what was found for it, as long as the generation of the table it was found in stays.
+/// Topic or filter -> what was found for it, as long as the generation of the table it was found in stays.
 ///
 /// Bounded in entries and bytes. There are two halves, a young and an old one; what is asked for is in the young half or
 /// moves there, and when the young half is full, the old one is dropped and the young one becomes it. So a burst of
@@ -59,7 +58,7 @@ impl<T> MatchCache<T> {
     /// the bytes that the value owns.
     pub fn get_or_find(
         &mut self,
-        topic: &TopicName,
+        topic: &str,
         generation: u64,
         find: impl FnOnce() -> (T, usize),
     ) -> Arc<T> {
@@ -67,7 +66,6 @@ impl<T> MatchCache<T> {
             self.clear();
             self.generation = generation;
         }
-        let topic = topic.as_str();
         if let Some(cached) = self.young.entries.get(topic) {
             return Arc::clone(&cached.found);
         }
@@ -155,12 +153,10 @@ impl Default for CacheLimits {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "tests")]
-
     use super::*;
 
-    fn topic(number: usize) -> TopicName {
-        TopicName::try_from(format!("topic/{number}")).unwrap()
+    fn topic(number: usize) -> String {
+        format!("topic/{number}")
     }
 
     #[test]

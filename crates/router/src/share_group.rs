@@ -1,6 +1,7 @@
 //! Which member of a shared subscription gets a message (section 4.8.2).
 
 use std::hash::Hash;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::Subscribers;
@@ -11,16 +12,28 @@ use crate::Subscribers;
 #[derive(Clone, Debug)]
 pub struct ShareGroup<K, O> {
     members: Subscribers<K, O>,
-    cursor: Cursor,
+    cursor: Arc<Cursor>,
 }
 
 impl<K: Copy + Eq + Hash, O> ShareGroup<K, O> {
     /// A group without members.
-    pub const fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             members: Subscribers::new(),
-            cursor: Cursor::new(),
+            cursor: Arc::new(Cursor::new()),
         }
+    }
+
+    /// A copy with converted options. It shares the round robin with this group and all other copies.
+    pub fn filter_map<T>(&self, convert: impl Fn(&O) -> Option<T>) -> ShareGroup<K, T> {
+        let mut members = Subscribers::new();
+        for (member, options) in self.members() {
+            if let Some(options) = convert(options) {
+                members.insert(*member, options);
+            }
+        }
+        let cursor = Arc::clone(&self.cursor);
+        ShareGroup { members, cursor }
     }
 
     /// Adds a member, or replaces its options and gives the previous ones.

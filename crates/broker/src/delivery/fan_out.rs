@@ -15,7 +15,7 @@ use magpie_state::{ClientId, PartitionId, Position};
 use smallvec::SmallVec;
 
 use crate::clock;
-use crate::delivery::subscribers::{Fit, Receiver, Receivers, Subscribers, TopicMatch};
+use crate::delivery::subscribers::{Fit, Members, Receiver, Receivers, Subscribers, TopicMatch};
 use crate::mailbox::Wakes;
 use crate::metrics::{DropCause, Metrics};
 
@@ -25,6 +25,7 @@ use crate::metrics::{DropCause, Metrics};
 pub(crate) struct Deliverer {
     subscribers: Arc<Subscribers>,
     cache: MatchCache<TopicMatch>,
+    members: MatchCache<Members>,
     wakes: Wakes,
     dropped: Dropped,
     metrics: Arc<Metrics>,
@@ -87,6 +88,7 @@ impl Deliverer {
         Self {
             subscribers,
             cache: MatchCache::new(cache),
+            members: MatchCache::new(cache),
             wakes: Wakes::default(),
             dropped: Dropped::default(),
             metrics,
@@ -98,7 +100,7 @@ impl Deliverer {
         let subscribers = &self.subscribers;
         let generation = subscribers.generation();
         self.cache
-            .get_or_find(topic, generation, || subscribers.find(topic))
+            .get_or_find(topic.as_str(), generation, || subscribers.find(topic))
     }
 
     /// Delivers to all non-shared subscriptions.
@@ -168,7 +170,18 @@ impl Deliverer {
             _ if receiver.handle.is_paused() => Fit::Paused,
             _ => Fit::Good,
         };
-        let member = self.subscribers.pick_member(filter, fit_of);
+        let subscribers = &self.subscribers;
+        let find = || subscribers.find_members(filter);
+        let generation = subscribers.generation();
+        let cached = self.members.get_or_find(filter.as_str(), generation, find);
+        let searched;
+        let member = match cached.pick() {
+            Some((_, next)) if fit_of(next) == Fit::Good => Some((Fit::Good, next)),
+            _ => {
+                searched = subscribers.pick_member(filter, fit_of);
+                searched.as_ref().map(|(fit, receiver)| (*fit, receiver))
+            }
+        };
         let stays = match member {
             Some((Fit::Good, _)) => true,
             // Nobody waits for a second hop, so a message that is to be acknowledged stays with a member that will get it.
@@ -180,7 +193,7 @@ impl Deliverer {
         }
         match member {
             Some((_, receiver)) => {
-                let offered = push(&receiver, published, PartitionId(0), &mut self.wakes);
+                let offered = push(receiver, published, PartitionId(0), &mut self.wakes);
                 self.dropped.count(offered);
             }
             None => self.dropped.no_member += 1,
@@ -209,12 +222,13 @@ impl Deliverer {
 
     /// Whether [`shrink`](Self::shrink) would free any memory.
     pub(crate) fn has_cache(&self) -> bool {
-        !self.cache.is_empty()
+        !self.cache.is_empty() || !self.members.is_empty()
     }
 
     /// Frees the cache of an idle task.
     pub(crate) fn shrink(&mut self) {
         self.cache.clear();
+        self.members.clear();
     }
 }
 

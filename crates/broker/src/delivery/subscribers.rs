@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use magpie_codec::{QoS, ReasonCode, SubscriptionOptions, TopicFilter, TopicName};
 use magpie_inbox::Grant;
-use magpie_router::{Matches, Router};
+use magpie_router::{Matches, Router, ShareGroup};
 use magpie_session::SubscriptionState;
 use magpie_state::{ClientId, PartitionId, Position, partition_of};
 use parking_lot::RwLock;
@@ -19,6 +19,8 @@ use crate::handle::Handle;
 
 /// The most receivers of a topic that are copied into a cache. For more, each delivery iterates over the table.
 const FEW_MAX: usize = 1024;
+/// The most members of a share group that are copied into a cache. A copy may serve only one message, which goes to only one of them.
+const FEW_MEMBERS_MAX: usize = 32;
 
 /// The node's subscriptions. Connection tasks write them. Delivering tasks read them through a cache, which [`generation`](Self::generation)
 /// invalidates.
@@ -31,6 +33,9 @@ pub(crate) struct Subscribers {
 }
 
 type Table = Router<u64, Subscription>;
+
+/// A copy of a share group's local members.
+pub(crate) type Members = ShareGroup<u64, Receiver>;
 
 /// One subscription of one connection.
 #[derive(Debug)]
@@ -263,6 +268,16 @@ impl Subscribers {
         grant(std::iter::once(table.subscription(filter, number)?))
     }
 
+    /// Returns the local members of the share group `filter`, and their size in bytes for the cache. Of a large group, it returns none.
+    pub(crate) fn find_members(&self, filter: &TopicFilter) -> (Members, usize) {
+        let table = self.table.read();
+        let group = table.share_group(filter);
+        let few = group.filter(|group| group.len() <= FEW_MEMBERS_MAX);
+        let members = few.map_or_else(Members::new, |few| few.filter_map(Receiver::member));
+        let bytes = size_of_val(members.members());
+        (members, bytes)
+    }
+
     /// Picks a local member of the share group `filter`, round robin among those with the best [`Fit`].
     pub(crate) fn pick_member(
         &self,
@@ -274,10 +289,8 @@ impl Subscribers {
         let in_turn = (0..group.len()).filter_map(|_| Some(group.pick()?.1));
         // Other tasks advance the same round robin, so one round may miss a member.
         let members = in_turn.chain(group.members().iter().map(|(_, member)| member));
-        // The group has already chosen this node, so the member's start position, and thus the partition, is irrelevant.
-        let receivers = members.filter_map(|member| Receiver::merge(&[member], PartitionId(0)));
         let mut best: Option<(Fit, Receiver)> = None;
-        for receiver in receivers {
+        for receiver in members.filter_map(Receiver::member) {
             let fit = fit_of(&receiver);
             if fit == Fit::Good {
                 return Some((fit, receiver));
@@ -410,6 +423,11 @@ impl Receiver {
                 .max()
                 .unwrap_or(0),
         })
+    }
+
+    /// The group has already chosen this node, so the member's start position, and thus the partition, is irrelevant.
+    fn member(subscription: &Subscription) -> Option<Self> {
+        Self::merge(&[subscription], PartitionId(0))
     }
 
     /// Like [`merge`](Self::merge), without the subscriptions that start after the log entry at `index`.

@@ -236,3 +236,30 @@ fn one_member_of_a_share_group_gets_each() {
         assert_eq!(received(member).len(), 2);
     }
 }
+
+/// The larger group is not cached.
+#[test]
+fn publishers_share_one_round_robin_and_see_members_leave() {
+    for size in [3, 40] {
+        let mut world = World::new();
+        let filter = TopicFilter::from_static("$share/g/a");
+        let mut members: Vec<_> = (0..size).map(|_| world.client("member")).collect();
+        for member in &members {
+            world.subscribe(member, "$share/g/a", QoS::AtMostOnce, None);
+        }
+        let (publisher, message) = (ClientId(Text::from_static("writer")), message("a"));
+        let published = Published::new(&publisher, QoS::AtMostOnce, false, 0, &message);
+        let mut deliverers = [(); 2].map(|()| {
+            let (subscribers, metrics) = (Arc::clone(&world.subscribers), Metrics::register());
+            Deliverer::new(subscribers, CacheLimits::default(), Arc::new(metrics))
+        });
+        for _ in 0..2 {
+            for turn in 0..members.len() {
+                let sent = deliverers[turn % 2].deliver_to_any_member(&filter, published, || None);
+                assert_eq!(sent, None);
+            }
+            assert!(members.iter().all(|member| received(member).len() == 1));
+            assert!(world.subscribers.remove(&members.remove(0), &filter));
+        }
+    }
+}
