@@ -23,6 +23,10 @@ async function main([url, scope, certificate]) {
   // A dialog of the browser's own would be markup that came to life.
   page.on('dialog', (dialog) => errors.push(`${dialog.type()}: ${dialog.message()}`) && dialog.dismiss());
 
+  // A script that does not load leaves an empty page and no error.
+  const unanswered = [];
+  page.on('requestfailed', (request) => unanswered.push(`${request.url()} ${request.failure().errorText}`));
+
   const forbidden = [];
   page.on('response', (response) => response.status() === 403 && forbidden.push(response.url()));
 
@@ -71,7 +75,8 @@ async function main([url, scope, certificate]) {
       const value = await commands[name](...given);
       answer = { value: ['string', 'number'].includes(typeof value) || Array.isArray(value) ? value : null };
     } catch (error) {
-      answer = { error: `${error.message.split('\n')[0]}; errors of the page: ${JSON.stringify(errors)}; it shows: ${await page.locator('body').innerText()}` };
+      const causes = `errors of the page: ${JSON.stringify(errors)}; last failed requests: ${JSON.stringify(unanswered.slice(-3))}`;
+      answer = { error: `${error.message.split('\n')[0]}; ${causes}; it shows: ${await page.locator('body').innerText()}` };
     }
     process.stdout.write(`${JSON.stringify(answer)}\n`);
   }

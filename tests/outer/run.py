@@ -4,6 +4,7 @@
 import argparse
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -23,6 +24,16 @@ LONG = {
     "sinks": (["--long"], 2400),
     "soak": (["--long"], 5400),
 }
+# Chromium aborts its requests, also those to loopback, whenever a network interface changes, as when another suite starts a container.
+# So the suites with a browser get their own network namespace, where the system permits that.
+WITH_BROWSER = {"dashboard", "examples", "interop", "messenger"}
+# With only loopback, pages are told that they are offline. An IPv6 address would appear late, which is a change.
+ISOLATED = ["unshare", "--net", "sh", "-ec", """
+    ip link add eth0 type veth peer name eth1
+    ip address add 10.0.0.1/32 dev eth0
+    for device in lo eth0 eth1; do ip link set $device addrgenmode none up; done
+    exec "$@"
+""", "sh"]
 
 
 def main():
@@ -54,6 +65,8 @@ def run(name, arguments):
         command += ["--magpie", str(Path(arguments.magpie).resolve())]
     if arguments.seed is not None:
         command += ["--seed", str(arguments.seed)]
+    if name in WITH_BROWSER and can_isolate():
+        command = ISOLATED + command
     started = time.monotonic()
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True,
                                env={**os.environ, "PYTHONUNBUFFERED": "1"}, start_new_session=True)
@@ -77,6 +90,10 @@ def run(name, arguments):
         failed += 1
     print(f"   {name} took {took:.0f} s\n", flush=True)
     return passed, failed
+
+
+def can_isolate():
+    return shutil.which("unshare") and subprocess.run([*ISOLATED, "true"], stderr=subprocess.DEVNULL, check=False).returncode == 0
 
 
 def time_limit(seconds, process):
