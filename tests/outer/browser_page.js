@@ -49,6 +49,7 @@ async function main([url, scope, certificate]) {
       // On a machine without a network, the browser tells the page nothing.
       await page.evaluate((name) => window.dispatchEvent(new Event(name)), isThere ? 'online' : 'offline');
     },
+    failOnce: (pattern) => page.route(pattern, (route) => route.abort(), { times: 1 }),
     dark: () => page.emulateMedia({ colorScheme: 'dark' }),
     picture: (path) => page.screenshot({ path }),
     resize: (width) => page.setViewportSize({ width, height: 800 }),

@@ -52,6 +52,18 @@ def token(page, nodes):
         page.see(node.name)
 
 
+def lost_script(page, _):
+    """One module that does not arrive keeps all others from running."""
+    hint = "reload the page"
+    page.failOnce("**/dashboard/words.js")
+    page.reload()
+    shown = page.text()
+    page.reload()
+    page.see("node3")
+    check(hint in shown, f"without its scripts, the page shows {shown!r}")
+    check(hint not in page.text(), "the hint stays after the page has loaded")
+
+
 def totals(page, _):
     page.open("overview")
     counted = f"{PHONES}\nclients\n"
@@ -325,6 +337,7 @@ def main():
             return suite.end()
         connected = phones(nodes)
         for name, step in (
+            ("a page whose script did not load says what to do", lost_script),
             ("clients are searched and paged, on all nodes", lists),
             ("lists are filtered by substring, node and address", dashboard_pages.filters),
             ("what is not on the first page is counted and found", long_lists),

@@ -121,4 +121,5 @@ window.addEventListener('unhandledrejection', (event) => {
   event.preventDefault();
   dialog({ title: 'The action failed', text: wrong(event.reason), yes: 'Close', isOnlyShown: true });
 });
+main.replaceChildren(); // All scripts have loaded.
 start();
