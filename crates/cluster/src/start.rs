@@ -51,7 +51,7 @@ use crate::sessions::{push, queued_events};
 use crate::share::{self, ShareParts};
 use crate::status::fatal_switch::FatalSwitch;
 use crate::stream::{Stream, StreamParts};
-use crate::tail::barrier::TailBarrier;
+use crate::tail::barrier::{AdaptiveTimeout, TailBarrier};
 use crate::tail::{Feeds, Interest, TailParts};
 use crate::{Config, Event, Events, Fatal, StartError};
 
@@ -412,6 +412,7 @@ impl Parts {
                 membership: self.membership.clone(),
                 channels: self.channels.clone(),
                 passed: tails.iter().map(|tail| tail.passed.clone()).collect(),
+                timeout: AdaptiveTimeout::default(),
             },
             tails,
             topic_memberships,

@@ -1,12 +1,14 @@
 //! One client id, one connection that can act, in the whole cluster; and what the end of a connection or a session causes is there before
 //! anything else is.
 
+use std::collections::HashSet;
 use std::slice;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use magpie_client::{Client, Error, Options};
 use magpie_codec::{ProtocolVersion, QoS, ReasonCode, Text, TopicFilter, TopicName, Will};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::nodes::{Cluster, Node, PATIENCE};
 use super::probes::{next, reached};
@@ -98,6 +100,45 @@ async fn a_device_that_comes_back_is_online_whatever_its_old_connection_says() {
                 back.disconnect().await.unwrap();
             }
         }
+    }
+}
+
+/// With several devices, some need no partition that the stalled node leads.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_stalls_briefly_delivers_the_will_before_a_qos0_message() {
+    let cluster = Cluster::start().await;
+    let (node, stalled) = (&cluster.nodes[0], &cluster.nodes[2]);
+    let mut watcher = stalled.client(ProtocolVersion::V3_1_1).await;
+    let subscribed = watcher.subscribe("devices/+", QoS::AtLeastOnce).await;
+    subscribed.unwrap();
+    let watchers = slice::from_mut(&mut watcher);
+    reached(&cluster.nodes, &["devices/probe"], watchers).await;
+    let connect = async |id: &String| {
+        let options = device(node, id, QoS::AtMostOnce);
+        Client::connect(options).await.unwrap()
+    };
+    let ids: Vec<_> = (0..12).map(|number| format!("device-{number}")).collect();
+    let _half_dead = join_all(ids.iter().map(connect)).await;
+
+    stalled.freeze();
+    let returning = join_all(ids.iter().map(async |id| {
+        let (back, topic) = (connect(id).await, format!("devices/{id}"));
+        let online = back.publish(topic.as_str(), "online", QoS::AtMostOnce, false, None);
+        online.await.unwrap();
+        back
+    }));
+    let thawing = async {
+        sleep(Duration::from_millis(600)).await;
+        stalled.thaw();
+    };
+    let _back = tokio::join!(returning, thawing);
+
+    let mut seen = HashSet::new();
+    for _ in 0..2 * ids.len() {
+        let got = timeout(PATIENCE, next(&mut watcher)).await.unwrap();
+        let is_first = seen.insert(got.topic.as_str().to_owned());
+        let expected = if is_first { "offline" } else { "online" };
+        assert_eq!(got.payload, expected, "{}", got.topic.as_str());
     }
 }
 
