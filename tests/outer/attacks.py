@@ -705,7 +705,7 @@ ATTACKS = [
     Attack("deep topics", deep_topics, 256, 32, True),
     Attack("wildcard blow-up", wildcard_blow_up, 16, 8),
     Attack("subscription flood", subscription_flood, 192, 32, True),
-    # Twice mailbox.bytes_max.
+    # Twice mailbox.bytes_max. The first also writes to the log, which takes back memory that the node has freed since `fill_log`.
     Attack("a subscriber that never reads", never_reads, 24, 16, True),
     Attack("a subscriber that never reads properties", never_reads_properties, 16, 16, True),
     Attack("a client that reads no answers", never_reads_answers, 8, 8),
