@@ -58,8 +58,11 @@ impl Version {
     /// A restored cluster names its predecessors and its earlier numbers of partitions, and marks its Sessions.
     pub const FOURTH: Self = Self(4);
 
+    /// Release 0.4.0. `docs/guides/upgrade.md`, "Data formats", lists what it enables.
+    pub const FIFTH: Self = Self(5);
+
     /// The newest that this binary reads and writes.
-    pub const NEWEST: Self = Self::FOURTH;
+    pub const NEWEST: Self = Self::FIFTH;
 
     /// What a cluster of this version says to a node that knows only versions up to `newest`.
     #[must_use]
