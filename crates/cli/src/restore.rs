@@ -24,7 +24,7 @@ pub(crate) struct RestoreArgs {
     /// Data directories of stopped nodes, or copies of them. Each partition is taken from its newest source, which may be FILE
     #[arg(long, value_name = "OLD", num_args = 1..)]
     from_data_dir: Vec<PathBuf>,
-    /// The new data directory, which must be missing or empty
+    /// The new data directory, which must be missing or empty. No node starts on it until a restore has succeeded
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// The number of partitions in the new cluster, which must be a multiple of the old number [default: the old number]
@@ -40,7 +40,11 @@ pub(crate) struct RestoreArgs {
 
 impl RestoreArgs {
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
-        let sources = self.sources()?;
+        let sources = self.sources().inspect_err(|_| {
+            let paths = [&self.from_data_dir, self.file.as_slice()].concat();
+            // The first error is the one to report.
+            let _ = Restore::refuse(&paths, &self.data_dir);
+        })?;
         // A split writes a history file for each child of a partition at once. If the limit stays too low, the restore reports that.
         let maximum = getrlimit(Resource::Nofile).maximum;
         let _ = setrlimit(
@@ -110,7 +114,7 @@ impl RestoreArgs {
             );
         }
         println!(
-            "\nStart one node with --data-dir {}, and then the others with empty directories.",
+            "\nStart one node with --data-dir {}, and then the others with empty directories. Give all of them --cluster-id {cluster}",
             self.data_dir.display()
         );
     }

@@ -70,7 +70,7 @@ impl Restore {
     /// Takes `data_dir`, which must be missing or empty, and opens the sources. `partitions` is the number in the new cluster, if it changes.
     ///
     /// # Errors
-    /// Any [`Error`]. `data_dir` is then as empty as it was.
+    /// Any [`Error`]. If `data_dir` could be taken, no node starts on it then, and another restore accepts it.
     pub fn prepare(
         sources: &Sources,
         data_dir: &Path,
@@ -82,10 +82,21 @@ impl Restore {
             Ok(loader) => Ok(Self { loader, dir }),
             Err(error) => {
                 // The first error is the one to report.
-                let _ = dir.abandon();
+                let _ = dir.clear();
                 Err(error)
             }
         }
+    }
+
+    /// Marks `data_dir` as [`prepare`](Self::prepare) does, for a restore that the caller refuses before that. `sources` are all paths
+    /// that the operator named.
+    ///
+    /// # Errors
+    /// `data_dir` is inside a source, is not empty, or cannot be written.
+    pub fn refuse(sources: &[PathBuf], data_dir: &Path) -> Result<(), Error> {
+        refuse_inside(data_dir, sources)?;
+        UnfinishedDataDir::create(data_dir)?;
+        Ok(())
     }
 
     /// The plan that [`run`](Self::run) follows.
@@ -94,13 +105,13 @@ impl Restore {
         &self.loader.plan
     }
 
-    /// Leaves the new directory as it was found.
+    /// Removes the temporary files. No node starts on the new directory, and another restore accepts it.
     ///
     /// # Errors
     /// A temporary file cannot be removed.
     pub fn cancel(self) -> Result<(), Error> {
         drop(self.loader);
-        Ok(self.dir.abandon()?)
+        Ok(self.dir.clear()?)
     }
 
     /// Writes the new directory. With `resume_sessions`, its sessions answer Session Present 1 from their first CONNECT on.

@@ -90,8 +90,8 @@ pub enum Error {
         /// The directory that was to be opened.
         path: PathBuf,
     },
-    /// A restore into this directory is running, or has ended early.
-    #[error("{}: a restore into this directory did not finish: run magpie restore again, or remove the directory", path.display())]
+    /// A restore into this directory is running, was refused, or has failed.
+    #[error("{}: a restore into this directory did not finish: run magpie restore again. To start an empty node instead, remove everything in the directory", path.display())]
     UnfinishedRestore {
         /// The directory that was to be opened.
         path: PathBuf,

@@ -160,7 +160,7 @@ def refusals(options):
     def refused(reason, *arguments, into=target, answer=""):
         output = run(magpie, "restore", *arguments, "--data-dir", into, code=1, answer=answer)
         check(reason in output, f"{reason!r} is not in: {output}")
-        check(not target.exists() or not any(target.iterdir()), f"a refusal left files: {output}")
+        check(sorted(path.name for path in target.rglob("*")) == ["LOCK", "restoring"], f"a refusal left more or less than its mark: {output}")
         return output
 
     with old.keeping_home(), new.keeping_home():

@@ -99,8 +99,6 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
 #[derive(Debug)]
 pub struct UnfinishedDataDir {
     dir: DataDir,
-    /// Whether the directory was marked as unfinished before this restore.
-    was_unfinished: bool,
 }
 
 impl UnfinishedDataDir {
@@ -121,11 +119,8 @@ impl UnfinishedDataDir {
             path: path.to_owned(),
             _lock: lock(path)?,
         };
-        let was_unfinished = check_empty(path)?;
-        let this = Self {
-            dir,
-            was_unfinished,
-        };
+        check_empty(path)?;
+        let this = Self { dir };
         let scratch = this.scratch();
         fs::create_dir_all(&scratch).map_err(Error::io("create", &scratch))?;
         this.dir.sync()?;
@@ -165,22 +160,10 @@ impl UnfinishedDataDir {
         remove_all_but(&self.scratch(), &[])?;
         remove_all_but(&self.dir.path, &[RESTORING_DIR, LOCK_FILE, LOST_AND_FOUND])
     }
-
-    /// Leaves the directory as it was found: empty, or unfinished.
-    ///
-    /// # Errors
-    /// [`Error::Io`].
-    pub fn abandon(&self) -> Result<(), Error> {
-        self.clear()?;
-        match self.was_unfinished {
-            true => Ok(()),
-            false => remove_all_but(&self.dir.path, &[LOST_AND_FOUND]),
-        }
-    }
 }
 
-/// Refuses a directory that holds anything but the remains of an unfinished restore. Returns whether it has such remains.
-fn check_empty(path: &Path) -> Result<bool, Error> {
+/// Refuses a directory that holds anything but the remains of an unfinished restore.
+fn check_empty(path: &Path) -> Result<(), Error> {
     const WRITTEN: [&str; 8] = [
         RESTORING_DIR,
         "log",
@@ -203,7 +186,7 @@ fn check_empty(path: &Path) -> Result<bool, Error> {
             return Err(Error::NotEmpty { path });
         }
     }
-    Ok(is_unfinished)
+    Ok(())
 }
 
 fn remove_all_but(dir: &Path, kept: &[&str]) -> Result<(), Error> {
@@ -240,7 +223,7 @@ mod tests {
         let is_refused = || matches!(DataDir::open(path, 4), Err(Error::UnfinishedRestore { .. }));
         assert!(is_refused());
 
-        UnfinishedDataDir::create(path).unwrap().abandon().unwrap();
+        UnfinishedDataDir::create(path).unwrap().clear().unwrap();
         assert!(is_refused(), "a refused retry does not make it empty");
 
         UnfinishedDataDir::create(path).unwrap().finish(4).unwrap();
