@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 mod counters;
+mod membership;
 mod sinks;
 mod zones;
 
@@ -86,6 +87,7 @@ pub(crate) fn of_node(
     now_s: u64,
 ) -> Vec<Alarm> {
     let mut alarms = of_cluster(status);
+    alarms.extend(membership::of_secrets(status));
     let mut raise = |severity, text: String| {
         alarms.push(Alarm {
             severity,
@@ -234,13 +236,14 @@ fn of_cluster(status: &Status) -> Vec<Alarm> {
             partition => format!("Partition {partition} has no leader, and accepts no QoS 1 or 2 messages: start the nodes that are down"),
         },
     }));
+    alarms.extend(membership::of_replicas(&status.under_replicated));
     alarms.extend(zones::of_zones(status));
     alarms
 }
 
 #[cfg(test)]
 mod tests {
-    use magpie_cluster::{LogStatus, MemberStatus, PartitionContents, ZoneStatus};
+    use magpie_cluster::{LogStatus, MemberStatus, PartitionContents, SecretRefusals, ZoneStatus};
 
     use super::*;
 
@@ -260,6 +263,8 @@ mod tests {
             this: name == "node1",
             version: None,
             newest_format: None,
+            cluster_secret: None,
+            has_second_secret: None,
         };
         let group = |group: &str| GroupStatus {
             group: group.into(),
@@ -284,6 +289,8 @@ mod tests {
             groups: vec![group("control"), group("3")],
             routes: 0,
             foreign_seeds: Vec::new(),
+            secret_refusals: SecretRefusals::default(),
+            under_replicated: Vec::new(),
             zones: Vec::new(),
             log: LogStatus {
                 space: "ok".into(),
@@ -322,6 +329,14 @@ mod tests {
         let healthy = "# HELP magpie_messages_dropped_total Deliveries\nmagpie_messages_dropped_total{reason=\"expired\"} 9\n\
                        magpie_tls_certificate_expires_seconds 0\nmagpie_audit_lost_total 0\n";
         check(&status(), &Watched::default(), healthy, &[]);
+    }
+
+    #[test]
+    fn missing_replicas_raise_an_alarm() {
+        let mut status = status();
+        status.under_replicated = vec![0, 3];
+        let expected = [(Severity::Warning, "", "Partitions 0, 3 have fewer replicas")];
+        check(&status, &Watched::default(), "", &expected);
     }
 
     #[test]

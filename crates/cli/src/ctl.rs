@@ -22,6 +22,7 @@ mod preview;
 pub(crate) mod question;
 mod receivers;
 mod retained;
+mod secrets;
 mod sessions;
 mod sink;
 mod status;
@@ -56,6 +57,10 @@ enum Command {
     Alarms,
     /// List the nodes of the cluster
     Nodes,
+    /// Check that all nodes have the same cluster secret
+    ///
+    /// Exits with 1 unless every member has the same first secret, so that the second ones can be removed. It reveals nothing about a secret.
+    Secrets,
     /// Permanently remove a node that is down from the cluster
     Remove(nodes::RemoveArgs),
     /// Move clients and leaderships off the node before it is stopped
@@ -117,6 +122,7 @@ impl CtlArgs {
             Command::Status => status::status(&node, self.json),
             Command::Alarms => alarms::alarms(&node, self.json),
             Command::Nodes => nodes::nodes(&node, self.json),
+            Command::Secrets => secrets::secrets(&node, self.json),
             Command::Remove(args) => args.run(&node, self.json),
             Command::Drain(args) => args.run(&node, self.json),
             Command::Undrain(args) => args.run(&node, self.json),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use magpie_rpc::{NodeTls, TlsError, TlsFiles};
 use magpie_state::control::{Settings, Zones};
 use magpie_state::partition::PartitionLimits;
-use magpie_state::{MembershipLimits, Version};
+use magpie_state::{ClusterId, MembershipLimits, Version};
 
 /// Bounds the work of a retention round, which evaluates every rule.
 const RETENTION_RULES_MAX: usize = 64;
@@ -37,6 +37,8 @@ pub struct Config {
     /// `HOST:PORT` of the seed nodes; the same list on every node. Names are resolved again on each attempt. Empty for a single-node
     /// cluster.
     pub seeds: Vec<String>,
+    /// The only cluster that this node may belong to, as 32 hexadecimal digits. With it, the node never forms a cluster.
+    pub cluster_id: Option<String>,
     /// The secret with which nodes authenticate each other. Required when `seeds` is not empty.
     pub cluster_secret: Option<String>,
     /// A second secret that this node presents and accepts during a rotation.
@@ -163,6 +165,7 @@ impl Default for Config {
             cluster_listen: String::from("127.0.0.1:7883"),
             cluster_advertise: String::from("127.0.0.1:7883"),
             seeds: Vec::new(),
+            cluster_id: None,
             cluster_secret: None,
             second_cluster_secret: None,
             tls: None,
@@ -206,6 +209,13 @@ impl Default for Config {
 }
 
 impl Config {
+    /// The parsed `cluster_id`, if it is set and valid.
+    pub(crate) fn required_cluster(&self) -> Option<ClusterId> {
+        let is_id = |hex: &&str| hex.len() == 32 && hex.bytes().all(|it| it.is_ascii_hexdigit());
+        let hex = self.cluster_id.as_deref().filter(is_id)?;
+        u128::from_str_radix(hex, 16).ok().map(ClusterId)
+    }
+
     /// How long a SUBSCRIBE waits for retained messages to arrive, and again for them to be stored. Grows with `quorum_lost_after`, to
     /// tolerate slow nodes.
     pub(crate) fn retained_wait(&self) -> Duration {
@@ -293,6 +303,12 @@ impl Config {
             problem(
                 "zone",
                 "must be at most 63 ASCII letters, digits, hyphens, underscores and dots, such as eu-west-1a",
+            );
+        }
+        if self.cluster_id.is_some() && self.required_cluster().is_none() {
+            problem(
+                "cluster_id",
+                "must be 32 hexadecimal digits, as magpie ctl status and magpie restore print them",
             );
         }
         if !self.seeds.is_empty() && self.cluster_secret.as_deref().is_none_or(str::is_empty) {

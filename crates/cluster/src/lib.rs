@@ -81,7 +81,7 @@ pub use sessions::topic_memberships::MembershipOutcome;
 pub use share::{AssignedMessage, AssignmentTail};
 pub use status::{
     ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, MemberStatus, PartitionContents,
-    StartError, Status, Upgrade, UpgradeBlocker, ZoneStatus,
+    SecretMatch, SecretRefusals, StartError, Status, Upgrade, UpgradeBlocker, ZoneStatus,
 };
 pub use tail::{Tail, TailBatch, TailLost, Tailed};
 

@@ -6,8 +6,8 @@
 //! [`formation`] forms or joins a cluster, and [`announce`] registers each incarnation. [`ping`] monitors the members and learns the
 //! leaders, and [`addresses`] finds members that have moved. [`replicas`] starts and stops replicas according to the placement.
 //! [`control_leader`] and [`partition_leader`] hold the leaders' periodic tasks. [`consistency_check`] detects diverged replicas, and
-//! [`foreign_seeds`] detects seeds of another cluster. [`zones`] records the members' zones, and [`restart_safety`] decides whether
-//! this node may stop.
+//! [`foreign_seeds`] detects seeds that are not members. [`secrets`] compares the cluster secrets, [`zones`] records the members' zones,
+//! and [`restart_safety`] decides whether this node may stop.
 
 mod access;
 mod addresses;
@@ -31,6 +31,7 @@ mod proto;
 mod readiness;
 mod replicas;
 mod restart_safety;
+mod secrets;
 mod service;
 mod throttled_log;
 mod versions;
@@ -113,6 +114,7 @@ struct LocalMember {
     peers: Peers,
     address_book: AddressBook,
     seed_check: foreign_seeds::SeedCheck,
+    secret_check: secrets::SecretCheck,
     started: Instant,
     /// The empty state that readers see until the control group runs.
     blank: ControlState,
@@ -176,6 +178,7 @@ impl Membership {
                 peers: Peers::default(),
                 address_book: AddressBook::default(),
                 seed_check: foreign_seeds::SeedCheck::default(),
+                secret_check: secrets::SecretCheck::default(),
                 started: Instant::now(),
                 blank: ControlState::default(),
                 mark: OnceLock::new(),

@@ -30,7 +30,7 @@ use crate::direct::link::retained_flush::RetainedFlush;
 use crate::direct::routes::Routes;
 use crate::history::History;
 use crate::history::sinks::Sinks;
-use crate::membership::identity_file::IdentityFile;
+use crate::membership::identity_file::{IdentityFile, check_required_cluster};
 use crate::membership::{Membership, MembershipParts};
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
@@ -253,6 +253,7 @@ async fn open_disk(config: &Arc<Config>) -> Result<OnDisk, StartError> {
     let opened = magpie_task::spawn_blocking(move || {
         let in_dir =
             |error: magpie_storage::Error| StartError::from_storage(&config.data_dir, &error);
+        check_required_cluster(&config)?;
         let dir = Arc::new(DataDir::open(&config.data_dir, config.newest.0).map_err(in_dir)?);
         let secret = Secret::new(
             config

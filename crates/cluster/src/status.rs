@@ -28,6 +28,10 @@ pub struct Status {
     pub log: LogStatus,
     /// Seeds of this node that belong to another cluster.
     pub foreign_seeds: Vec<ForeignSeed>,
+    /// The nodes outside the cluster that have no secret in common with this node.
+    pub secret_refusals: SecretRefusals,
+    /// The partitions with fewer replicas than the replication factor and the members allow, in ascending order.
+    pub under_replicated: Vec<u16>,
     /// The members' zones, by name.
     pub zones: Vec<ZoneStatus>,
 }
@@ -45,7 +49,28 @@ pub struct ZoneStatus {
     pub stops_partitions: Vec<u16>,
 }
 
-/// A seed that answers with another cluster id than this node's.
+/// How a member's cluster secrets compare with those of the reporting node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SecretMatch {
+    /// Both have the same first secret.
+    Same,
+    /// Their first secrets differ, so they trust each other only through a second one.
+    Different,
+    /// They have no secret in common, and refuse each other.
+    Refused,
+}
+
+/// Recent calls that failed because of the cluster secret, apart from those that [`MemberStatus::cluster_secret`] reports.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct SecretRefusals {
+    /// The seeds that refuse this node.
+    pub seeds: Vec<String>,
+    /// The IP addresses of the nodes that this node refuses.
+    pub callers: Vec<String>,
+}
+
+/// A seed that is not a member of this node's cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForeignSeed {
     /// `HOST:PORT`, as in the list of seeds.
@@ -54,13 +79,26 @@ pub struct ForeignSeed {
     pub node_name: String,
     /// The cluster that it belongs to.
     pub cluster_id: String,
+    /// Whether that cluster has this cluster's id, because one of them began with a copy of a data directory.
+    #[serde(default)]
+    pub is_copy: bool,
 }
 
 impl ForeignSeed {
     /// One line that names these seeds and says how to resolve the split; `None` if there are none.
     #[must_use]
     pub fn problem(seeds: &[Self]) -> Option<String> {
-        let name = |it: &Self| format!("{} ({}, cluster {})", it.seed, it.node_name, it.cluster_id);
+        let name = |it: &Self| {
+            let copy = if it.is_copy {
+                "a separate copy of "
+            } else {
+                ""
+            };
+            format!(
+                "{} ({}, {copy}cluster {})",
+                it.seed, it.node_name, it.cluster_id
+            )
+        };
         let names: Vec<String> = seeds.iter().map(name).collect();
         (!names.is_empty()).then(|| {
             format!(
@@ -141,6 +179,10 @@ pub struct MemberStatus {
     pub version: Option<String>,
     /// The newest data format that it can read; `None` if it has not responded since this node started.
     pub newest_format: Option<u32>,
+    /// How its secrets compare with the reporting node's; `None` if there was no contact in the last seconds.
+    pub cluster_secret: Option<SecretMatch>,
+    /// Whether it has a second cluster secret; `None` if that is unknown.
+    pub has_second_secret: Option<bool>,
 }
 
 /// The cluster's data format, and what blocks the upgrade to a newer one.

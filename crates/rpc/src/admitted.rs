@@ -3,6 +3,7 @@
 //! A call is authenticated only when it begins, and Raft's and the data path's streams last for days. A peer that has the new secret
 //! presents it on each of its connections after a reload, so its streams are not interrupted.
 
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
@@ -14,6 +15,7 @@ use super::identity::Secrets;
 /// An incoming connection. Every request on it carries this as an extension.
 pub(super) struct Connection {
     close: CancellationToken,
+    pub(super) remote: Option<IpAddr>,
     /// The secrets of its latest accepted call; empty before the first.
     presented: Mutex<Vec<Box<[u8]>>>,
 }
@@ -24,9 +26,10 @@ pub(super) struct Admitted(Mutex<Vec<Weak<Connection>>>);
 
 impl Connection {
     /// Cancelling `close` must close the socket.
-    pub(super) fn new(close: CancellationToken) -> Arc<Self> {
+    pub(super) fn new(close: CancellationToken, remote: Option<IpAddr>) -> Arc<Self> {
         Arc::new(Self {
             close,
+            remote,
             presented: Mutex::default(),
         })
     }

@@ -41,7 +41,7 @@ impl Connected for CancellableSocket {
 
     /// The server calls this once per connection.
     fn connect_info(&self) -> Arc<Connection> {
-        Connection::new(self.cancel.clone())
+        Connection::new(self.cancel.clone(), self.socket.remote())
     }
 }
 

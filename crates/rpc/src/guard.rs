@@ -3,7 +3,8 @@
 //! An accepted call carries its [`Peer`] to the handler. This module does not know the membership; `cluster` adds that check with
 //! [`Guard::set_doorkeeper`].
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
@@ -15,6 +16,7 @@ use tonic::{Request, Status};
 
 use super::admitted::{Admitted, Connection};
 use super::identity::{Identity, PEER, SECOND_SECRET, SECRET, Secret, Secrets};
+use super::refused::RefusedCallers;
 
 /// Each distinct pair of caller and reason is logged once. After this many pairs, new ones are not logged, which bounds memory.
 const REFUSALS_LOGGED_MAX: usize = 64;
@@ -45,6 +47,15 @@ impl Peer {
     }
 }
 
+/// How the secrets of an accepted call compare with this node's. It holds nothing that is derived from a secret's value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerSecrets {
+    /// Whether the caller's first secret is this node's first. If not, the two depend on a second secret.
+    pub is_first_equal: bool,
+    /// Whether the caller has a second secret.
+    pub has_second: bool,
+}
+
 /// An additional check of members, with which `cluster` rejects superseded incarnations. The error is the reason.
 type Doorkeeper = Box<dyn Fn(&Peer) -> Result<(), String> + Send + Sync>;
 
@@ -59,6 +70,7 @@ struct CallerChecks {
     doorkeeper: ArcSwapOption<Doorkeeper>,
     logged: Mutex<HashSet<String>>,
     admitted: Admitted,
+    refused: RefusedCallers,
 }
 
 impl Guard {
@@ -71,6 +83,7 @@ impl Guard {
                 doorkeeper: ArcSwapOption::empty(),
                 logged: Mutex::default(),
                 admitted: Admitted::default(),
+                refused: RefusedCallers::default(),
             }),
         }
     }
@@ -87,6 +100,29 @@ impl Guard {
         self.inner.admitted.recheck(&secrets.load());
         // A node that a rotation leaves behind must be reported, even if an earlier caller had a wrong secret.
         self.inner.logged.lock().clear();
+    }
+
+    /// Whether this node has a second secret.
+    #[must_use]
+    pub fn has_second_secret(&self) -> bool {
+        self.inner.identity.secrets.load().second.is_some()
+    }
+
+    /// Compares the secrets that an accepted call has presented with this node's current ones.
+    #[must_use]
+    pub fn compare_secrets<T>(&self, request: &Request<T>) -> PeerSecrets {
+        let (own, metadata) = (self.inner.identity.secrets.load(), request.metadata());
+        let first = metadata.get(SECRET);
+        PeerSecrets {
+            is_first_equal: first.is_some_and(|it| own.first.matches(it.as_encoded_bytes())),
+            has_second: metadata.contains_key(SECOND_SECRET),
+        }
+    }
+
+    /// The callers that were refused for their secret in the last seconds, by the node id that they claim.
+    #[must_use]
+    pub fn refused_callers(&self) -> BTreeMap<NodeId, IpAddr> {
+        self.inner.refused.recent()
     }
 
     /// Sets a check that members must pass after those of the secret, the cluster and the target. It runs on every call and must not block.
@@ -122,17 +158,19 @@ impl Guard {
     fn check(&self, request: &Request<()>, member: bool) -> Result<Peer, (String, Status)> {
         let refuse = |caller: &dyn ToString, status: Status| Err((caller.to_string(), status));
         let identity = &self.inner.identity;
+        let header = request.metadata().get(PEER);
+        let peer = header.and_then(|value| parse(value.to_str().ok()?));
         if !self.has_secret(request) {
+            let connection = request.extensions().get::<Arc<Connection>>();
+            if let Some((peer, remote)) = peer.zip(connection.and_then(|it| it.remote)) {
+                self.inner.refused.record(peer.node, remote);
+            }
             return refuse(
                 &"unknown",
                 Status::unauthenticated("the cluster secret does not match"),
             );
         }
-        let header = request
-            .metadata()
-            .get(PEER)
-            .and_then(|value| value.to_str().ok());
-        let Some(peer) = header.and_then(parse) else {
+        let Some(peer) = peer else {
             return refuse(
                 &"unknown",
                 Status::invalid_argument("the magpie-peer header is missing or malformed"),
@@ -357,7 +395,7 @@ mod tests {
             ("no", "xy", false),
         ] {
             let guard = with_secrets(Guard::new(identity(2, Some(7), b"")), server);
-            let connection = Connection::new(CancellationToken::new());
+            let connection = Connection::new(CancellationToken::new(), None);
             assert_eq!(
                 accepts(&guard, &connection, caller),
                 expected,
@@ -370,7 +408,7 @@ mod tests {
     fn a_connection_is_closed_when_its_ends_have_no_secret_in_common() {
         let guard = with_secrets(Guard::new(identity(2, Some(7), b"")), "o");
         let closed = [(); 3].map(|()| CancellationToken::new());
-        let [behind, rotated, ahead] = closed.clone().map(Connection::new);
+        let [behind, rotated, ahead] = closed.clone().map(|it| Connection::new(it, None));
         for connection in [&behind, &rotated, &ahead] {
             assert!(accepts(&guard, connection, "o"));
         }

@@ -45,7 +45,7 @@ impl Secret {
     }
 
     /// Compares in constant time: the duration depends only on the length.
-    fn matches(&self, header: &[u8]) -> bool {
+    pub(super) fn matches(&self, header: &[u8]) -> bool {
         self.0.as_bytes().ct_eq(header).into()
     }
 }

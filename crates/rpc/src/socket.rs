@@ -1,6 +1,7 @@
 //! One socket type for connections between nodes, so that the gRPC client and server need not know whether TLS is on.
 
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -12,6 +13,17 @@ use tokio_rustls::TlsStream;
 pub(super) enum Socket {
     Tcp(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
+}
+
+impl Socket {
+    /// The IP address of the other end; `None` if it has disconnected.
+    pub(super) fn remote(&self) -> Option<IpAddr> {
+        let stream = match self {
+            Self::Tcp(it) => it,
+            Self::Tls(it) => it.get_ref().0,
+        };
+        stream.peer_addr().ok().map(|address| address.ip())
+    }
 }
 
 impl AsyncRead for Socket {

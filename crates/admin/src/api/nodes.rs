@@ -4,7 +4,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use magpie_access::Scope::{Admin, Read};
-use magpie_cluster::{Cluster, MemberStatus};
+use magpie_cluster::{Cluster, MemberStatus, SecretMatch};
 use magpie_state::NodeId;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -81,6 +81,12 @@ pub struct Node {
     pub version: Option<String>,
     /// The newest data format that it supports; null likewise.
     pub newest_format: Option<u32>,
+    /// How its cluster secrets compare with the responding node's: `same` (the first secrets are equal), `different` (the two depend on a second
+    /// secret) or `refused` (they have none in common); null if there was no contact in the last seconds.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub cluster_secret: Option<SecretMatch>,
+    /// Whether it has a second cluster secret; null if that is unknown.
+    pub has_second_secret: Option<bool>,
     /// The load that it reported in the last seconds; null if it is down or unresponsive.
     pub load: Option<Load>,
 }
@@ -148,6 +154,8 @@ pub(super) fn with_loads(cluster: &Cluster, members: Vec<MemberStatus>) -> Vec<N
         this: member.this,
         version: member.version,
         newest_format: member.newest_format,
+        cluster_secret: member.cluster_secret,
+        has_second_secret: member.has_second_secret,
     };
     members.into_iter().map(node).collect()
 }

@@ -74,6 +74,9 @@ pub struct Status {
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "Vec<schema::ForeignSeed>"))]
     pub foreign_seeds: Vec<ForeignSeed>,
+    /// The partitions with fewer replicas than the replication factor and the members allow. A replica on a member that is down counts.
+    #[serde(default)]
+    pub under_replicated_partitions: Vec<u16>,
 }
 
 /// A listener for MQTT over WebSocket.
@@ -214,6 +217,7 @@ async fn show(State(state): State<SharedState>) -> Result<Json<Status>, ApiError
             space: status.log.space,
         },
         foreign_seeds: status.foreign_seeds,
+        under_replicated_partitions: status.under_replicated,
     }))
 }
 
@@ -273,5 +277,7 @@ mod schema {
         node_name: String,
         /// The id of its cluster.
         cluster_id: String,
+        /// Whether that cluster has this cluster's id, because one of them began with a copy of a data directory.
+        is_copy: bool,
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use magpie_cluster::{Cluster, LogStatus, Readiness, Status};
+use magpie_cluster::{Cluster, LogStatus, Readiness, SecretMatch, Status};
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use metrics_exporter_prometheus::formatting::{
@@ -94,6 +94,23 @@ fn report(status: &Status) {
     gauge!("magpie_members_reachable").set(reachable as f64);
     gauge!("magpie_members_unreachable").set((status.members.len() - reachable) as f64);
     gauge!("magpie_foreign_seeds").set(status.foreign_seeds.len() as f64);
+    gauge!("magpie_partitions_under_replicated").set(status.under_replicated.len() as f64);
+    let with_secret = |wanted| {
+        let members = status.members.iter();
+        members
+            .filter(|it| it.cluster_secret == Some(wanted))
+            .count()
+    };
+    for (state, count) in [
+        ("different", with_secret(SecretMatch::Different)),
+        (
+            "refused",
+            with_secret(SecretMatch::Refused) + status.secret_refusals.seeds.len(),
+        ),
+        ("caller", status.secret_refusals.callers.len()),
+    ] {
+        gauge!("magpie_cluster_secret_mismatches", "state" => state).set(count as f64);
+    }
     for zone in &status.zones {
         let groups = zone.stops_partitions.len() + usize::from(zone.stops_control);
         gauge!("magpie_zone_dependent_groups", "zone" => zone.name.clone()).set(groups as f64);
@@ -273,7 +290,16 @@ fn describe_cluster() {
     );
     describe_gauge!(
         "magpie_foreign_seeds",
-        "Seeds of this node that belong to another cluster."
+        "Seeds of this node that belong to another cluster, or to a separate copy of this one."
+    );
+    describe_gauge!(
+        "magpie_partitions_under_replicated",
+        "Partitions with fewer replicas than the replication factor and the members allow. A replica on a member that is down counts."
+    );
+    describe_gauge!(
+        "magpie_cluster_secret_mismatches",
+        "Nodes whose cluster secret is not this node's: different (members with another first secret), refused (members and seeds with no secret in \
+         common) or caller (addresses of other nodes that this node refuses)."
     );
     describe_gauge!(
         "magpie_zone_dependent_groups",

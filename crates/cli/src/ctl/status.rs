@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use magpie_admin::api::status::Status;
-use magpie_cluster::ForeignSeed;
+use magpie_cluster::{ForeignSeed, SecretMatch};
 use serde_json::Value;
 
 use super::nodes::shown_state;
@@ -54,6 +54,14 @@ fn text(status: &Status) -> String {
     let split = ForeignSeed::problem(&status.foreign_seeds);
     if let Some(split) = split.filter(|split| *split != status.not_ready) {
         text += &format!("alarm    {split}\n");
+    }
+    if let count @ 1.. = status.under_replicated_partitions.len() {
+        text +=
+            &format!("alarm    partitions with fewer replicas than the members allow: {count}\n");
+    }
+    let mut secrets = status.members.iter().filter_map(|it| it.cluster_secret);
+    if secrets.any(|it| it != SecretMatch::Same) {
+        text += "alarm    the nodes have different cluster secrets: run magpie ctl secrets\n";
     }
     if status.groups.is_empty() {
         return text;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use magpie_node::config;
 
 /// Variables that `dev` decides for each node, or that are secrets, which the command to start a node again cannot show; and what to use.
-const NOT_SHARED: [(&str, &str); 10] = [
+const NOT_SHARED: [(&str, &str); 11] = [
     ("MAGPIE_DATA_DIR", "use --data-dir"),
     (
         "MAGPIE_NODE_NAME",
@@ -18,6 +18,10 @@ const NOT_SHARED: [(&str, &str); 10] = [
     ("MAGPIE_CLUSTER_LISTEN", "use --cluster-port"),
     ("MAGPIE_CLUSTER_ADVERTISE", "use --cluster-port"),
     ("MAGPIE_SEEDS", "use --nodes"),
+    (
+        "MAGPIE_CLUSTER_ID",
+        "these nodes form a cluster of their own",
+    ),
     (
         "MAGPIE_CLUSTER_SECRET",
         "these nodes have a secret of their own",

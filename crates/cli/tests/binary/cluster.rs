@@ -19,6 +19,7 @@ mod probes;
 mod replay;
 mod rights;
 mod search;
+mod secrets;
 mod sessions;
 mod shares;
 mod split;

@@ -5,6 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::Duration;
 
+use crate::backup::{node_in, sh};
 use crate::common::{Process, free_ports, magpie, run};
 use rustix::process::Signal;
 
@@ -164,4 +165,88 @@ fn what_cannot_work_is_told_at_once_and_with_exit_code_1() {
     assert_eq!(error.trim_start_matches("magpie: "), same);
     assert_eq!(run(&["check-config"]).0, 0);
     assert_eq!(run(&["start", "--no-such-flag"]).0, 2);
+}
+
+/// Runs a node that must refuse to start, and returns its output.
+fn refused(command: Command) -> String {
+    let mut process = Process::start(command);
+    assert_eq!(process.end(), Some(1), "{}", process.seen);
+    process.seen.clone()
+}
+
+#[test]
+fn no_node_starts_in_the_directory_of_a_refused_restore() {
+    let home = tempfile::tempdir().unwrap();
+    let (old, http, _) = node_in(&home.path().join("old"), &[]);
+    assert_eq!(sh(home.path(), &http, "magpie ctl backup good").0, 0);
+    drop(old);
+    std::fs::write(home.path().join("bad"), "no backup").unwrap();
+    let restore = |arguments: &str, data: &tempfile::TempDir| {
+        let line = format!("magpie restore {arguments} --data-dir {:?}", data.path());
+        sh(home.path(), "", &line)
+    };
+    let mut last = None;
+    for arguments in [
+        "missing",
+        "bad",
+        "old",
+        "good --from-data-dir bad",
+        "good --partitions 3",
+        "--from-data-dir old </dev/null",
+    ] {
+        let data = tempfile::tempdir().unwrap();
+        assert_eq!(restore(arguments, &data).0, 1, "{arguments}");
+        let log = refused(node(&data, free_ports(3)));
+        assert!(log.contains("run magpie restore again"), "{log}");
+        last = Some(data);
+    }
+
+    let data = last.unwrap();
+    let (code, output) = restore("good", &data);
+    assert_eq!(code, 0, "{output}");
+    let id = output.split_once("--cluster-id ").unwrap().1.trim();
+    let (_node, http, _) = node_in(data.path(), &[("MAGPIE_CLUSTER_ID", id)]);
+    let status = sh(home.path(), &http, "magpie ctl status").1;
+    assert!(status.contains(&format!("cluster  {id}:")), "{status}");
+}
+
+#[test]
+fn a_node_with_a_cluster_id_forms_no_cluster_and_refuses_the_data_of_another() {
+    const ID: &str = "12345678901234567890123456789012";
+    let data = tempfile::tempdir().unwrap();
+    let pinned = |id: &str| {
+        let mut command = node(&data, free_ports(3));
+        command.args(["--cluster-id", id]);
+        command
+    };
+    assert!(refused(pinned("1234")).contains("32 hexadecimal digits"));
+    assert!(refused(pinned(ID)).contains("no seeds"));
+    let left = std::fs::read_dir(data.path()).unwrap().count();
+    assert_eq!(left, 0, "the directory stays fit for a restore");
+
+    // An empty value is no id.
+    drop(node_in(data.path(), &[("MAGPIE_CLUSTER_ID", "")]));
+    let log = refused(pinned(ID));
+    assert!(
+        log.contains(&format!("is {ID}, but the data directory")),
+        "{log}"
+    );
+}
+
+#[test]
+fn a_restored_node_reports_a_seed_of_the_old_cluster_that_serves_clients() {
+    let home = tempfile::tempdir().unwrap();
+    let secret = ("MAGPIE_CLUSTER_SECRET", "the secret of a test");
+    let (_old, http, mqtt) = node_in(&home.path().join("old"), &[secret]);
+    let data = tempfile::tempdir().unwrap();
+    let restore = format!(
+        "magpie ctl backup good && magpie restore good --data-dir {:?}",
+        data.path()
+    );
+    assert_eq!(sh(home.path(), &http, &restore).0, 0);
+    let seed = format!("127.0.0.1:{}", mqtt.parse::<u16>().unwrap() + 2);
+    let mut command = node(&data, free_ports(3));
+    command.envs([secret]).args(["--seeds", &seed]);
+    let line = Process::start(command).wait_for("split cluster");
+    assert!(line.contains(&seed), "{line}");
 }

@@ -20,6 +20,7 @@ use super::Membership;
 use super::formation::{NodeInfo, hello};
 use super::proto;
 use super::throttled_log::ThrottledLog;
+use crate::SecretMatch;
 use crate::partitions::groups::CONTROL;
 
 /// The initial and maximum pause between discovery rounds.
@@ -226,7 +227,12 @@ impl Membership {
         let name = |(node, address): (&NodeId, &String)| {
             let known = self.state(|state| Some(state.members().get(node)?.name.clone()));
             let name = known.unwrap_or_else(|| node.to_string());
-            format!("{name} ({address})")
+            match self.secrets_of(*node).0 {
+                Some(SecretMatch::Refused) => {
+                    format!("{name} ({address}, which refuses this node's cluster secret)")
+                }
+                _ => format!("{name} ({address})"),
+            }
         };
         missing.iter().map(name).collect::<Vec<_>>().join(", ")
     }

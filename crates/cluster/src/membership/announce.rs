@@ -156,11 +156,16 @@ impl Membership {
         &self,
         channels: &mut HashMap<String, PeerChannel>,
     ) -> Option<ControlAnswer> {
-        let is_leader = self.inner.groups.control()?.is_leader();
-        if is_leader {
+        let control = self.inner.groups.control()?;
+        if control.is_leader() {
             let (member, previous) = (self.member(), self.inner.file.previous());
             let command = ControlCommand::Announce { member, previous };
             return self.propose(command).await.ok().map(|(_, answer)| answer);
+        }
+        // The only member is about to lead. A seed with its cluster id runs on a copy of its data, where this incarnation could supersede
+        // the one that serves there.
+        if control.members().all().eq([self.node()]) {
+            return None;
         }
         let request = self.announcement();
         let others = self.addresses().into_iter();

@@ -8,6 +8,8 @@
 //!   '------ a seed has a cluster that does not name us ---> join committed there -> cluster on disk
 //! founding record on disk -> control group -> (blank?) initialized with the founders -> Form committed
 //! ```
+//! A node with the setting `cluster_id` only joins, and blank nodes that have it as a seed form no cluster either.
+//!
 //! Each step is on disk before the next begins, so a restart resumes where it stopped. Any founder may safely initialize the group: all
 //! write the same first entry, and a founder that has lost its data has a different identity.
 
@@ -18,8 +20,8 @@ use std::time::Duration;
 use magpie_router::NODES_MAX;
 use magpie_rpc::{PeerChannel, Purpose};
 use magpie_state::control::{Member, Settings};
-use magpie_state::{ClusterId, NodeId, Version};
-use tonic::Status;
+use magpie_state::{ClusterId, NodeId, NodeLife, Version};
+use tonic::{Code, Status};
 
 use super::proto::formation_client::FormationClient;
 use super::service::{cluster_of, from_json, to_json};
@@ -56,6 +58,35 @@ pub(super) struct NodeInfo {
     founding: Option<Founding>,
     newest: Version,
     pub(super) places: Vec<proto::Place>,
+    /// Whether it accepts clients; `None` before release 0.4.0.
+    pub(super) is_ready: Option<bool>,
+    /// Its setting `cluster_id`.
+    required_cluster: Option<ClusterId>,
+}
+
+impl NodeInfo {
+    pub(super) const fn life(&self) -> NodeLife {
+        NodeLife {
+            node: self.member.id,
+            incarnation: self.member.incarnation,
+        }
+    }
+}
+
+/// Why `hello` got no reply.
+pub(super) struct NoReply {
+    /// The reason, for the operator.
+    why: String,
+    is_secret_refused: bool,
+}
+
+impl From<&str> for NoReply {
+    fn from(why: &str) -> Self {
+        Self {
+            why: why.to_owned(),
+            is_secret_refused: false,
+        }
+    }
 }
 
 /// The next step after querying the seeds.
@@ -97,13 +128,13 @@ impl Membership {
             } else {
                 let questions = channels
                     .iter()
-                    .map(|(seed, channel)| hello(seed, channel, None));
+                    .map(|(seed, channel)| self.ask_seed(seed, channel));
                 let answers = futures::future::join_all(questions).await;
                 let (mut said, mut silent) = (Vec::new(), Vec::new());
                 for (seed, answer) in seeds.iter().zip(answers) {
                     match answer {
                         Ok(answer) => said.push(answer),
-                        Err(why) => silent.push(format!("{seed} ({why})")),
+                        Err(NoReply { why, .. }) => silent.push(format!("{seed} ({why})")),
                     }
                 }
                 self.judge(&seeds, said, &silent)
@@ -123,12 +154,30 @@ impl Membership {
         }
     }
 
+    /// Requests a seed's identity, and records whether it refuses this node's secret.
+    pub(super) async fn ask_seed(
+        &self,
+        seed: &str,
+        channel: &PeerChannel,
+    ) -> Result<NodeInfo, NoReply> {
+        let answer = hello(seed, channel, None).await;
+        let has_refused = answer.as_ref().is_err_and(|it| it.is_secret_refused);
+        self.inner.secret_check.seed_answered(seed, has_refused);
+        answer
+    }
+
     /// Decides from the seeds' replies whether to wait, join or found a cluster.
     fn judge(&self, seeds: &[String], mut said: Vec<NodeInfo>, silent: &[String]) -> Next {
         let this = self.node();
         // A survivor of the cluster that a restore has replaced may still run at a seed's address.
         let replaced: Vec<_> = said.iter().flat_map(|it| it.replaced.clone()).collect();
         said.retain(|said| said.cluster.is_none_or(|it| !replaced.contains(&it)));
+        if let Some(required) = self.inner.config.required_cluster() {
+            if said.iter().all(|said| said.cluster != Some(required)) {
+                return Next::Wait(no_seed_in(required, &said, silent));
+            }
+            said.retain(|said| said.cluster == Some(required));
+        }
         for said in &said {
             if let Some(founding) = &said.founding
                 && founding.members.iter().any(|member| member.id == this)
@@ -144,6 +193,14 @@ impl Membership {
         }
         if let Some(with_data) = said.iter().find(|said| said.cluster.is_some()) {
             return Next::Join(with_data.seed.clone());
+        }
+        if let Some((seed, required)) = said
+            .iter()
+            .find_map(|it| Some((&it.seed, it.required_cluster?)))
+        {
+            return Next::Wait(format!(
+                "{seed} waits for cluster {required} (cluster_id), so no new cluster is formed: check that the data directories are mounted"
+            ));
         }
         if seeds.len() > NODES_MAX {
             return Next::Wait(format!(
@@ -271,6 +328,16 @@ impl Membership {
         cluster: ClusterId,
         write: impl FnOnce() -> Result<(), magpie_storage::Error> + Send + 'static,
     ) -> Result<(), String> {
+        if let Some(required) = self
+            .inner
+            .config
+            .required_cluster()
+            .filter(|it| *it != cluster)
+        {
+            return Err(format!(
+                "this node joins only cluster {required} (cluster_id)"
+            ));
+        }
         let written = magpie_task::spawn_blocking(write).await;
         written
             .map_err(|error| error.to_string())?
@@ -359,12 +426,26 @@ impl Membership {
     }
 }
 
-/// Requests the identity of the node at an address; a member passes its own as `here`. The error is the reason for the operator.
+/// Why a blank node cannot join the cluster that its settings require.
+fn no_seed_in(required: ClusterId, said: &[NodeInfo], silent: &[String]) -> String {
+    let answers = said.iter().map(|said| match said.cluster {
+        Some(cluster) => format!("{} (cluster {cluster})", said.seed),
+        None => format!("{} (no cluster)", said.seed),
+    });
+    let seeds: Vec<String> = answers.chain(silent.iter().cloned()).collect();
+    format!(
+        "the data directory holds no cluster, and no seed belongs to cluster {required} (cluster_id): {}. Check that the data directories are \
+         mounted; after a restore, set cluster_id to the new id",
+        seeds.join(", ")
+    )
+}
+
+/// Requests the identity of the node at an address; a member passes its own as `here`.
 pub(super) async fn hello(
     seed: &str,
     channel: &PeerChannel,
     here: Option<&Member>,
-) -> Result<NodeInfo, String> {
+) -> Result<NodeInfo, NoReply> {
     let mut client = FormationClient::new(channel.clone());
     let call = client.hello(proto::HelloRequest {
         member: here.map(to_json).unwrap_or_default().into(),
@@ -372,7 +453,10 @@ pub(super) async fn hello(
     let reply = tokio::time::timeout(HELLO_WITHIN, call).await;
     let reply = reply.map_err(|_| "no answer")?.map_err(|status| {
         tracing::debug!(seed, %status, "seed does not answer");
-        first_cause(&status)
+        NoReply {
+            why: first_cause(&status),
+            is_secret_refused: status.code() == Code::Unauthenticated,
+        }
     })?;
     let reply = reply.into_inner();
     Ok(NodeInfo {
@@ -386,6 +470,8 @@ pub(super) async fn hello(
         founding: Founding::from_bytes(&reply.founding).ok(),
         newest: Version(reply.newest).max(Version::FIRST),
         places: reply.places,
+        is_ready: reply.is_ready,
+        required_cluster: cluster_of(&reply.required_cluster),
     })
 }
 

@@ -13,7 +13,7 @@ use magpie_storage::{DataDir, StoppedDataDir};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::StartError;
+use crate::{Config, StartError};
 
 const FILE: &str = "node.json";
 
@@ -99,6 +99,13 @@ impl IdentityFile {
                     path.display()
                 ))
             })?,
+            // This file is written before the log, so a log without it has lost its identity.
+            None if std::fs::read_dir(dir.log_dir()).is_ok_and(|mut it| it.next().is_some()) => {
+                return Err(StartError::DataDir(format!(
+                    "{}: the file is missing, although the data directory has a log",
+                    path.display()
+                )));
+            }
             None => Content::new(NodeId(draw()?), None),
         };
         if let Some(why) = &content.fenced {
@@ -269,6 +276,37 @@ impl StoredIdentity {
     }
 }
 
+/// Refuses a start that can never reach the cluster that the setting `cluster_id` names. It creates no file, so a mount point without its
+/// volume stays empty. Blocks.
+pub(crate) fn check_required_cluster(config: &Config) -> Result<(), StartError> {
+    let Some(required) = config.required_cluster() else {
+        return Ok(());
+    };
+    let stored = match std::fs::read(config.data_dir.join(FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        read => match read.map(|bytes| serde_json::from_slice::<Content>(&bytes)) {
+            Ok(Ok(content)) => content.cluster,
+            // Opening the directory reports why the file is unusable.
+            _ => return Ok(()),
+        },
+    };
+    let problem = match stored {
+        Some(cluster) if cluster != required => format!(
+            "belongs to cluster {cluster}. Check that the right volume is mounted; after a restore, set cluster_id to the new id, and move the old \
+             data directories away"
+        ),
+        None if config.seeds.is_empty() => String::from(
+            "holds no cluster, and there are no seeds to join. Check that its volume is mounted, or that the restore has succeeded; to form a new \
+             cluster, remove cluster_id",
+        ),
+        _ => return Ok(()),
+    };
+    let dir = config.data_dir.display();
+    Err(StartError::Config(format!(
+        "cluster_id is {required}, but the data directory {dir} {problem}"
+    )))
+}
+
 /// A random number from the operating system.
 pub(crate) fn draw() -> Result<u64, StartError> {
     getrandom::u64().map_err(|error| {
@@ -339,6 +377,16 @@ mod tests {
         let second = open(dir.path()).unwrap();
         assert_eq!(second.cluster(), Some(founding.cluster));
         assert_eq!(second.founding(), Some(founding));
+    }
+
+    #[test]
+    fn a_missing_file_is_not_taken_for_a_blank_node() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(open(dir.path()).unwrap());
+        std::fs::write(dir.path().join("log/1.log"), "").unwrap();
+        std::fs::remove_file(dir.path().join(FILE)).unwrap();
+        let error = open(dir.path()).err();
+        assert!(matches!(error, Some(StartError::DataDir(_))));
     }
 
     #[test]

@@ -58,6 +58,8 @@ impl Membership {
         let zones = self.reported_zones();
         let (members, routes) = self.state(|state| {
             let members = state.members().values().map(|member| MemberStatus {
+                cluster_secret: self.secrets_of(member.id).0,
+                has_second_secret: self.secrets_of(member.id).1,
                 version: member_versions.get(&member.id).map(|it| it.release.clone()),
                 newest_format: member_versions.get(&member.id).map(|it| it.newest.0),
                 id: member.id.to_string(),
@@ -104,9 +106,29 @@ impl Membership {
             groups: control.into_iter().chain(partitions).collect(),
             routes,
             foreign_seeds: self.foreign_seeds(),
+            secret_refusals: self.secret_refusals(),
+            under_replicated: self.under_replicated(),
             zones: self.zone_status(&zones),
             log: LogStatus::of(&self.inner.log),
         }
+    }
+
+    /// The partitions with fewer voting replicas than the replication factor and the members allow, by their leaders' last reports. A
+    /// replica on a member that is down counts; one on a removed member, or one that is still being copied, does not.
+    fn under_replicated(&self) -> Vec<u16> {
+        self.state(|state| {
+            let (members, settings) = (state.members(), state.settings());
+            let wanted = members.len().min(settings.replication_factor.into());
+            let is_short = |partition: &PartitionId| {
+                let report = self.inner.peers.report_of(group_of(*partition));
+                report.is_some_and(|report| {
+                    let voters = report.members.voters.iter();
+                    voters.filter(|node| members.contains_key(node)).count() < wanted
+                })
+            };
+            let partitions = state.placement().keys().copied();
+            partitions.filter(is_short).map(|it| it.0).collect()
+        })
     }
 
     /// Collects the current inputs of the readiness decision.

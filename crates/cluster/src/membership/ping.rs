@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use magpie_failpoint::wall_ms;
 use magpie_raft::{GroupId, Members, RaftGroup};
-use magpie_rpc::{Purpose, Secret};
+use magpie_rpc::Purpose;
 use magpie_state::control::Zones;
 use magpie_state::{Incarnation, NodeId, NodeLife};
 use tokio::time::Instant;
@@ -49,20 +49,6 @@ impl Membership {
         }
     }
 
-    /// Replaces the cluster secrets, and presents them with a ping on every connection. A peer that drops the old secret closes the
-    /// connections on which it has seen no other, and some carry only streams that began long ago.
-    pub(crate) fn set_secrets(&self, first: Secret, second: Option<Secret>) {
-        self.inner.guard.set_secrets(first, second);
-        let within = self.inner.config.down_after;
-        for channel in self.inner.channels.all() {
-            magpie_task::spawn(async move {
-                let mut client = MembershipClient::new(channel);
-                // If this fails, the connection is broken, and the next one begins with the new secrets.
-                let _ = tokio::time::timeout(within, client.ping(proto::PingRequest {})).await;
-            });
-        }
-    }
-
     /// Sends one ping. The reply counts as evidence only for the time at which the ping was sent.
     async fn ping(self, node: NodeId) {
         let asked = Instant::now();
@@ -74,6 +60,10 @@ impl Membership {
             Ok(Err(status)) if status.code() == Code::PermissionDenied => {
                 // The peer considers this incarnation ended. A new announcement lets the control group decide.
                 self.inner.incarnation_rejected.notify_one();
+                None
+            }
+            Ok(Err(status)) if status.code() == Code::Unauthenticated => {
+                self.inner.secret_check.refused_by(node);
                 None
             }
             Ok(Err(status)) if status.code() == Code::FailedPrecondition => {

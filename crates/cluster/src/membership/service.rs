@@ -11,6 +11,7 @@ use super::forward::reply_of;
 use super::proto;
 use super::proto::formation_server::{Formation, FormationServer};
 use super::proto::membership_server::{Membership as Calls, MembershipServer};
+use crate::Readiness;
 use crate::membership::identity_file::Founding;
 
 /// The service for forming and joining nodes. Its guard checks only the secret.
@@ -136,9 +137,7 @@ impl Formation for Membership {
         request: Request<proto::HelloRequest>,
     ) -> Result<Response<proto::HelloReply>, Status> {
         let cluster = self.inner.file.cluster();
-        if let Some(callers) = Peer::of(&request)?.cluster {
-            self.handle_caller_of(callers);
-        }
+        self.handle_caller(&Peer::of(&request)?);
         let is_member = self.same_cluster(&request).is_ok();
         if is_member && !request.get_ref().member.is_empty() {
             self.meet(&self.caller_member(&request, &request.get_ref().member)?);
@@ -160,6 +159,8 @@ impl Formation for Membership {
                 true => self.places(),
                 false => Vec::new(),
             },
+            is_ready: Some(*self.inner.readiness.borrow() == Readiness::Ready),
+            required_cluster: self.inner.config.cluster_id.clone().unwrap_or_default(),
         }))
     }
 
@@ -283,7 +284,9 @@ impl Calls for Membership {
         &self,
         request: Request<proto::PingRequest>,
     ) -> Result<Response<proto::PingReply>, Status> {
-        self.inner.channels.heard_from(Peer::of(&request)?.node);
+        let node = Peer::of(&request)?.node;
+        self.inner.channels.heard_from(node);
+        self.compare_secrets(node, &request);
         Ok(Response::new(self.answer_ping()))
     }
 

@@ -1,5 +1,6 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod copies;
 mod forming;
 mod harness;
 mod members;

@@ -45,6 +45,7 @@ const PUBLIC_KEYS: &[&str] = &[
     "cluster.push_filters",
     "cluster.retention",
     "cluster_advertise",
+    "cluster_id",
     "direct_filters",
     "log_level",
     "node_name",

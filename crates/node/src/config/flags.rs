@@ -130,6 +130,7 @@ fn value_name(key: &str) -> &'static str {
         Some("keepalive") => "DURATION",
         Some("cert") => "FILE",
         Some("dir") => "DIR",
+        Some("id") => "ID",
         Some("name" | "zone") => "NAME",
         Some("format") => "text|json",
         Some("level") => "LEVEL",

@@ -128,6 +128,7 @@ impl NodeConfig {
                 .unwrap_or_default(),
             cluster_advertise: advertise.clone(),
             seeds: seeds.collect(),
+            cluster_id: settings.cluster_id.clone().filter(|id| !id.is_empty()),
             tls: cluster_tls(settings),
             cluster_secret: secrets.first,
             second_cluster_secret: secrets.second,

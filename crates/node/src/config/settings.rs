@@ -30,6 +30,10 @@ pub(crate) struct Settings {
     /// seeds, the node is a cluster of one.
     #[serde(deserialize_with = "magpie_config::list")]
     pub(crate) seeds: Vec<String>,
+    /// The id of the only cluster that this node may belong to. With it, the node never forms a cluster, and refuses a data directory of another,
+    /// so a volume that is not mounted cannot turn into an empty cluster. Set it once the cluster has formed: `magpie ctl status` shows the id, and
+    /// `magpie restore` prints the new one. An empty value means no id.
+    pub(crate) cluster_id: Option<String>,
     /// File with the secret that all nodes of the cluster share. Alternatively, set the environment variable `MAGPIE_CLUSTER_SECRET`. Required with
     /// `seeds`. The file is reloaded on SIGHUP.
     pub(crate) cluster_secret_file: Option<PathBuf>,
@@ -110,6 +114,7 @@ impl Default for Settings {
             cluster_listen: SocketAddr::from(([127, 0, 0, 1], 7883)),
             cluster_advertise: None,
             seeds: Vec::new(),
+            cluster_id: None,
             cluster_secret_file: None,
             second_cluster_secret_file: None,
             cluster_tls_cert: None,

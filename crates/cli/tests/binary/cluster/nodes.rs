@@ -77,6 +77,17 @@ impl Cluster {
             .await
     }
 
+    /// A cluster in which each node has its own files for two cluster secrets; see [`Node::set_secrets`].
+    pub(super) async fn start_with_secret(secret: &str) -> Self {
+        let prepare = |node: &mut Node| {
+            let [first, second] = node.write_secrets([secret, ""]);
+            *node.arguments.last_mut().unwrap() = first;
+            let flag = String::from("--second-cluster-secret-file");
+            node.arguments.extend([flag, second]);
+        };
+        Self::new(CALM).await.begin(prepare).await
+    }
+
     /// Three nodes that do not run, and whose data directories are of three clusters of one.
     pub(super) async fn stopped_after_running_alone() -> Self {
         let mut cluster = Self::new(CALM).await;
@@ -256,6 +267,22 @@ impl Node {
             .spawn()
             .unwrap();
         self.process = Some(process);
+    }
+
+    /// Writes the first and the second cluster secret, and returns their paths.
+    fn write_secrets(&self, secrets: [&str; 2]) -> [String; 2] {
+        [0, 1].map(|at| {
+            let path = self.home().join(format!("{}.secret{at}", self.name));
+            fs::write(&path, secrets[at]).unwrap();
+            path.display().to_string()
+        })
+    }
+
+    /// Replaces the cluster secrets, and sends SIGHUP.
+    pub(super) fn set_secrets(&self, secrets: [&str; 2]) {
+        self.write_secrets(secrets);
+        let process = self.process.as_ref().unwrap();
+        kill_process(Pid::from_child(process), Signal::HUP).unwrap();
     }
 
     /// `kill -9`.

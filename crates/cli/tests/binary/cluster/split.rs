@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::nodes::{Cluster, Node, PATIENCE};
 
 /// Waits until the answer to a request contains `text`.
-async fn answers(node: &Node, request: &str, text: &str) {
+pub(super) async fn answers(node: &Node, request: &str, text: &str) {
     let asked = async {
         while !node.is_listening().await || !node.http(request, "").await.contains(text) {
             sleep(Duration::from_millis(50)).await;

@@ -157,3 +157,34 @@ fn more_seeds_than_a_cluster_may_have_nodes_do_not_form() {
     nodes.start(1);
     nodes.not_ready(1, "at most 64 nodes");
 }
+
+#[test]
+fn a_node_with_a_cluster_id_joins_only_that_cluster() {
+    let mut nodes = Nodes::new(&[]);
+    nodes.start(1);
+    nodes.start(2);
+    nodes.all_ready();
+    let id_of = |nodes: &Nodes, number| nodes.node(number).membership.status().cluster_id;
+    nodes.cluster_id = id_of(&nodes, 2);
+    nodes.set_seeds(&[1]);
+    nodes.start(3);
+    nodes.not_ready(3, &format!("(cluster {})", id_of(&nodes, 1).unwrap()));
+    assert_eq!(id_of(&nodes, 3), None);
+    nodes.kill(3);
+    nodes.set_seeds(&[1, 2]);
+    nodes.start(3);
+    nodes.all_ready();
+    assert_eq!(id_of(&nodes, 3), nodes.cluster_id);
+}
+
+#[test]
+fn blank_seeds_form_no_cluster_if_one_of_them_has_a_cluster_id() {
+    let mut nodes = Nodes::new(&[1, 2, 3]);
+    nodes.start(1);
+    nodes.start(2);
+    nodes.cluster_id = Some("7".repeat(32));
+    nodes.start(3);
+    nodes.not_ready(3, "no seed belongs to cluster 777");
+    nodes.not_ready(1, "waits for cluster 777");
+    nodes.not_ready(2, "waits for cluster 777");
+}

@@ -87,6 +87,7 @@ pub(super) struct Nodes {
     pub(super) down_after: Duration,
     pub(super) replication_factor: u8,
     pub(super) zone: Option<&'static str>,
+    pub(super) cluster_id: Option<String>,
 }
 
 pub(super) const PARTITIONS: u16 = 4;
@@ -104,6 +105,7 @@ impl Nodes {
             down_after: Duration::from_secs(6),
             replication_factor: 3,
             zone: None,
+            cluster_id: None,
         }
     }
 
@@ -150,6 +152,7 @@ impl Nodes {
             zone: self.zone.map(String::from),
             cluster_advertise: self.address(number),
             seeds: seeds.into_iter().map(|seed| self.address(seed)).collect(),
+            cluster_id: self.cluster_id.clone(),
             cluster_secret: Some(String::from("secret")),
             newest: self.newest,
             upgrade_after: self.upgrade_after,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use magpie_state::control::MemberState;
+use magpie_state::control::{ControlCommand, Member, MemberState};
 use magpie_state::{NodeId, PartitionId, Version};
 
 use super::harness::{Nodes, PARTITIONS, are, eventually};
@@ -217,4 +217,28 @@ fn nothing_is_removed_while_a_partition_lacks_its_majority() {
     assert!(matches!(remove(&nodes), Err(Error::Refused(why)) if why.contains("no leader")));
     nodes.start(numbers[&lost[1]]);
     eventually(|| last.borrow().clone(), || remove(&nodes).ok());
+}
+
+#[test]
+fn partitions_are_under_replicated_while_a_member_lacks_its_replicas() {
+    let mut nodes = Nodes::new(&[]);
+    nodes.start(1);
+    nodes.all_ready();
+    let cluster_addr = nodes.address(2);
+    let (node, membership) = (nodes.node(1), &nodes.node(1).membership);
+    assert!(membership.status().under_replicated.is_empty());
+    // This member stops right after its join.
+    let join = ControlCommand::Join {
+        member: Member {
+            id: NodeId(2),
+            cluster_addr,
+            ..membership.member()
+        },
+        replaces: None,
+        newest: Version::NEWEST,
+    };
+    let (index, _) = node.block_on(membership.propose(join)).unwrap();
+    node.block_on(membership.wait_applied(index));
+    let all = Vec::from_iter(0..PARTITIONS);
+    assert_eq!(membership.status().under_replicated, all);
 }
