@@ -1,5 +1,5 @@
 # Three nodes behind a load balancer. In this directory:
-#   cp .env.example .env     then set the secrets
+#   cp -n .env.example .env  then set the secrets
 #   docker-compose up        or: docker compose up
 # MQTT clients connect to port 1883 of this host, browsers to ws://HOST:8083/mqtt. The dashboard is at http://127.0.0.1:9883/.
 # docs/guides/backup.md has a crontab line for daily backups.
@@ -23,6 +23,7 @@ x-node: &node
 
 x-node-environment: &node-environment
   MAGPIE_SEEDS: node1:7883,node2:7883,node3:7883
+  MAGPIE_CLUSTER_ID: ${MAGPIE_CLUSTER_ID:-}
   MAGPIE_CLUSTER_SECRET: ${MAGPIE_CLUSTER_SECRET:?copy .env.example to .env and set the secret}
   MAGPIE_API_TOKEN: ${MAGPIE_API_TOKEN:?copy .env.example to .env and set the token}
   # Any client that reaches port 1883 may publish and subscribe. Do not expose this port to untrusted networks, or use secure.yml.

@@ -17,6 +17,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has seeds that belong to another cluster (split brain). Run magpie ctl status for the remedy"
+      - alert: MagpieClusterSecretRefused
+        expr: magpie_cluster_secret_mismatches{state="refused"} > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Nodes that refuse the cluster secret of {{ $labels.instance }}: {{ $value }}. Run magpie ctl alarms to list them"
       # This also fires when no node is left to export metrics.
       - alert: MagpieNodeUnreachable
         expr: up == 0 and on (job, instance) last_over_time(magpie_ready[14d])
@@ -76,6 +82,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} drops history before the end of its retention period. Run magpie ctl history list, and raise the rule's budget"
+      - alert: MagpieUnderReplicated
+        expr: max by (job) (magpie_partitions_under_replicated) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Partitions of {{ $labels.job }} with fewer replicas than its members allow: {{ $value }}. Run magpie ctl alarms for the remedy"
+      - alert: MagpieClusterSecretsDiffer
+        expr: max by (job) (magpie_cluster_secret_mismatches{state!="refused"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nodes of {{ $labels.job }}, or nodes that call them, have different cluster secrets. Run magpie ctl alarms, and remove no old secret"
       - alert: MagpieZoneCritical
         expr: max by (job, zone) (magpie_zone_dependent_groups) > 0
         for: 15m

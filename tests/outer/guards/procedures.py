@@ -1,5 +1,6 @@
 """Runs the manual's commands and settings for the cluster secret and for TLS between nodes. Each node has its own stand-in for /etc/magpie."""
 
+import os
 import re
 import secrets
 import shutil
@@ -46,14 +47,25 @@ def logs(node, text, action):
     wait_until(f"{node.name} logs {text!r}", 30, lambda: node.log.read_text().count(text) > before)
 
 
+def run_block(node, number):
+    """Runs the first or the second block of commands on a node, and returns its exit code. The stand-in for `systemctl reload` waits for the reload."""
+    commands = blocks("rotation.md", "Cluster secret", "sh")[number].replace("/etc/magpie", str(etc(node)))
+    functions = f"""
+        magpie() {{ '{node.arguments[0]}' "$@"; }}
+        reloads() {{ grep -c 'reloaded the cluster secret' '{node.log}'; }}
+        systemctl() {{ before=$(reloads); kill -HUP {node.process.pid}; while [ "$(reloads)" = "$before" ]; do sleep 0.05; done; }}
+    """
+    environment = os.environ | {"MAGPIE_HTTP_LISTEN": f"{node.host}:{node.http}", "MAGPIE_API_TOKEN": node.token}
+    return subprocess.run(["sh", "-c", functions + commands], cwd=etc(node), env=environment, capture_output=True, timeout=90, check=False).returncode
+
+
 def step(node, number, new=None):
-    """Runs the first or the second block of commands on a node."""
+    """Runs a block twice, as after an interruption."""
     if new:
         (etc(node) / "new-secret").write_text(new)
-    commands = blocks("rotation.md", "Cluster secret", "sh")[number].replace("/etc/magpie", str(etc(node)))
-    script = f"systemctl() {{ kill -HUP {node.process.pid}; }}\n{commands}"
-    logs(node, "reloaded the cluster secret", lambda: subprocess.run(["sh", "-ec", script], cwd=etc(node), check=True))
-    check(secret_count(node) == 2 - number, f"{node.name} has {secret_count(node)} secrets")
+    for _ in range(2):
+        check(run_block(node, number) == 0, f"step {number + 1} fails on {node.name}")
+        check(secret_count(node) == 2 - number, f"{node.name} has {secret_count(node)} secrets")
 
 
 def secret_count(node):
@@ -84,10 +96,20 @@ def rotation(cluster):
         before = connections(cluster)
         load.progress()
         before &= connections(cluster)
-        for number in (0, 1):
-            for node in cluster.nodes:
-                step(node, number, None if number else new)
-                load.progress()
+        first, *others = cluster.nodes
+        # A slip: one node gets another secret, and the step is then repeated with the right one.
+        step(first, 0, secrets.token_hex(16))
+        for node in others:
+            step(node, 0, new)
+            load.progress()
+        for node in cluster.nodes:
+            check(run_block(node, 1) != 0 and secret_count(node) == 2, f"{node.name} removes the old secret although the new ones differ")
+        step(first, 0, new)
+        for node in cluster.nodes:
+            step(node, 1)
+            load.progress()
+        run_block(first, 0)
+        check((etc(first) / "cluster-secret").read_text() == new, "the first step, repeated after the end, changes the secret")
         closed = before - connections(cluster)
         check(len(before) >= 6 and not closed, f"{len(closed)} of {len(before)} connections between nodes were closed")
         restart(cluster, cluster.nodes[0], load)
@@ -118,9 +140,13 @@ def left_behind(cluster):
     """The third node has only the old secret, which is also the first line of the new one."""
     *rotated, behind = cluster.nodes
     new = (etc(behind) / "cluster-secret").read_text().strip() + "\nand another line\n"
-    for number in (0, 1):
-        for node in rotated:
-            step(node, number, None if number else new)
+    for node in rotated:
+        step(node, 0, new)
+    for node in rotated:
+        check(run_block(node, 1) != 0, "the check passes although a node lacks the new secret")
+    for node in rotated:
+        (etc(node) / "cluster-secret.old").unlink()
+        logs(node, "reloaded the cluster secret", lambda node=node: node.signal(signal.SIGHUP))
     wait_until("the node with the old secret is not ready", 60, lambda: behind.readiness()[0] != 200)
     wait_until("the others have a quorum", 60, lambda: all(node.is_ready() for node in rotated))
 

@@ -1,6 +1,7 @@
 """Runs the commands of docs/guides/recovery.md as they are printed, one procedure after the other, on the same data.
 
-The page's variables point to each node's own files, and `systemctl` starts or stops that node's process.
+The page's variables point to each node's own files, and `systemctl` starts or stops that node's process. Every block runs twice, as after an
+interruption.
 """
 
 import os
@@ -18,27 +19,30 @@ PAGE = Path(__file__).resolve().parents[3] / "docs/guides/recovery.md"
 
 class Runbook:
     def __init__(self, magpie, backup):
-        self.magpie, self.backup = magpie, backup
+        self.magpie, self.backup, self.cluster_id = magpie, backup, ""
         sections = (section.split("\n", 1) for section in PAGE.read_text().split("\n## ")[1:])
         self.blocks = {title: re.findall(r"```sh\n(.*?)```", text, re.DOTALL) for title, text in sections}
         (variables,) = self.blocks.pop("Before you start")
         self.names = set(re.findall(r"^(\w+)=", variables, re.MULTILINE))
 
     def follow(self, title, nodes_by_role):
-        """Runs each block of a section on the nodes that its first line names."""
+        """Runs each block of a section on the nodes that its first line names. After a restore, the nodes that follow get the new cluster id."""
         for block in self.blocks.pop(title):
             role, *commands = block.splitlines()
             for node in nodes_by_role[role.removeprefix("# On ")]:
-                for command in commands:
-                    self.execute(command, node)
+                for is_repeated in (False, True):
+                    for command in commands:
+                        self.execute(command, node, is_repeated)
 
-    def execute(self, command, node):
+    def execute(self, command, node, is_repeated):
         if command == "systemctl stop magpie":
             if node.process.poll() is None:
                 node.stop()
         elif command == "systemctl start magpie":
             # The unit is of type notify, so this waits until the node is ready.
-            node.start()
+            if not node.process or node.process.poll() is not None:
+                node.environment["MAGPIE_CLUSTER_ID"] = self.cluster_id
+                node.start()
             wait_until(f"{node.name} is ready", PATIENCE_S, node.is_ready)
         else:
             variables = {"DATA": node.directory, "OLD": self.old_of(node), "NODE": node.name, "BACKUP": self.backup, "OWNER": os.getuid()}
@@ -47,7 +51,11 @@ class Runbook:
             script = f'magpie() {{ "$BINARY" "$@"; }}\n{command}'
             environment = os.environ | {name: str(value) for name, value in variables.items()}
             done = subprocess.run(["bash", "-euc", script], env=environment, input="y\n", capture_output=True, text=True, timeout=PATIENCE_S, check=False)
-            check(done.returncode == 0, f"{command} on {node.name}: {done.stdout}{done.stderr}")
+            is_restore = command.startswith("magpie restore")
+            is_expected = "not empty" in done.stderr if is_restore and is_repeated else done.returncode == 0
+            check(is_expected, f"{command} on {node.name}: {done.stdout}{done.stderr}")
+            if is_restore and not is_repeated:
+                self.cluster_id = re.search(r"--cluster-id (\w+)", done.stdout)[1]
 
     @staticmethod
     def old_of(node):
