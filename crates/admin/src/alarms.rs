@@ -374,6 +374,7 @@ mod tests {
     fn a_seed_of_another_cluster_is_an_alarm() {
         let mut status = status();
         status.foreign_seeds.push(ForeignSeed {
+            is_copy: false,
             seed: "stray:7883".into(),
             node_name: "stray".into(),
             cluster_id: "7".into(),
