@@ -13,7 +13,7 @@ use magpie_codec::{Message, MessageProperties, PayloadFormat};
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 
 use crate::Event;
-use crate::event::user_properties_json;
+use crate::event::{user_properties, user_properties_json};
 
 /// A guess at the size of an event without its message.
 const ENVELOPE_BYTES: usize = 256;
@@ -97,8 +97,8 @@ fn write_properties(properties: &MessageProperties, out: &mut Vec<u8>) -> io::Re
         let seconds = i32::try_from(seconds).unwrap_or(i32::MAX);
         write!(out, r#","expiryinterval":{seconds}"#)?;
     }
-    if !properties.user_properties.is_empty() {
-        let pairs = user_properties_json(&properties.user_properties);
+    if user_properties(properties).next().is_some() {
+        let pairs = user_properties_json(properties);
         write_text("userproperties", &pairs, out)?;
     }
     Ok(())

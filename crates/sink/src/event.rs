@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use magpie_codec::{Message, MessageId, QoS, UserProperties};
+use magpie_codec::{Message, MessageId, MessageProperties, QoS, SENDER_PROPERTY};
 
 /// A committed message, with what the log knows about it.
 #[derive(Debug, Clone)]
@@ -19,11 +19,15 @@ pub struct Event {
     pub message: Arc<Message>,
 }
 
-/// User properties as a JSON array of `[name, value]` pairs, which keeps their order and repeated names.
-pub(crate) fn user_properties_json(properties: &UserProperties) -> String {
-    let pairs = properties.iter();
-    let pairs: Vec<_> = pairs
-        .map(|(name, value)| [name.as_str(), value.as_str()])
-        .collect();
+/// The user properties that a receiver gets. A publisher's own `magpie-sender` is left out, as it could be taken for the verified sender.
+pub(crate) fn user_properties(properties: &MessageProperties) -> impl Iterator<Item = [&str; 2]> {
+    let pairs = properties.user_properties.iter();
+    let pairs = pairs.map(|(name, value)| [name.as_str(), value.as_str()]);
+    pairs.filter(|[name, _]| *name != SENDER_PROPERTY)
+}
+
+/// Those user properties as a JSON array of `[name, value]` pairs, which keeps their order and repeated names.
+pub(crate) fn user_properties_json(properties: &MessageProperties) -> String {
+    let pairs: Vec<_> = user_properties(properties).collect();
     serde_json::to_string(&pairs).expect("strings are serializable")
 }

@@ -105,6 +105,12 @@ async fn explain(
             (answer.allowed, answer.why) = (true, String::from("a membership allows it"));
         }
     }
+    if action == Action::Publish && state.node()?.history().reserves_for_notices(&filter) {
+        answer = Explanation::without_rules(
+            false,
+            "only nodes publish below $from/ while a history rule exists",
+        );
+    }
     let ban = policy.name_ban(&subject.client_id, subject.username.as_deref(), wall_ms());
     let obstacle = match login {
         _ if ban.is_some() => Some("the user or the client id is banned"),
@@ -155,14 +161,20 @@ impl Params {
     }
 }
 
+impl Explanation {
+    fn without_rules(allowed: bool, why: &str) -> Self {
+        Self {
+            allowed,
+            why: why.to_owned(),
+            rules: Vec::new(),
+            memberships: Vec::new(),
+        }
+    }
+}
+
 /// The decision for a client that is connected.
 fn by_rules(policy: &Policy, subject: &Subject, action: Action, filter: &str) -> Explanation {
-    let decided = |allowed, why: &str| Explanation {
-        allowed,
-        why: why.to_owned(),
-        rules: Vec::new(),
-        memberships: Vec::new(),
-    };
+    let decided = Explanation::without_rules;
     if action == Action::Publish && filter.starts_with("$SYS/") {
         return decided(false, "only nodes and bridges publish below $SYS/");
     }

@@ -312,7 +312,9 @@ impl NewMessage {
             ApiError::bad_request(&"\"topic\" is not a valid topic name").field("topic")
         })?;
         identity.require_topic(&topic)?;
-        if RESERVED.iter().any(|it| topic.as_str().starts_with(it)) {
+        if RESERVED.iter().any(|it| topic.as_str().starts_with(it))
+            || node.history().reserves_for_notices(topic.as_str())
+        {
             return Err(ApiError::bad_request(&"only nodes publish to that topic").field("topic"));
         }
         if node.history().reserves(topic.as_str()) {

@@ -11,9 +11,11 @@ use magpie_access::Policy;
 use magpie_audit::{Audit, Refusal, What};
 use magpie_auth::{Authenticator, Identity};
 use magpie_cluster::Cluster;
+use magpie_codec::TopicName;
 use magpie_session::Eviction;
 use tokio::sync::{Semaphore, watch};
 
+use crate::auth::reserved_topics;
 use crate::clock;
 use crate::handle::Handle;
 use crate::packet_trace::Traces;
@@ -25,6 +27,7 @@ pub(crate) struct Access {
     pub(crate) traces: Traces,
     /// Allows one [rehash](super::rehash) of a password at a time.
     pub(crate) rehashing: Arc<Semaphore>,
+    cluster: Cluster,
     policy: watch::Receiver<Arc<Policy>>,
     /// The ACL revision of the policy, readable without a lock. It may briefly lag behind the policy.
     rules_revision: AtomicU64,
@@ -38,6 +41,7 @@ impl Access {
             traces: Traces::default(),
             rehashing: Arc::new(Semaphore::new(1)),
             rules_revision: AtomicU64::new(0),
+            cluster: cluster.clone(),
             policy: cluster.policy(),
         }
     }
@@ -45,6 +49,14 @@ impl Access {
     /// The current policy.
     pub(crate) fn policy(&self) -> Arc<Policy> {
         Arc::clone(&self.policy.borrow())
+    }
+
+    /// Whether only the broker may publish to `topic`, because a history rule exists.
+    #[inline]
+    pub(crate) fn reserves_for_history(&self, topic: &TopicName) -> bool {
+        topic.is_dollar()
+            && reserved_topics::is_of_history(topic.as_str())
+            && self.cluster.has_history_rules()
     }
 
     /// Publishes a new ACL revision, which invalidates the decisions that connections have cached.

@@ -95,7 +95,9 @@ impl Permissions {
         qos: QoS,
         retain: bool,
     ) -> bool {
-        if reserved_topics::is_reserved(topic) && !self.is_own_state(topic) {
+        if reserved_topics::is_reserved(topic) && !self.is_own_state(topic)
+            || access.reserves_for_history(topic)
+        {
             return false;
         }
         self.follow(access);

@@ -1,4 +1,4 @@
-//! Topics that clients must not publish to, whatever the ACL says: `$SYS/` and `$events/`.
+//! Topics that clients must not publish to, whatever the ACL says: `$SYS/` and `$events/`, and while a history rule exists, `$history/` and `$from/`.
 
 use magpie_codec::TopicName;
 
@@ -6,6 +6,16 @@ use magpie_codec::TopicName;
 pub(crate) fn is_reserved(topic: &TopicName) -> bool {
     let topic = topic.as_str();
     topic.starts_with("$SYS/") || topic.starts_with("$events/")
+}
+
+/// Whether `topic` is one on which the broker sends pages of history, or the notices of replays.
+pub(crate) fn is_of_history(topic: &str) -> bool {
+    magpie_session::history_topic(topic).is_some() || is_of_replays(topic)
+}
+
+/// Whether `topic` is one for the notices of replays.
+pub(crate) fn is_of_replays(topic: &str) -> bool {
+    topic.starts_with("$from/")
 }
 
 /// The client id in `$SYS/broker/connection/ID/state`. A Mosquitto bridge publishes a retained 1 there when it connects, and 0 as its Will Message.

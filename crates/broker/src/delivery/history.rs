@@ -23,6 +23,8 @@ use metrics::{Gauge, gauge};
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
+use crate::auth::reserved_topics;
+
 pub use message::PageMessage;
 pub use page::{LIMIT_DEFAULT, LIMIT_MAX, Page, PageQuery};
 
@@ -83,6 +85,12 @@ impl Reader {
         topic.starts_with('$')
             && magpie_session::history_topic(topic).is_some()
             && self.cluster.has_history_rules()
+    }
+
+    /// Whether `topic` is reserved for the notices of replays, which it is only while a history rule exists.
+    #[must_use]
+    pub fn reserves_for_notices(&self, topic: &str) -> bool {
+        reserved_topics::is_of_replays(topic) && self.cluster.has_history_rules()
     }
 
     /// Selects everything of a topic that is in `windows`.

@@ -269,6 +269,31 @@ async fn the_topics_are_reserved_only_while_a_rule_exists() {
 }
 
 #[tokio::test]
+async fn pages_and_lists_omit_a_sender_that_the_publisher_claims() {
+    let node = with_history(|_| {}).await;
+    let mut client = TestClient::connect(node.address, "client").await;
+    let pairs = [("magpie-sender", "ceo"), ("mood", "fine")];
+    let properties = MessageProperties {
+        user_properties: Vec::from(
+            pairs.map(|(name, value)| (Text::from_static(name), Text::from_static(value))),
+        ),
+        ..MessageProperties::default()
+    };
+    let forgery = Publish {
+        properties: Some(Box::new(properties)),
+        ..message("chat/a", QOS1, "x")
+    };
+    client.put(forgery).await;
+    let page = client.read("chat/a", json!({})).await;
+    let list = client
+        .read("", json!({"topics": [{"topic": "chat/a"}]}))
+        .await;
+    for message in [&page["messages"][0], &list["topics"][0]["newest"]] {
+        assert_eq!(message["user_properties"], json!([["mood", "fine"]]));
+    }
+}
+
+#[tokio::test]
 async fn a_request_sees_the_messages_that_were_sent_before_it() {
     let node = with_history(|_| {}).await;
     let mut client = TestClient::connect(node.address, "client").await;

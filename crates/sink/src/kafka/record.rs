@@ -7,7 +7,7 @@ use rskafka::chrono::DateTime;
 use rskafka::record::Record;
 
 use crate::Event;
-use crate::event::user_properties_json;
+use crate::event::{user_properties, user_properties_json};
 
 const CONTENT_TYPE: &str = "content-type";
 
@@ -60,15 +60,15 @@ impl Headers {
         }
         // A publisher must not forge the broker's headers, and the library allows each name once.
         let mut is_complete = true;
-        for (name, value) in &properties.user_properties {
-            if is_reserved(name.as_str()) || self.0.contains_key(name.as_str()) {
+        for [name, value] in user_properties(properties) {
+            if is_reserved(name) || self.0.contains_key(name) {
                 is_complete = false;
             } else {
-                self.set(name.as_str(), value.as_str());
+                self.set(name, value);
             }
         }
         if !is_complete {
-            let pairs = user_properties_json(&properties.user_properties);
+            let pairs = user_properties_json(properties);
             self.set("magpie-user-properties", pairs);
         }
     }

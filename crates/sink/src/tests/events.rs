@@ -31,7 +31,7 @@ fn an_event_has_everything_of_its_message() {
         "responsetopic": "replies",
         "correlationdata": "/wA=",
         "expiryinterval": 60,
-        "userproperties": r#"[["a","1"],["a","\"2\""],["magpie-sender","forged"]]"#,
+        "userproperties": r#"[["a","1"],["a","\"2\""]]"#,
         "datacontenttype": "text/plain; charset=utf-8",
         "data": "hi",
     });

@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use magpie_codec::SENDER_PROPERTY;
 use magpie_state::LogMessage;
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +44,7 @@ pub struct PageMessage {
     /// Any other Correlation Data, in Base64.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub correlation_data_base64: Option<String>,
-    /// The User Properties in their order. A name may repeat.
+    /// The User Properties in their order. A name may repeat. A publisher's own `magpie-sender` is left out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub user_properties: Vec<(String, String)>,
 }
@@ -71,6 +72,7 @@ impl PageMessage {
             correlation_data,
             correlation_data_base64,
             user_properties: pairs
+                .filter(|(name, _)| name.as_str() != SENDER_PROPERTY)
                 .map(|(name, value)| (name.to_string(), value.to_string()))
                 .collect(),
         }

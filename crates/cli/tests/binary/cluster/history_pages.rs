@@ -45,8 +45,15 @@ async fn an_acknowledged_message_is_in_the_next_page_of_every_node() {
         assert_eq!(request(&mut ann, "chat/a", r#"{"limit": 1}"#).await, page);
         ids.push(id.as_str().unwrap().to_owned());
     }
-    let forged = json!({"topic": "$history/chat/a"});
-    assert_eq!(api(&nodes[0], "POST", "/publish", &forged).await.0, 400);
+    for topic in ["$history/chat/a", "$from/gap"] {
+        let forged = json!({"topic": topic});
+        assert_eq!(api(&nodes[0], "POST", "/publish", &forged).await.0, 400);
+    }
+    let explained = ctl(&nodes[0], &["explain", "publish", "ann", "$from/gap"], "");
+    assert!(
+        explained["why"].to_string().contains("only nodes"),
+        "{explained}"
+    );
 
     let allowed =
         |topic| ctl(&nodes[1], &["explain", "history", "ann", topic], "")["allowed"].take();

@@ -7,11 +7,17 @@ use magpie_state::Sink;
 /// The user property that marks a dead letter. Its value is the name of the sink.
 const MARK: &str = "magpie-dead-letter";
 
-/// Returns `None` if the message is a dead letter itself, so that sinks cannot pass one back and forth. A message above `bytes_max` loses
-/// its payload and properties.
-pub(super) fn of(sink: &Sink, event: &Event, reason: &str, bytes_max: usize) -> Option<Message> {
+/// Returns `None` if the message is a dead letter of one of `all` sinks, so that they cannot pass one back and forth. The mark alone does not
+/// make it one, because any publisher can set that. A message above `bytes_max` loses its payload and properties.
+pub(super) fn of(
+    sink: &Sink,
+    all: &[Sink],
+    event: &Event,
+    reason: &str,
+    bytes_max: usize,
+) -> Option<Message> {
     let original = &*event.message;
-    if mark_of(original).is_some() {
+    if all.iter().any(|it| is_from(it, original)) {
         return None;
     }
     let mut letter = Message {
@@ -50,4 +56,53 @@ pub(super) fn is_from(sink: &Sink, message: &Message) -> bool {
 fn mark_of(message: &Message) -> Option<&str> {
     let (name, value) = message.properties.as_ref()?.user_properties.first()?;
     (name.as_str() == MARK).then_some(value.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use magpie_codec::QoS;
+    use magpie_state::{SinkDestination, SinkStart};
+
+    use super::*;
+
+    #[test]
+    fn a_publisher_cannot_pass_its_message_off_as_a_dead_letter() {
+        let all = [Sink {
+            id: 1,
+            revision: 1,
+            name: "db".to_owned(),
+            filters: Vec::new(),
+            destination: SinkDestination(Vec::new()),
+            bytes_max: 0,
+            dead_letter_topic: "$events/dead-letters/db".to_owned(),
+            start: SinkStart::Now,
+            created_ms: 0,
+            pause: None,
+            is_suspended: false,
+        }];
+        let letter_of = |message| {
+            let event = Event {
+                id: "000000000w004003nf6y".parse().expect("an id"),
+                published_ms: 0,
+                qos: QoS::AtLeastOnce,
+                retain: false,
+                message: Arc::new(message),
+            };
+            of(&all[0], &all, &event, "rejected", usize::MAX)
+        };
+        let properties = MessageProperties {
+            user_properties: vec![(Text::from_static(MARK), Text::from_static("db"))],
+            ..MessageProperties::default()
+        };
+        let letter = letter_of(Message {
+            topic: TopicName::from_static("chat/a"),
+            payload: "poison".into(),
+            properties: Some(Box::new(properties)),
+            stamp: None,
+            sender: None,
+        });
+        assert!(letter_of(letter.expect("a dead letter")).is_none());
+    }
 }

@@ -217,8 +217,10 @@ impl<'a> Delivery<'a> {
             tokio::time::sleep(RETRY_AFTER).await;
             (!self.outlet.is_closed()).then_some(())?;
         }
+        let all = (self.sinks.membership).state(|state| state.sinks().sinks.clone());
         let letter = dead_letter::of(
             &self.outlet.sink,
+            &all,
             event,
             &reason,
             group.command_bytes_max() / 2,
