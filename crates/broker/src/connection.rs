@@ -334,7 +334,7 @@ impl Driver {
                 question,
             ));
         }
-        if let Some(read) = self.inbox.poll_replay(&*handle.mailbox) {
+        while let Some(read) = self.inbox.poll_replay(&*handle.mailbox) {
             self.read_replay(read);
         }
     }

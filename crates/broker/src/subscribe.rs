@@ -26,7 +26,7 @@ use magpie_cluster::{Cluster, Error};
 use magpie_codec::{ReasonCode, TopicFilter};
 use magpie_inbox::{Inbox, RetainedRead};
 use magpie_session::{Answer, Session, Subscription, Ticket};
-use magpie_state::{Basis, ClientId, Record, Replay, ReplayChange, ReplayRecord};
+use magpie_state::{ClientId, Record, Replay, ReplayChange};
 
 use crate::delivery::inbox_reads;
 use crate::handle::Handle;
@@ -35,7 +35,7 @@ use crate::publish::Outgoing;
 use crate::task;
 
 use context::Inserting;
-pub(crate) use context::SubscribeContext;
+pub(crate) use context::{Authorized, SubscribeContext};
 pub(crate) use resumed::resume;
 pub(crate) use watch::concerned;
 use watch::{WatchBatch, give_back, pass_all, watch_all};
@@ -279,14 +279,14 @@ impl Subscribing {
         self.holds_deliveries() || matches!(self.pending.front(), Some(Pending::Leaving { .. }))
     }
 
-    /// Advances the first pending operation as far as possible. Call it until it returns `None`. `basis_of` authorizes a subscription again
+    /// Advances the first pending operation as far as possible. Call it until it returns `None`. `authorize` checks a subscription again
     /// when it is inserted.
     pub(crate) fn next(
         &mut self,
         context: SubscribeContext<'_>,
         inbox: &mut Inbox,
         session: Option<&Session>,
-        basis_of: impl FnMut(&Subscription) -> Option<Basis>,
+        authorize: impl FnMut(&Subscription) -> Option<Authorized>,
     ) -> Option<Next> {
         match self.pending.front_mut()? {
             Pending::Subscribe {
@@ -298,7 +298,7 @@ impl Subscribing {
                     return None;
                 };
                 let watched = std::mem::take(watched);
-                let inserting = context.insert_all(subscriptions, watched, inbox, basis_of);
+                let inserting = context.insert_all(subscriptions, watched, inbox, authorize);
                 let Inserting {
                     reasons,
                     new,
@@ -319,7 +319,7 @@ impl Subscribing {
                     } else {
                         HashSet::new()
                     };
-                    let settled = context.settle(commit, retained, owed, replays)?;
+                    let settled = context.settle(commit, retained, owed, replays, None)?;
                     return self.settled(context, inbox, settled);
                 }
                 self.settled(context, inbox, Settled::at_once())
@@ -336,9 +336,12 @@ impl Subscribing {
                         filters: filters.clone(),
                         inflight: session.map_or_else(Vec::new, Inbox::unbound),
                     };
-                    let retained = RetainedRead::default();
+                    let (retained, end) = (
+                        RetainedRead::default(),
+                        context.end_of_replays(filters, inbox),
+                    );
                     let settled =
-                        context.settle(Some(record), retained, HashSet::new(), Vec::new())?;
+                        context.settle(Some(record), retained, HashSet::new(), Vec::new(), end)?;
                     return self.settled(context, inbox, settled);
                 }
                 self.settled(context, inbox, Settled::at_once())
@@ -405,10 +408,10 @@ impl Subscribing {
                 }
                 let answer = Answer::Subscribed(with_denied(reasons, denied));
                 let retained = if is_kept {
-                    settled
-                        .replays
-                        .into_iter()
-                        .for_each(|it| inbox.start_replay(it));
+                    for replay in settled.replays {
+                        let is_new = new.contains(&replay.filter);
+                        inbox.start_replay(replay, is_new);
+                    }
                     settled.retained
                 } else {
                     RetainedRead::default()
@@ -421,10 +424,7 @@ impl Subscribing {
                 let reasons: Vec<_> = if is_kept {
                     filters
                         .iter()
-                        .map(|filter| match context.is_membership(filter) {
-                            true => ReasonCode::NotAuthorized,
-                            false => context.remove(filter, self.rejoins(filter), inbox),
-                        })
+                        .map(|filter| context.unsubscribe(filter, self.rejoins(filter), inbox))
                         .collect()
                 } else {
                     vec![ReasonCode::UnspecifiedError; filters.len()]
@@ -513,6 +513,7 @@ async fn settle(
     mut retained: RetainedRead,
     owed: HashSet<TopicFilter>,
     mut replays: Vec<Replay>,
+    end: Option<ReplayChange>,
 ) -> Settled {
     if !retained.is_empty() {
         let filters: Vec<_> = retained.filters().cloned().collect();
@@ -533,7 +534,10 @@ async fn settle(
     let committed = match (error, commit) {
         // The subscription fails if its retained messages or its starting point cannot be read.
         (Some(error), _) => Err(error),
-        (None, Some(record)) => commit_with(&cluster, &client, record, &replays).await,
+        (None, Some(record)) => {
+            let begin = (!replays.is_empty()).then(|| ReplayChange::Begin(replays.clone()));
+            commit_with(&cluster, &client, record, begin.or(end)).await
+        }
         (None, None) => Ok(true),
     };
     Settled {
@@ -543,24 +547,22 @@ async fn settle(
     }
 }
 
-/// Commits a record, and then the replays that begin with its subscriptions.
+/// Commits a record, and then the beginning or the end of its subscriptions' replays.
 async fn commit_with(
     cluster: &Cluster,
     client: &ClientId,
     record: Record,
-    replays: &[Replay],
+    change: Option<ReplayChange>,
 ) -> Result<bool, Error> {
-    let (&Record::Subscribe { epoch, .. }, false) = (&record, replays.is_empty()) else {
+    let (&(Record::Subscribe { epoch, .. } | Record::Unsubscribe { epoch, .. }), Some(change)) =
+        (&record, change)
+    else {
         return cluster.commit(client, record).await;
     };
     if !cluster.commit(client, record).await? {
         return Ok(false);
     }
-    let record = Record::Replay(Box::new(ReplayRecord {
-        client: client.clone(),
-        epoch,
-        change: ReplayChange::Begin(replays.to_vec()),
-    }));
+    let record = replay::record_of(cluster, client, epoch, change);
     let committed = cluster.commit(client, record).await;
-    committed.map_err(|_| Error::Unknown("a subscription may be stored without its replay"))
+    committed.map_err(|_| Error::Unknown("a subscription may have changed without its replay"))
 }

@@ -23,7 +23,7 @@ use crate::retained_read::RetainedRead;
 use crate::weight::{Weight, compact};
 
 /// A lane is read only when the queue has this much free capacity.
-const LOG_ROOM: Weight = Weight {
+pub(crate) const LOG_ROOM: Weight = Weight {
     messages: 1024,
     bytes: 2 * LogRead::BYTES,
 };
@@ -334,7 +334,7 @@ impl Inbox {
     pub fn handle_unsubscribed(&mut self, filter: &TopicFilter) {
         self.version = self.version.wrapping_add(1);
         self.history.end(filter);
-        self.end_replay(filter);
+        self.remove_replay(filter);
     }
 
     /// Drops the unsent messages that match one of the `ended` filters, and no subscription that `session` still has. They count as done.

@@ -235,6 +235,16 @@ impl Lanes {
             .map(|lane| (lane.partition, lane.handed))
     }
 
+    /// The positions that a lane still has to read from the log; `None` if it has caught up. The end is unknown while it is resuming.
+    pub(crate) fn unread(&self, partition: PartitionId) -> Option<Range<Position>> {
+        let lane = self.lanes.iter().find(|lane| lane.partition == partition)?;
+        match lane.source {
+            Source::Live | Source::Resuming { is_read: true, .. } => None,
+            Source::Behind { missed } => Some(lane.handed..missed),
+            Source::Resuming { .. } => Some(lane.handed..Position(u64::MAX)),
+        }
+    }
+
     /// Whether any lane needs a read from the log.
     pub(crate) fn must_read(&self) -> bool {
         let mut lanes = self.lanes.iter();

@@ -37,7 +37,7 @@ pub use origin::{Deal, Origin, Positions};
 pub use overlap::{COPIES_MAX, record_identifier};
 pub use question::{Answer, DealtRead, LogRead, Page, Question};
 pub use queue::{Offered, Queue, QueueLock};
-pub use replays::{ReplayPage, ReplayPart, ReplayRead};
+pub use replays::{Kept, ReplayPage, ReplayPart, ReplayRead};
 pub use retained_read::{PageQuery, RetainedRead};
 pub use stored::Resends;
 pub use weight::{Compactor, SLICE_BYTES_MIN, Weight};

@@ -12,27 +12,26 @@
 //! ```
 //!
 //! A round ends at a read index that is taken after it was opened. So it has every message that was dropped before.
+//!
+//! Only a read tells which messages history [keeps](Kept). Every page reports it; a message that arrives before the first page is held, and a
+//! *probe* reads just that. Queued messages that history lacks are delivered as usual. They are the oldest, so the first page waits for them.
 
+mod narrow;
 mod read;
 mod sift;
+mod step;
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
-use std::mem;
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
 use magpie_codec::{QoS, Text, TopicFilter};
-use magpie_session::{Delivery, Session};
+use magpie_session::Delivery;
 use magpie_state::partition::StoredSession;
-use magpie_state::{ClientId, PartitionId, Position, Replay, ReplayCursor};
-pub use read::{ReplayPage, ReplayPart, ReplayRead};
+use magpie_state::{PartitionId, Position, Replay, ReplayCursor};
+pub use read::{Kept, ReplayPage, ReplayPart, ReplayRead};
 
-use crate::grant::{Grant, Now};
 use crate::inbox::Inbox;
-use crate::origin::Origin;
-use crate::queue::QueueLock;
+use crate::origin::{Origin, position_in};
 use crate::weight::Weight;
-
-/// The most pages in one step.
-const PARTS_MAX: usize = 64;
 
 /// The replays of one connection. They share one step at a time, which bounds their memory.
 #[derive(Debug, Default)]
@@ -44,13 +43,25 @@ pub(crate) struct Replays {
     /// The unfinished cursors, in the order in which they are read.
     turns: VecDeque<(u32, PartitionId)>,
     step: Step,
+    /// A step is being read, or has `arrived`.
     is_reading: bool,
+    /// A step whose pages are not queued yet.
+    arrived: Option<ReplayRead>,
+    /// The cursors for which messages are held until a probe has found what history keeps.
+    unprobed: BTreeSet<(u32, PartitionId)>,
+    is_probing: bool,
+    /// The partitions whose lanes have not yet read all messages that were queued when a replay started or resumed, and where those end.
+    backlogs: BTreeMap<PartitionId, Position>,
     /// Live messages must pass [`Inbox::sift`].
     pub(crate) is_sifting: bool,
     /// A cursor has changed, so messages that were sifted before must be sifted again.
     must_resift: bool,
-    /// Live messages that wait for the first page of a round.
+    /// A replay has ended or resumed, so its terms may exceed what the client can have.
+    must_narrow: bool,
+    /// Live messages that wait for a probe, or for the first page of a round.
     held: Vec<Delivery>,
+    /// Some of them follow the last round of a resumed step.
+    holds_live: bool,
     /// The highest end of a finished cursor in each partition.
     ends: BTreeMap<PartitionId, Position>,
 }
@@ -65,8 +76,16 @@ struct Running {
 /// The part of a cursor's state that is not stored.
 #[derive(Debug, Clone, Default)]
 struct Track {
-    /// The read in progress opens a round.
+    /// The read in progress opens a round, or is the first of this connection.
     is_opening: bool,
+    /// The messages that history kept at the last read, for each rule.
+    kept: Option<Vec<Kept>>,
+    /// Messages are held until `kept` is known.
+    awaits_kept: bool,
+    /// The lane may still have queued messages that are older than history.
+    has_backlog: bool,
+    /// The newest message that was queued before the SUBSCRIBE, and may have been discarded.
+    discarded_upto: Position,
     /// Whether its previous page followed a gap; `None` before the first.
     had_gap: Option<bool>,
 }
@@ -107,7 +126,7 @@ impl Inbox {
     #[must_use]
     pub fn has_replayed(&self, filter: &TopicFilter, start: &Text) -> bool {
         self.replays()
-            .any(|it| it.filter == *filter && it.start == *start)
+            .any(|it| it.filter == *filter && it.start == *start && !it.is_ended())
     }
 
     /// Allocates the number of a new replay.
@@ -117,98 +136,15 @@ impl Inbox {
         replays.number
     }
 
-    /// Starts a replay, which replaces an earlier one of its filter. The tails must already offer the messages of its subscription.
-    pub fn start_replay(&mut self, replay: Replay) {
-        self.end_replay(&replay.filter);
-        self.replays.get_or_insert_default().add(replay);
-    }
-
-    /// Ends the replay of a subscription, if it has one, and withdraws its unsent messages.
-    pub(crate) fn end_replay(&mut self, filter: &TopicFilter) {
-        let Some(replays) = &mut self.replays else {
-            return;
+    /// Starts a replay, which replaces an earlier one of its filter. The tails must already offer the messages of its subscription. Unless that
+    /// `is_new`, messages may be queued for it.
+    pub fn start_replay(&mut self, replay: Replay, is_new: bool) {
+        self.remove_replay(&replay.filter);
+        let track = |_: &ReplayCursor| Track {
+            has_backlog: !is_new,
+            ..Track::default()
         };
-        let ended = replays
-            .all
-            .extract_if(.., |_, it| it.replay.filter == *filter)
-            .next();
-        let Some((number, Running { replay, .. })) = ended else {
-            return;
-        };
-        replays.turns.retain(|(of, _)| *of != number);
-        replays.must_resift = true;
-        let Step { advanced, open, .. } = &mut replays.step;
-        // Within a step, only one replay can match a topic.
-        let is_its = |partition| {
-            advanced
-                .iter()
-                .any(|(of, it)| (*of, it.partition) == (number, partition))
-        };
-        self.batch.retain(|delivery| {
-            let is_withdrawn = matches!(delivery.token.into(), Origin::Replayed(partition, ..) if is_its(partition))
-                && replay.filter.matches(&delivery.message.topic);
-            if is_withdrawn {
-                self.freed += Weight::of(delivery);
-                *open = open.saturating_sub(usize::from(delivery.qos > QoS::AtMostOnce));
-            }
-            !is_withdrawn
-        });
-    }
-
-    /// Returns the next step to read, once the client has completed the previous one. It must come back by
-    /// [`handle_replayed`](Self::handle_replayed), even if reading fails.
-    #[inline]
-    pub fn poll_replay(&mut self, queue: &impl QueueLock) -> Option<ReplayRead> {
-        let replays = self.replays.as_mut().filter(|it| it.wants_step())?;
-        let is_replayed = |it: &Delivery| matches!(it.token.into(), Origin::Replayed(..));
-        if self.batch.iter().any(is_replayed) {
-            return None;
-        }
-        let lent = mem::take(&mut replays.step.lent);
-        queue.with_queue(|queue| {
-            queue.held -= mem::take(&mut self.freed);
-            queue.limit -= lent;
-        });
-        Some(replays.begin_step())
-    }
-
-    /// Queues the pages of a step. A persistent session must have committed its [change](ReplayRead::change).
-    pub fn handle_replayed(
-        &mut self,
-        queue: &impl QueueLock,
-        read: ReplayRead,
-        client: &ClientId,
-        session: &Session,
-        now: Now,
-    ) {
-        let Some(replays) = &mut self.replays else {
-            return;
-        };
-        (replays.is_reading, replays.must_resift) = (false, true);
-        if read.change().is_some() {
-            replays.step = Step {
-                parity: read.parity,
-                ..Step::default()
-            };
-        }
-        let mut deliveries = Vec::new();
-        for part in read.parts {
-            replays.take_part(part, client, session, now, &mut deliveries);
-        }
-        let step = &mut replays.step;
-        let sent = mem::take(&mut step.sent);
-        step.is_resumed = false;
-        for delivery in deliveries {
-            if !sent.contains(&delivery.token.into()) {
-                step.open += usize::from(delivery.qos > QoS::AtMostOnce);
-                step.lent += Weight::of(&delivery);
-                self.batch.push_back(delivery);
-            }
-        }
-        queue.with_queue(|queue| {
-            queue.limit += step.lent;
-            queue.held += step.lent;
-        });
+        self.replays.get_or_insert_default().add(replay, track);
     }
 }
 
@@ -221,14 +157,32 @@ impl Replays {
     ) -> Option<Box<Self>> {
         let mut replays = Self {
             number: stored.replays.all.iter().map(|it| it.number).max()?,
+            must_narrow: true,
             ..Self::default()
         };
-        for replay in &stored.replays.all {
+        let mut advanced = Vec::new();
+        for mut replay in stored.replays.all.iter().cloned() {
             let all = &stored.subscriptions;
-            let at = all.binary_search_by(|it| it.filter.cmp(&replay.filter));
-            if at.is_ok_and(|at| all[at].options.qos > QoS::AtMostOnce) {
-                replays.add(replay.clone());
+            // A suspended subscription is not listed.
+            let Ok(at) = all.binary_search_by(|it| it.filter.cmp(&replay.filter)) else {
+                continue;
+            };
+            if all[at].options.qos == QoS::AtMostOnce {
+                // The end is stored, or the replay would return once the subscription has a higher QoS.
+                let unfinished = replay.cursors.into_iter().filter(|it| !it.is_finished());
+                advanced.extend(unfinished.map(|it| (replay.number, it.into_finished())));
+                continue;
             }
+            for cursor in &mut replay.cursors {
+                // The subscription had no right to live messages while it was suspended.
+                let since = position_in(&all[at].since, cursor.partition);
+                cursor.terms.live_above = since.max(cursor.terms.live_above);
+            }
+            replays.add(replay, |cursor| Track {
+                has_backlog: true,
+                discarded_upto: cursor.terms.live_above,
+                ..Track::default()
+            });
         }
         // The partition lists a QoS 2 delivery in a cursor once its packet id is reused.
         for cursor in &stored.cursors {
@@ -249,6 +203,7 @@ impl Replays {
         replays.step = Step {
             parity,
             is_resumed,
+            advanced,
             open: sent.iter().filter(|(_, is_open)| *is_open).count(),
             done: done.map(|(origin, _)| *origin).collect(),
             sent: sent.iter().map(|(origin, _)| *origin).collect(),
@@ -270,12 +225,15 @@ impl Replays {
         self.step.done.iter().copied()
     }
 
-    fn add(&mut self, replay: Replay) {
-        for cursor in &replay.cursors {
+    fn add(&mut self, replay: Replay, track: impl Fn(&ReplayCursor) -> Track) {
+        let tracks: Vec<_> = replay.cursors.iter().map(track).collect();
+        for (cursor, track) in replay.cursors.iter().zip(&tracks) {
             self.enqueue(replay.number, cursor);
+            if track.has_backlog {
+                self.backlogs.insert(cursor.partition, Position(u64::MAX));
+            }
         }
         (self.is_sifting, self.must_resift) = (true, true);
-        let tracks = vec![Track::default(); replay.cursors.len()];
         self.all.insert(replay.number, Running { replay, tracks });
     }
 
@@ -290,103 +248,12 @@ impl Replays {
             self.turns.push_back((number, cursor.partition));
         }
     }
+}
 
-    fn wants_step(&self) -> bool {
-        let Step {
-            is_resumed,
-            advanced,
-            open,
-            ..
-        } = &self.step;
-        let has_work = !self.turns.is_empty() || !advanced.is_empty();
-        !self.is_reading && (*is_resumed || *open == 0 && has_work)
-    }
-
-    fn begin_step(&mut self) -> ReplayRead {
-        let is_resumed = self.step.is_resumed;
-        let mut parts: Vec<ReplayPart> = Vec::new();
-        for (number, partition) in &self.turns {
-            let running = self
-                .all
-                .get_mut(number)
-                .expect("a replay ends with its turns");
-            let at = running
-                .replay
-                .cursor_of(*partition)
-                .expect("a turn is that of a cursor");
-            let part = ReplayPart::of(&running.replay, at);
-            // A message must not be in a step twice, because its origin identifies it there.
-            let overlaps = |it: &ReplayPart| {
-                it.cursor.partition == *partition && it.filter.overlaps(&part.filter)
-            };
-            let is_wanted = match is_resumed {
-                true => part.cursor.open > 0,
-                false if parts.len() == PARTS_MAX => break,
-                false => !parts.iter().any(overlaps),
-            };
-            if is_wanted {
-                running.tracks[at].is_opening = part.cursor.upto.is_none();
-                parts.push(part);
-            }
-        }
-        self.is_reading = true;
-        ReplayRead::new(
-            !self.step.parity,
-            is_resumed,
-            mem::take(&mut self.step.advanced),
-            parts,
-        )
-    }
-
-    fn take_part(
-        &mut self,
-        part: ReplayPart,
-        client: &ClientId,
-        session: &Session,
-        now: Now,
-        deliveries: &mut Vec<Delivery>,
-    ) {
-        let (number, partition) = (part.number, part.cursor.partition);
-        let Some(Running { replay, tracks }) = self.all.get_mut(&number) else {
-            return;
-        };
-        let at = replay
-            .cursor_of(partition)
-            .expect("a part is that of a cursor");
-        tracks[at].is_opening = false;
-        let Some(page) = part.page else {
-            return;
-        };
-        // One notice stands for all partitions at the start, and for consecutive pages of one partition.
-        let is_noticed = tracks[at]
-            .had_gap
-            .unwrap_or_else(|| tracks.iter().any(|it| it.had_gap == Some(true)));
-        tracks[at].had_gap = Some(page.notice.is_some());
-        if let Some(state) = session.subscription(&replay.filter)
-            && let Some(grant) = Grant::of([*state])
-        {
-            let notice = page.notice.iter().filter(|_| !is_noticed);
-            // [MQTT-3.8.3-3]
-            let items = page
-                .items
-                .iter()
-                .filter(|it| !(state.options.no_local && it.publisher == *client));
-            deliveries.extend(notice.chain(items).map(|item| {
-                let origin = Origin::Replayed(partition, item.position, self.step.parity);
-                grant
-                    .clone()
-                    .delivery(item, item.qos.min(grant.qos), origin, now)
-            }));
-        }
-        let mut cursor = part.cursor;
-        (cursor.open, cursor.after) = (0, page.next);
-        if cursor.after.is_none() {
-            cursor.above = cursor.upto.unwrap_or(page.upto);
-            cursor.upto = cursor.upto.filter(|_| cursor.is_last);
-        }
-        replay.cursors[at] = cursor.clone();
-        self.turns.retain(|turn| *turn != (number, partition));
-        self.enqueue(number, &cursor);
-        self.step.advanced.push((number, cursor));
+impl Step {
+    /// Whether messages of its pages are still in the inbox's `batch`.
+    fn has_unsent(&self, batch: &VecDeque<Delivery>) -> bool {
+        let is_replayed = |it: &Delivery| matches!(it.token.into(), Origin::Replayed(..));
+        self.lent.messages > 0 && batch.iter().any(is_replayed)
     }
 }

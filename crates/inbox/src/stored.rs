@@ -210,6 +210,22 @@ impl Resends {
         self.found.retain(|_, item| may_have(item));
     }
 
+    /// Drops the replayed messages that the client may no longer read from history.
+    pub fn retain_replayed(
+        &mut self,
+        stored: &StoredSession,
+        mut may_have: impl FnMut(PartitionId, &LogMessage) -> bool,
+    ) {
+        let origins: HashSet<_> = stored.inflight.iter().map(Origin::of).collect();
+        self.found.retain(|&(partition, position), item| {
+            let is_replayed =
+                |parity| origins.contains(&Origin::Replayed(partition, position, parity));
+            !(is_replayed(false) || is_replayed(true))
+                || origins.contains(&Origin::Log(partition, position))
+                || may_have(partition, item)
+        });
+    }
+
     fn message_of(&self, origin: Origin) -> Option<&LogMessage> {
         self.found.get(&origin.in_log()?)
     }

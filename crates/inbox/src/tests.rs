@@ -13,7 +13,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use magpie_codec::{Message, PacketId, QoS, SubscriptionOptions, Text, TopicFilter, TopicName};
+use magpie_codec::{
+    Message, PacketId, QoS, Stamp, SubscriptionOptions, Text, TopicFilter, TopicName,
+};
 use magpie_session::{Delivery, Published, Restored, RestoredStage, Session};
 use magpie_state::partition::{Dealt, StoredSession};
 use magpie_state::{
@@ -130,7 +132,10 @@ impl World {
                 qos: QOS1,
                 retain: false,
                 published_ms: 0,
-                message: message(topic),
+                message: Arc::new(Message {
+                    stamp: Stamp::new(0, position.0, 0),
+                    ..Message::clone(&message(topic))
+                }),
             });
         }
     }

@@ -13,6 +13,7 @@ mod log_message;
 mod machine;
 pub mod partition;
 mod record;
+mod replay_terms;
 mod sinks;
 mod version;
 mod wire;
@@ -33,6 +34,7 @@ pub use record::{
     StoredSubscription, StoredWill, TopicMembership, TopicMembershipRecord, VisibleHistory,
     encode_publish, published_ms,
 };
+pub use replay_terms::{ReplayOldest, ReplayTerms, ReplayWindow};
 pub use sinks::{
     SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, SINKS_MAX, Sink, SinkChange,
     SinkDestination, SinkPause, SinkStart, Sinks,

@@ -12,7 +12,7 @@ use magpie_auth::Identity;
 use magpie_cluster::{HistoryWindow, Watch};
 use magpie_codec::{QoS, TopicFilter, TopicName, Will};
 use magpie_failpoint::wall_clock;
-use magpie_state::{Basis, PartitionId, StoredSubscription};
+use magpie_state::{Basis, PartitionId, ReplayWindow, StoredSubscription};
 
 use crate::auth::access::Access;
 use crate::auth::memberships::{UserMemberships, basis_of};
@@ -42,6 +42,8 @@ pub(crate) struct Permissions {
     suspended: Vec<StoredSubscription>,
     /// The ACL changed after the pending SUBSCRIBE packets were authorized.
     rules_changed: bool,
+    /// The permission to read history may have changed since the replays last applied it.
+    history_changed: bool,
 }
 
 impl Permissions {
@@ -58,6 +60,7 @@ impl Permissions {
             expires_at,
             suspended: Vec::new(),
             rules_changed: false,
+            history_changed: false,
         }
     }
 
@@ -78,6 +81,7 @@ impl Permissions {
 
     pub(crate) fn set_memberships(&mut self, memberships: Arc<UserMemberships>) {
         self.memberships = Some(memberships);
+        self.history_changed = true;
         self.publish_cache.clear();
     }
 
@@ -161,6 +165,28 @@ impl Permissions {
         let joined =
             memberships.and_then(|it| it.history_window(policy, subject, filter, partition));
         by_acl.chain(joined).collect()
+    }
+
+    /// [`history_windows`](Self::history_windows) for a replay.
+    pub(crate) fn replay_windows(
+        &mut self,
+        access: &Access,
+        filter: &TopicFilter,
+        partition: PartitionId,
+    ) -> Vec<ReplayWindow> {
+        let windows = self.history_windows(access, filter.as_str(), partition);
+        let windows = windows.into_iter().map(|it| ReplayWindow {
+            above: it.above,
+            from_ms: it.from_ms,
+            until_ms: it.until_ms,
+        });
+        windows.collect()
+    }
+
+    /// Whether the ACL, the memberships or the identity have changed since the last call.
+    pub(crate) fn take_history_change(&mut self, access: &Access) -> bool {
+        self.follow(access);
+        std::mem::take(&mut self.history_changed)
     }
 
     /// The basis with which to insert a subscription that was authorized earlier; `None` if a membership that allowed it has ended since.
@@ -261,7 +287,7 @@ impl Permissions {
     fn adopt(&mut self, policy: Arc<Policy>) {
         self.is_open = is_open(&self.identity, &policy);
         self.policy = policy;
-        self.rules_changed = true;
+        (self.rules_changed, self.history_changed) = (true, true);
         self.publish_cache.clear();
     }
 }

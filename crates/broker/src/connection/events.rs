@@ -10,12 +10,11 @@ use magpie_codec::ReasonCode;
 use magpie_failpoint::fail_point;
 use magpie_inbox::{self as inbox, Gap, QueueLock};
 use magpie_session::{Answer, Eviction, Subscription, Ticket};
-use magpie_state::{Basis, PartitionId};
 
 use super::Driver;
 use crate::auth::credentials::reason;
 use crate::mailbox::{MailboxEvent, Resumed};
-use crate::subscribe::Next;
+use crate::subscribe::{Authorized, Next};
 use crate::{clock, publish};
 
 impl Driver {
@@ -144,30 +143,33 @@ impl Driver {
                 Self::subscribe_context(&self.node, &self.handle, self.persistent.as_deref());
             let session = self.session.session();
             let (permissions, access) = (&mut self.permissions, &self.node.access);
-            let basis_of = |it: &Subscription| match permissions {
-                Some(permissions) => {
-                    // Whether there is a window does not depend on the partition.
-                    let filter = it.filter.as_str();
-                    if it.from.is_some()
-                        && permissions
-                            .history_windows(access, filter, PartitionId(0))
-                            .is_empty()
-                    {
-                        access.refused(
-                            What::Subscribe,
-                            "no rule allows reading its history",
-                            context.handle,
-                            Some(filter),
-                        );
-                        return None;
-                    }
-                    permissions.basis_at_insertion(access, &it.filter, it.options.qos)
+            let authorize = |it: &Subscription| {
+                let Some(permissions) = permissions else {
+                    return Some(Authorized::default());
+                };
+                let mut history = Vec::new();
+                if it.from.is_some() {
+                    let partitions = context.cluster.partitions_of(&it.filter).into_iter();
+                    history.extend(
+                        partitions.map(|of| permissions.replay_windows(access, &it.filter, of)),
+                    );
                 }
-                None => Some(Basis::Own),
+                if history.iter().any(Vec::is_empty) {
+                    let why = "no rule allows reading its history";
+                    access.refused(
+                        What::Subscribe,
+                        why,
+                        context.handle,
+                        Some(it.filter.as_str()),
+                    );
+                    return None;
+                }
+                let basis = permissions.basis_at_insertion(access, &it.filter, it.options.qos)?;
+                Some(Authorized { basis, history })
             };
             match self
                 .subscribing
-                .next(context, &mut self.inbox, session, basis_of)
+                .next(context, &mut self.inbox, session, authorize)
             {
                 Some(next) => self.subscribed(next, now),
                 None => return,

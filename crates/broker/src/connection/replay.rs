@@ -1,12 +1,11 @@
-//! Drives the connection's replays (`$from/` subscriptions): starts the reads that the inbox requests, and applies the client's current
-//! permission to what they return.
+//! Drives the connection's replays (`$from/` subscriptions): starts the reads that the inbox requests, and tells it of the client's
+//! current permission and of the history rules.
 
 use std::cell::LazyCell;
 use std::sync::Arc;
 
-use magpie_codec::Packet;
-use magpie_inbox::{Origin, ReplayPart, ReplayRead};
-use magpie_session::Delivery;
+use magpie_codec::{Packet, TopicFilter, TopicName};
+use magpie_inbox::ReplayRead;
 use magpie_state::Replay;
 
 use super::Driver;
@@ -22,92 +21,53 @@ impl Driver {
             .reserve_history(may_end || self.node.cluster.has_history_rules());
     }
 
-    /// Drops the live messages that a replay will read from history. Returns whether the inbox has taken any from the mailbox.
+    /// Applies a changed permission to the replays, and discards the live messages that they will read from history. Returns whether the inbox
+    /// has taken any message.
     #[cold]
     pub(super) fn sift(&mut self) -> bool {
         // During a subscription change, the session does not have all the subscriptions that the messages are for.
-        let (Some(session), Some(permissions), false) = (
+        let (Some(client), Some(session), Some(permissions), false) = (
+            self.handle.client(),
             self.session.session(),
             &mut self.permissions,
             self.subscribing.holds_deliveries(),
         ) else {
             return false;
         };
-        let node = &self.node;
-        let rules = LazyCell::new(|| (node.cluster.history_rules(), clock::wall_ms()));
-        let can_read = |replay: &Replay, delivery: &Delivery| {
-            let (Origin::Log(partition, position), Some(stamp)) =
-                (Origin::from(delivery.token), delivery.message.stamp)
-            else {
-                return false;
-            };
-            let ((rules, now_ms), published_ms) = (&*rules, stamp.published_ms());
-            // A queued message may be older than history.
-            let is_kept =
-                replay::rules_for(rules, &replay.rules, &delivery.message.topic).any(|rule| {
-                    published_ms
-                        >= rule
-                            .created_ms
-                            .max(now_ms.saturating_sub(rule.retention_s.saturating_mul(1000)))
-                });
-            let windows =
-                permissions.history_windows(&node.access, replay.filter.as_str(), partition);
-            is_kept && windows.iter().any(|it| it.contains(position, published_ms))
+        let (node, mailbox, now) = (&self.node, &*self.handle.mailbox, clock::now());
+        let has_changed = permissions.take_history_change(&node.access);
+        let permitted = |filter: &TopicFilter, partition| {
+            permissions.replay_windows(&node.access, filter, partition)
         };
+        let notice = |it: &Replay| {
+            let reason = match it.is_ended() {
+                true => "unsubscribed",
+                false => "not_authorized",
+            };
+            replay::gap_notice(node, (&it.filter, &it.start), reason, Some(now.wall_ms))
+        };
+        self.inbox
+            .narrow_replays(mailbox, session, now, has_changed, permitted, notice);
+        let rules = LazyCell::new(|| node.cluster.history_rules());
+        let has_rule = |it: &Replay, topic: &TopicName| replay::has_rule(&rules, &it.rules, topic);
         let passed = |partition| node.subscribers.positions.passed(partition);
         self.inbox
-            .sift(&*self.handle.mailbox, session, passed, can_read)
+            .sift(mailbox, client, session, now, passed, has_rule)
     }
 
-    /// Starts to read a step.
+    /// Starts a read of history.
     #[cold]
-    pub(super) fn read_replay(&mut self, read: ReplayRead) {
-        let Some(permissions) = &mut self.permissions else {
-            return;
-        };
-        let windows_of = |it: &ReplayPart| {
-            permissions.history_windows(&self.node.access, it.filter.as_str(), it.cursor.partition)
-        };
-        let windows = read.parts.iter().map(windows_of).collect();
+    pub(super) fn read_replay(&self, read: ReplayRead) {
+        let (node, handle) = (Arc::clone(&self.node), Arc::clone(&self.handle));
         let epoch = self.persistent.as_ref().map(|it| it.epoch);
-        task::spawn(replay::read_step(
-            Arc::clone(&self.node),
-            Arc::clone(&self.handle),
-            epoch,
-            read,
-            windows,
-        ));
+        task::spawn(replay::read_step(node, handle, epoch, read));
     }
 
-    /// Passes a step to the inbox.
-    pub(super) fn take_replayed(&mut self, mut read: ReplayRead) {
-        let (Some(client), Some(session), Some(permissions)) = (
-            self.handle.client(),
-            self.session.session(),
-            &mut self.permissions,
-        ) else {
-            return;
-        };
-        for part in &mut read.parts {
-            if let Some(page) = &mut part.page {
-                // The permission may have changed during the read.
-                let windows = permissions.history_windows(
-                    &self.node.access,
-                    part.filter.as_str(),
-                    part.cursor.partition,
-                );
-                page.items.retain(|item| {
-                    windows
-                        .iter()
-                        .any(|it| it.contains(item.position, item.published_ms))
-                });
-                self.node
-                    .metrics
-                    .replayed
-                    .increment(page.items.len() as u64);
-            }
-        }
-        self.inbox
-            .handle_replayed(&*self.handle.mailbox, read, client, session, clock::now());
+    /// Passes the result of a read to the inbox.
+    pub(super) fn take_replayed(&mut self, read: ReplayRead) {
+        let pages = read.parts.iter().filter_map(|it| it.page.as_ref());
+        let messages: usize = pages.map(|it| it.items.len()).sum();
+        self.node.metrics.replayed.increment(messages as u64);
+        self.inbox.handle_replayed(read);
     }
 }

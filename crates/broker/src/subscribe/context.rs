@@ -9,7 +9,8 @@ use magpie_codec::{QoS, ReasonCode, RetainHandling, TopicFilter};
 use magpie_inbox::{Inbox, QueueLock, RetainedRead};
 use magpie_session::{Subscription, SubscriptionState};
 use magpie_state::{
-    Basis, ClientId, Epoch, PartitionId, Position, Record, Replay, StoredSubscription,
+    Basis, ClientId, Epoch, PartitionId, Position, Record, Replay, ReplayChange, ReplayWindow,
+    StoredSubscription, Version,
 };
 
 use super::replay;
@@ -18,6 +19,9 @@ use crate::delivery::subscribers::{Inserted, Subscribers};
 use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, Settled, Watched};
 use crate::task;
+
+/// The cursors that a client may have beyond `history.replays_per_client`, in replays that it has ended and that are not removed yet.
+const ENDED_CURSORS_MAX: usize = 2048;
 
 /// The parts of the node that a subscription change touches.
 #[derive(Clone, Copy)]
@@ -30,6 +34,14 @@ pub(crate) struct SubscribeContext<'a> {
     pub(crate) replays_max: u16,
     /// The client and epoch to commit under, if the session is persistent.
     pub(crate) persistent: Option<(&'a ClientId, Epoch)>,
+}
+
+/// The client's permission for a subscription.
+#[derive(Default)]
+pub(crate) struct Authorized {
+    pub(crate) basis: Basis,
+    /// For a replay, the history that it may read in each partition of its filter.
+    pub(crate) history: Vec<Vec<ReplayWindow>>,
 }
 
 /// A SUBSCRIBE whose filters were inserted.
@@ -49,7 +61,7 @@ impl SubscribeContext<'_> {
         subscriptions: &[Subscription],
         watched: Vec<Watched>,
         inbox: &mut Inbox,
-        mut basis_of: impl FnMut(&Subscription) -> Option<Basis>,
+        mut authorize: impl FnMut(&Subscription) -> Option<Authorized>,
     ) -> Inserting {
         let mut inserting = Inserting {
             reasons: Vec::with_capacity(subscriptions.len()),
@@ -61,9 +73,10 @@ impl SubscribeContext<'_> {
         };
         let mut stored = Vec::new();
         for (subscription, mut watched) in subscriptions.iter().zip(watched) {
-            let basis = basis_of(subscription);
-            let replay = match basis {
-                Some(_) => self.replay_of(subscription, inbox, &inserting.replays),
+            let authorized = authorize(subscription);
+            let basis = authorized.as_ref().map(|it| it.basis);
+            let replay = match authorized {
+                Some(it) => self.replay_of(subscription, it.history, inbox, &inserting.replays),
                 None => Err(ReasonCode::NotAuthorized),
             };
             if let (Err(reason), Ok(_)) = (&replay, &watched) {
@@ -103,7 +116,14 @@ impl SubscribeContext<'_> {
             if wants_retained(subscription) {
                 inserting.retained.add(&new);
             }
-            inserting.replays.extend(replay.ok().flatten());
+            if let Ok(Some(mut replay)) = replay {
+                for (partition, since) in &new.since {
+                    if let Some(at) = replay.cursor_of(*partition) {
+                        replay.cursors[at].terms.live_above = *since;
+                    }
+                }
+                inserting.replays.push(replay);
+            }
             stored.push(new);
         }
         if let (Some((client, epoch)), false) = (self.persistent, stored.is_empty()) {
@@ -121,6 +141,7 @@ impl SubscribeContext<'_> {
     fn replay_of(
         self,
         subscription: &Subscription,
+        windows: Vec<Vec<ReplayWindow>>,
         inbox: &mut Inbox,
         planned: &[Replay],
     ) -> Result<Option<Replay>, ReasonCode> {
@@ -132,16 +153,56 @@ impl SubscribeContext<'_> {
         else {
             return Ok(None);
         };
-        let replay = replay::plan(self.cluster, inbox.next_replay_number(), filter, start)?;
+        let replay = replay::plan(
+            self.cluster,
+            inbox.next_replay_number(),
+            filter,
+            start,
+            windows,
+        )?;
         let others = inbox
             .replays()
             .filter(|it| it.filter != *filter)
             .chain(planned);
-        let cursors: usize = others.chain([&replay]).map(|it| it.cursors.len()).sum();
-        match cursors > usize::from(self.replays_max) {
+        let (mut cursors, mut ended) = (replay.cursors.len(), 0);
+        for it in others {
+            *(if it.is_ended() {
+                &mut ended
+            } else {
+                &mut cursors
+            }) += it.cursors.len();
+        }
+        match cursors + ended.saturating_sub(ENDED_CURSORS_MAX) > usize::from(self.replays_max) {
             true => Err(ReasonCode::QuotaExceeded),
             false => Ok(Some(replay)),
         }
+    }
+
+    /// The change that ends the stored replays of an UNSUBSCRIBE's filters, if topic memberships may keep their subscriptions.
+    pub(super) fn end_of_replays(
+        self,
+        filters: &[TopicFilter],
+        inbox: &Inbox,
+    ) -> Option<ReplayChange> {
+        let ended = inbox.replays().filter(|it| filters.contains(&it.filter));
+        let numbers: Vec<_> = ended.map(|it| it.number).collect();
+        let is_needed = !numbers.is_empty() && self.handle.memberships().is_some();
+        (is_needed && self.cluster.allows(Version::FIFTH)).then_some(ReplayChange::End(numbers))
+    }
+
+    /// Ends a subscription for an UNSUBSCRIBE. That of a topic membership stays, and only its replay ends.
+    pub(super) fn unsubscribe(
+        self,
+        filter: &TopicFilter,
+        rejoins: bool,
+        inbox: &mut Inbox,
+    ) -> ReasonCode {
+        let memberships = self.handle.memberships();
+        if memberships.is_none_or(|it| it.qos_of(filter).is_none()) {
+            return self.remove(filter, rejoins, inbox);
+        }
+        inbox.end_replay(filter);
+        ReasonCode::NotAuthorized
     }
 
     /// Inserts a subscription that needs no commit. It gets every message once the returned watch is in effect. Also returns where it begins,
@@ -167,12 +228,6 @@ impl SubscribeContext<'_> {
         };
         inbox.handle_subscribed(&*self.handle.mailbox, &new, inserted.replaced);
         Some((watch, new))
-    }
-
-    /// Whether the client's user has a topic membership with this filter. Its subscription ends only with the membership.
-    pub(super) fn is_membership(self, filter: &TopicFilter) -> bool {
-        let memberships = self.handle.memberships();
-        memberships.is_some_and(|it| it.qos_of(filter).is_some())
     }
 
     pub(super) fn insert(
@@ -211,10 +266,11 @@ impl SubscribeContext<'_> {
         retained: RetainedRead,
         owed: HashSet<TopicFilter>,
         replays: Vec<Replay>,
+        end: Option<ReplayChange>,
     ) -> Option<Settled> {
         let (cluster, client) = (self.cluster.clone(), self.handle.client()?.clone());
         let mut settling = Box::pin(super::settle(
-            cluster, client, commit, retained, owed, replays,
+            cluster, client, commit, retained, owed, replays, end,
         ));
         if let Some(settled) = settling.as_mut().now_or_never() {
             return Some(settled);

@@ -2,17 +2,23 @@
 //!
 //! The inbox decides what to read and when; `connection::replay` connects the two.
 
+mod page;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_cluster::{Cluster, Error, HistoryPage, HistorySelection, HistoryWindow};
-use magpie_codec::{Message, MessageId, ReasonCode, Text, TopicFilter, TopicName};
+use futures::future::try_join_all;
+use magpie_cluster::{Cluster, Error, HistorySelection};
+use magpie_codec::{MessageId, ReasonCode, Text, TopicFilter, TopicName};
 use magpie_inbox::{Origin, ReplayPage, ReplayPart, ReplayRead, Resends};
 use magpie_session::Eviction;
 use magpie_state::partition::StoredSession;
 use magpie_state::{
-    Epoch, HistoryRule, PartitionId, Position, Record, Replay, ReplayCursor, ReplayRecord,
+    ClientId, Epoch, HistoryRule, Position, Record, Replay, ReplayChange, ReplayCursor,
+    ReplayRecord, ReplayTerms, ReplayWindow, Version,
 };
+pub(crate) use page::gap_notice;
+use page::{read_one, selection};
 use tracing::debug;
 
 use crate::context::NodeContext;
@@ -20,14 +26,16 @@ use crate::delivery::history::parse_time_ms;
 use crate::handle::Handle;
 use crate::mailbox::MailboxEvent;
 
-/// The topic on which a client learns that its replay may lack messages. While the prefix is reserved, no client can subscribe to it.
-const GAP_TOPIC: &str = "$from/gap";
+/// The starting point of a replay of everything.
+const ALL: &str = "all";
+/// The most windows of a cursor that are stored. A token may grant many.
+const STORED_WINDOWS_MAX: usize = 8;
 /// The longest starting point.
 const START_BYTES_MAX: usize = 64;
 /// The pause after a read that failed.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// Creates the replay of `filter` from `start`. [`resolve`] must complete it.
+/// Creates the replay of `filter` from `start`. `windows` is the client's permission in each partition of the filter. [`resolve`] must complete it.
 ///
 /// # Errors
 /// The reason code for SUBACK.
@@ -36,14 +44,20 @@ pub(super) fn plan(
     number: u32,
     filter: &TopicFilter,
     start: &Text,
+    windows: Vec<Vec<ReplayWindow>>,
 ) -> Result<Replay, ReasonCode> {
-    let cursor = |partition| ReplayCursor {
+    let cursor = |(partition, windows)| ReplayCursor {
         partition,
+        terms: ReplayTerms {
+            windows,
+            ..ReplayTerms::default()
+        },
         ..ReplayCursor::default()
     };
     let mut cursors: Vec<_> = cluster
         .partitions_of(filter)
         .into_iter()
+        .zip(windows)
         .map(cursor)
         .collect();
     let from_ms = match start.as_str().parse::<MessageId>() {
@@ -58,7 +72,7 @@ pub(super) fn plan(
                 .any(|it| it.above > Position::START)
                 .then_some(0)
         }
-        Err(_) if start.as_str() == "all" => Some(0),
+        Err(_) if start.as_str() == ALL => Some(0),
         Err(_) if start.len() > START_BYTES_MAX => None,
         Err(_) => parse_time_ms(start).map(|time_ms| time_ms.max(1)),
     };
@@ -82,8 +96,17 @@ pub(super) fn plan(
 }
 
 /// If a replay starts at an id, makes the partitions in which that has no position start at the time of its message. If history does not have
-/// the message, they start at the beginning, with a notice.
+/// the message, they start at the beginning, with a notice. A replay of everything notes where history begins now.
 pub(super) async fn resolve(cluster: &Cluster, replay: &mut Replay) -> Result<(), Error> {
+    if replay.start.as_str() == ALL {
+        let parts = (0..replay.cursors.len()).map(|at| ReplayPart::of(replay, at));
+        let parts: Vec<_> = parts.collect();
+        let probes = try_join_all(parts.iter().map(|part| page::probe(cluster, part))).await?;
+        for (cursor, (_, oldest)) in replay.cursors.iter_mut().zip(probes) {
+            cursor.terms.oldest = Some(oldest);
+        }
+        return Ok(());
+    }
     let (placed, others): (Vec<_>, Vec<_>) = replay
         .cursors
         .iter()
@@ -105,37 +128,58 @@ pub(super) async fn resolve(cluster: &Cluster, replay: &mut Replay) -> Result<()
     Ok(())
 }
 
-/// Those of a replay's rules, given by their `ids`, that still exist and cover a topic.
-pub(crate) fn rules_for<'a>(
-    rules: &'a [HistoryRule],
-    ids: &'a [u64],
-    topic: &'a TopicName,
-) -> impl Iterator<Item = &'a HistoryRule> {
+/// Whether one of a replay's rules, given by their `ids`, still exists and covers a topic.
+pub(crate) fn has_rule(rules: &[HistoryRule], ids: &[u64], topic: &TopicName) -> bool {
     rules
         .iter()
-        .filter(move |it| ids.contains(&it.id) && it.filter.matches(topic))
+        .any(|it| ids.contains(&it.id) && it.filter.matches(topic))
 }
 
-/// Reads a step, commits it if the session is persistent (`epoch`), and posts it. `windows` is the client's permission for each part.
+/// The record of a change, with as much of the terms as can be stored.
+pub(super) fn record_of(
+    cluster: &Cluster,
+    client: &ClientId,
+    epoch: Epoch,
+    mut change: ReplayChange,
+) -> Record {
+    let stores_terms = cluster.allows(Version::FIFTH);
+    let reduce = |cursor: &mut ReplayCursor| {
+        if !stores_terms {
+            cursor.terms = ReplayTerms::default();
+        } else if cursor.terms.windows.len() > STORED_WINDOWS_MAX {
+            // The next connection narrows this to its own permission, and reports a gap.
+            cursor.terms.windows = vec![ReplayWindow::ALL];
+        }
+    };
+    match &mut change {
+        ReplayChange::Begin(replays) => (replays.iter_mut())
+            .flat_map(|it| &mut it.cursors)
+            .for_each(reduce),
+        ReplayChange::Step { cursors, .. } => cursors.iter_mut().for_each(|(_, it)| reduce(it)),
+        ReplayChange::End(_) => {}
+    }
+    Record::Replay(Box::new(ReplayRecord {
+        client: client.clone(),
+        epoch,
+        change,
+    }))
+}
+
+/// Performs a read, commits its step if the session is persistent (`epoch`), and posts it.
 pub(crate) async fn read_step(
     node: Arc<NodeContext>,
     handle: Arc<Handle>,
     epoch: Option<Epoch>,
     mut read: ReplayRead,
-    windows: Vec<Vec<HistoryWindow>>,
 ) {
     node.metrics.replay_reads.increment(1);
-    read_parts(&node, &handle, &mut read, &windows).await;
+    read_parts(&node, &handle, &mut read).await;
     node.metrics.replay_reads.decrement(1);
     if handle.mailbox.is_closed() {
         return;
     }
     if let (Some(client), Some(epoch), Some(change)) = (handle.client(), epoch, read.change()) {
-        let record = Record::Replay(Box::new(ReplayRecord {
-            client: client.clone(),
-            epoch,
-            change,
-        }));
+        let record = record_of(&node.cluster, client, epoch, change);
         match node.cluster.commit(client, record).await {
             Ok(true) => {}
             Ok(false) => return handle.mailbox.evict(Eviction::TakenOver),
@@ -182,28 +226,29 @@ pub(crate) async fn find_resends(
 }
 
 /// Reads pages until the step is full, or the connection has closed.
-async fn read_parts(
-    node: &NodeContext,
-    handle: &Handle,
-    read: &mut ReplayRead,
-    windows: &[Vec<HistoryWindow>],
-) {
+async fn read_parts(node: &NodeContext, handle: &Handle, read: &mut ReplayRead) {
     let mut at = 0;
-    while let Some(windows) = windows.get(at)
+    while let Some(part) = read.parts.get(at)
         && let Some(limit) = read.limit(at)
     {
         let permit = node.replay_reads.acquire().await;
         if handle.mailbox.is_closed() {
             return;
         }
-        let page = read_part(node, &read.parts[at], limit, windows).await;
+        let page = match read.is_probe() {
+            true => (page::probe(&node.cluster, part).await).map(|(kept, _)| ReplayPage {
+                kept,
+                ..ReplayPage::default()
+            }),
+            false => page::read(node, part, limit).await,
+        };
         drop(permit);
         match page {
             Ok(page) => read.handle_page(at, page),
             Err(error) => {
                 debug!(%error, "reading history for a replay failed");
                 tokio::time::sleep(RETRY_AFTER).await;
-                if read.is_resumed {
+                if read.is_resumed() {
                     continue;
                 }
                 // A partition without a leader must not delay the pages that are already read.
@@ -214,90 +259,4 @@ async fn read_parts(
         }
         at += 1;
     }
-}
-
-async fn read_part(
-    node: &NodeContext,
-    part: &ReplayPart,
-    limit: u32,
-    windows: &[HistoryWindow],
-) -> Result<ReplayPage, Error> {
-    let selection = HistorySelection {
-        windows: windows.to_vec(),
-        ..selection(part, limit)
-    };
-    let mut page = read_one(&node.cluster, part.cursor.partition, selection).await?;
-    let rules = node.cluster.history_rules();
-    // The topics of a newer rule were delivered live.
-    page.messages.retain(|it| {
-        rules_for(&rules, &part.rules, &it.message.topic)
-            .next()
-            .is_some()
-    });
-    let has_all_rules = part
-        .rules
-        .iter()
-        .all(|id| rules.iter().any(|it| it.id == *id));
-    let reason = match page.floor {
-        _ if windows.is_empty() => Some("not_authorized"),
-        Some(floor) if has_all_rules && !begins_below(part, floor) => None,
-        _ => Some("not_kept"),
-    };
-    let notice = reason.map(|reason| {
-        node.metrics.replay_gaps.increment(1);
-        let body = serde_json::json!({
-            "filter": part.filter.as_str(),
-            "from": part.start.as_str(),
-            "reason": reason,
-            "complete_from_ms": page.floor.map(|(_, time_ms)| time_ms),
-        });
-        part.notice(Message {
-            topic: TopicName::from_static(GAP_TOPIC),
-            payload: body.to_string().into(),
-            properties: None,
-            stamp: None,
-            sender: None,
-        })
-    });
-    Ok(ReplayPage {
-        items: page.messages,
-        next: page.next,
-        upto: page.upto,
-        notice,
-    })
-}
-
-/// Whether a page begins where history may be incomplete. With a wildcard, each further topic begins at the start of the round.
-fn begins_below(part: &ReplayPart, (floor, floor_ms): (Position, u64)) -> bool {
-    let after = part
-        .cursor
-        .after
-        .as_ref()
-        .filter(|_| part.filter.is_exact());
-    match after.map_or(part.cursor.above, |(_, position)| *position) {
-        Position::START => (1..floor_ms).contains(&part.from_ms),
-        reached => reached < floor,
-    }
-}
-
-fn selection(part: &ReplayPart, limit: u32) -> HistorySelection {
-    HistorySelection {
-        above: part.cursor.above,
-        upto: part.cursor.upto.unwrap_or(Position(u64::MAX)),
-        from_ms: part.from_ms,
-        after: part.cursor.after.clone(),
-        ..HistorySelection::new(part.filter.clone(), limit)
-    }
-}
-
-async fn read_one(
-    cluster: &Cluster,
-    partition: PartitionId,
-    selection: HistorySelection,
-) -> Result<HistoryPage, Error> {
-    let selections = [selection];
-    let mut pages = cluster.read_history(partition, &selections).await?;
-    pages
-        .pop()
-        .ok_or(Error::NotProposed("a replica returned no page of history"))
 }

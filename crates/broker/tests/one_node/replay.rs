@@ -1,20 +1,22 @@
 //! `$from/` subscriptions: history, then live messages.
 
+mod changes;
+
 use std::num::NonZeroU16;
 use std::ops::Range;
 
 use bytesize::ByteSize;
 use magpie_cluster::HistorySelection;
 use magpie_codec::{
-    MessageId, ProtocolVersion, Publish, QoS, ReasonCode, SubscriptionOptions, TopicFilter,
-    TopicName,
+    Ack, MessageId, Packet, ProtocolVersion, Publish, QoS, ReasonCode, SubscriptionOptions,
+    TopicFilter, TopicName, Will,
 };
 use magpie_failpoint::wall_ms;
 use magpie_state::HistoryChange;
 use serde_json::Value;
 
 use crate::ALL_QOS;
-use crate::authentication::{now_s, token, with_tokens};
+use crate::authentication::{now_s, token, with_tokens, with_tokens_and};
 use crate::client::{Greeting, TestClient, message, text};
 use crate::memberships::join;
 use crate::node::TestNode;
@@ -294,6 +296,45 @@ async fn the_prefix_is_reserved_only_while_a_rule_exists() {
     ] {
         assert_eq!(reason(&mut client, filter).await, expected, "{filter}");
     }
+}
+
+#[tokio::test]
+async fn no_client_can_publish_a_notice_while_a_rule_exists() {
+    let node = TestNode::start().await;
+    let with_will = |topic| Greeting {
+        will: Some(Box::new(Will {
+            topic: TopicName::from_static(topic),
+            payload: "forged".into(),
+            qos: QOS1,
+            retain: false,
+            delay_interval_s: 0,
+            properties: None,
+        })),
+        ..Greeting::default()
+    };
+    let mut watcher = TestClient::connect(node.address, "watcher").await;
+    watcher.subscribe("$from/gap", QOS1).await;
+    watcher.subscribe("$history/#", QOS1).await;
+    watcher.publish("$from/gap", QOS1, "ordinary").await;
+    assert_eq!(watcher.next_payloads(1).await, ["ordinary"]);
+    let early = [
+        TestClient::greet(node.address, "a", with_will("$from/gap")).await,
+        TestClient::greet(node.address, "b", with_will("$history/chat/a")).await,
+    ];
+
+    keep(&node, "chat/#").await;
+    watcher.send_publish("$from/gap", QOS1, "forged").await;
+    let answer = watcher.receive_answer().await;
+    assert!(
+        matches!(&answer, Packet::PubAck(it) if it.reason == ReasonCode::NotAuthorized),
+        "{answer:?}"
+    );
+    let (_, connack) = TestClient::try_greet(node.address, "c", with_will("$from/gap")).await;
+    assert_eq!(connack.reason, ReasonCode::NotAuthorized);
+    drop(early);
+    node.gone("a").await;
+    node.gone("b").await;
+    watcher.hears_nothing().await;
 }
 
 #[tokio::test]

@@ -18,13 +18,19 @@ const MESSAGES_MIN: u32 = 100;
 pub struct ReplayRead {
     /// The pages that may be read.
     pub parts: Vec<ReplayPart>,
-    /// An earlier connection has stored this step. Every part needs a page then.
-    pub is_resumed: bool,
+    purpose: Purpose,
     pub(super) parity: bool,
     /// The cursors after the previous step.
     advanced: Vec<(u32, ReplayCursor)>,
     messages: u32,
     bytes: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Step,
+    Resumed,
+    Probe,
 }
 
 /// One page of one replay in one partition.
@@ -46,7 +52,7 @@ pub struct ReplayPart {
 }
 
 /// The result of reading a [`ReplayPart`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ReplayPage {
     /// By topic, and the oldest of a topic first.
     pub items: Vec<LogMessage>,
@@ -56,18 +62,41 @@ pub struct ReplayPage {
     pub upto: Position,
     /// Tells the client that messages before this page may be missing; from [`ReplayPart::notice`].
     pub notice: Option<LogMessage>,
+    /// The messages that history kept during this read, for each rule that overlaps the filter.
+    pub kept: Vec<Kept>,
+}
+
+/// The messages that one history rule keeps in a partition.
+#[derive(Debug, Clone)]
+pub struct Kept {
+    /// Their topics.
+    pub filter: TopicFilter,
+    /// They are above this position.
+    pub above: Position,
+    /// They were published at or after this time, in Unix milliseconds.
+    pub from_ms: u64,
+    /// They expire at this age.
+    pub retention_ms: u64,
+}
+
+impl Kept {
+    /// Whether the rule reaches back to a message, and still does at `now_ms`.
+    pub(super) fn reaches(&self, position: Position, published_ms: u64, now_ms: u64) -> bool {
+        let from_ms = self.from_ms.max(now_ms.saturating_sub(self.retention_ms));
+        position > self.above && published_ms >= from_ms
+    }
 }
 
 impl ReplayRead {
     pub(super) const fn new(
+        purpose: Purpose,
         parity: bool,
-        is_resumed: bool,
         advanced: Vec<(u32, ReplayCursor)>,
         parts: Vec<ReplayPart>,
     ) -> Self {
         Self {
             parts,
-            is_resumed,
+            purpose,
             parity,
             advanced,
             messages: 0,
@@ -75,10 +104,22 @@ impl ReplayRead {
         }
     }
 
+    /// Whether an earlier connection has stored this step. Every part needs a page then.
+    #[must_use]
+    pub fn is_resumed(&self) -> bool {
+        self.purpose == Purpose::Resumed
+    }
+
+    /// Whether this is no step, but only asks for [`ReplayPage::kept`].
+    #[must_use]
+    pub fn is_probe(&self) -> bool {
+        self.purpose == Purpose::Probe
+    }
+
     /// The most messages to read for a part; `None` if the step is full.
     #[must_use]
     pub fn limit(&self, at: usize) -> Option<u32> {
-        if self.is_resumed {
+        if self.is_resumed() {
             return Some(self.parts[at].cursor.open);
         }
         let left = MESSAGES_MAX.saturating_sub(self.messages);
@@ -109,7 +150,8 @@ impl ReplayRead {
         let mut cursors = self.advanced.clone();
         cursors.extend(read.map(|it| (it.number, it.cursor.clone())));
         let parity = self.parity;
-        (!self.is_resumed && !cursors.is_empty()).then_some(ReplayChange::Step { parity, cursors })
+        (self.purpose == Purpose::Step && !cursors.is_empty())
+            .then_some(ReplayChange::Step { parity, cursors })
     }
 }
 
@@ -117,33 +159,43 @@ impl ReplayPart {
     /// The page that begins at one of a replay's cursors.
     #[must_use]
     pub fn of(replay: &Replay, at: usize) -> Self {
-        let cursor = replay.cursors[at].clone();
         Self {
             number: replay.number,
             filter: replay.filter.clone(),
             start: replay.start.clone(),
-            from_ms: if cursor.above == Position::START {
-                replay.from_ms
-            } else {
-                0
-            },
+            from_ms: replay.from_ms_at(at),
             rules: replay.rules.clone(),
-            cursor,
+            cursor: replay.cursors[at].clone(),
             page: None,
         }
     }
 
-    /// Makes a message of the broker deliverable with this part's page. Its position lies before the first log entry, so it is no other
-    /// message's.
+    /// Makes a message of the broker deliverable with this part's page.
     #[must_use]
     pub fn notice(&self, message: Message) -> LogMessage {
-        LogMessage {
-            position: Position(1 + u64::from(self.number % u32::from(u16::MAX))),
-            publisher: ClientId(Text::from_static("")),
-            qos: QoS::AtLeastOnce,
-            retain: false,
-            published_ms: 0,
-            message: Arc::new(message),
-        }
+        notice_of(self.number, NoticeKind::NotKept, message)
+    }
+}
+
+/// A step may have one notice of each kind for a replay.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum NoticeKind {
+    NotKept,
+    Narrowed,
+}
+
+/// The position of a notice lies before the first log entry, so it is no other message's.
+pub(super) fn notice_of(number: u32, kind: NoticeKind, message: Message) -> LogMessage {
+    let (count, number) = (u64::from(u16::MAX), u64::from(number));
+    LogMessage {
+        position: Position(match kind {
+            NoticeKind::NotKept => 1 + number % count,
+            NoticeKind::Narrowed => count - number % count,
+        }),
+        publisher: ClientId(Text::from_static("")),
+        qos: QoS::AtLeastOnce,
+        retain: false,
+        published_ms: 0,
+        message: Arc::new(message),
     }
 }

@@ -1,78 +1,139 @@
-//! Decides for each live message whether a replay replaces it. While there is no replay, no message passes here.
+//! Decides for each queued or live message whether a replay replaces it. While there is no replay, no message passes here.
 
 use std::mem;
 
-use magpie_codec::{QoS, TopicFilter};
+use magpie_codec::{QoS, TopicFilter, TopicName};
 use magpie_session::{Delivery, Session};
-use magpie_state::{PartitionId, Position, Replay};
+use magpie_state::{ClientId, PartitionId, Position, Replay};
 
 use super::{Replays, Running};
-use crate::grant::Grant;
-use crate::inbox::Inbox;
+use crate::grant::{Grant, Now};
+use crate::inbox::{Inbox, LOG_ROOM};
 use crate::origin::{Origin, Positions};
 use crate::queue::QueueLock;
 use crate::weight::Weight;
 
+/// The inputs of one pass over the messages.
+struct Pass<'a, F> {
+    session: &'a Session,
+    has_rule: F,
+    now_ms: u64,
+    /// No step is under way, so the next one can begin in this round.
+    is_idle: bool,
+}
+
 impl Inbox {
-    /// Takes the queue's deliveries, and drops or holds those that a replay covers. While [`is_sifting`](Self::is_sifting), call it in every
-    /// round before `poll_delivery`, even if the client accepts nothing. Returns whether it has taken any.
+    /// Takes the queue's deliveries, and discards or holds those that a replay covers. Then queues the pages of a step that was read. While
+    /// [`is_sifting`](Self::is_sifting), call it in every round before `poll_delivery`, even if the client accepts nothing. Returns whether it
+    /// has taken anything.
     ///
-    /// `can_read` says whether a replay finds a message in history. `passed` gives the position up to which each tail has offered every message.
+    /// `has_rule` says whether one of a replay's history rules still exists and matches a topic. `passed` gives the position up to which each tail
+    /// has offered every message.
     pub fn sift(
         &mut self,
         queue: &impl QueueLock,
+        client: &ClientId,
         session: &Session,
+        now: Now,
         passed: impl Fn(PartitionId) -> Position,
-        mut can_read: impl FnMut(&Replay, &Delivery) -> bool,
+        has_rule: impl FnMut(&Replay, &TopicName) -> bool,
     ) -> bool {
         let Some(replays) = &mut self.replays else {
             return false;
         };
-        let ends: Option<Positions> = replays
-            .turns
-            .is_empty()
+        // Unsent messages of a step are withdrawn if the permission changes, which is only noticed while sifting.
+        let is_sent = replays.arrived.is_none() && !replays.step.has_unsent(&self.batch);
+        let ends: Option<Positions> = (is_sent && replays.turns.is_empty())
             .then(|| replays.ends.clone().into_iter().collect());
-        let (taken, is_over) = queue.with_queue(|queue| {
-            let is_past = |ends: &Positions| {
+        let (taken, is_past) = queue.with_queue(|queue| {
+            let lanes = queue.lanes.as_deref();
+            replays.backlogs.retain(|partition, end| {
+                let unread = lanes.and_then(|it| it.unread(*partition));
+                unread.is_some_and(|unread| {
+                    *end = unread.end.min(*end);
+                    unread.start < *end
+                })
+            });
+            // The held messages wait for the step. If they keep the lanes from reading, the step must not wait for those.
+            let can_read = || queue.has_room_to_read(LOG_ROOM) && queue.has_unread();
+            if replays.holds_live
+                && self.batch.is_empty()
+                && queue.deliveries.is_empty()
+                && !can_read()
+            {
+                replays.backlogs.clear();
+            }
+            let is_past = ends.as_ref().is_some_and(|ends| {
                 ends.iter()
                     .all(|(partition, end)| passed(*partition) >= *end)
-                    && queue
-                        .lanes
-                        .as_ref()
-                        .is_none_or(|it| it.are_past(ends, &passed))
-            };
-            let is_over = ends.as_ref().is_some_and(is_past);
+                    && lanes.is_none_or(|it| it.are_past(ends, &passed))
+            });
             queue.compacted = 0;
-            (mem::take(&mut queue.deliveries), is_over)
+            (mem::take(&mut queue.deliveries), is_past)
         });
+        let mut pass = Pass {
+            session,
+            has_rule,
+            now_ms: now.wall_ms,
+            is_idle: is_sent && replays.is_step_done(self.lasts) && !replays.step.is_resumed,
+        };
+        let arrived = replays.arrived.take();
+        let mut has_any = self.sift_all(taken, &mut pass);
+        // The held messages that history lacks are older than the pages, and are now ahead of them.
+        if let Some(read) = arrived {
+            self.queue_pages(queue, read, client, session, now);
+            self.sift_all([], &mut pass);
+            has_any = true;
+        }
+        if let Some(replays) = self.replays.as_mut().filter(|_| is_past)
+            && replays.held.is_empty()
+        {
+            replays.is_sifting = false;
+            replays.all.retain(|_, it| !it.replay.is_ended());
+        }
+        has_any
+    }
+
+    /// Sifts the new messages, and after a change also the earlier ones. Returns whether there were any.
+    fn sift_all(
+        &mut self,
+        taken: impl IntoIterator<Item = Delivery>,
+        pass: &mut Pass<'_, impl FnMut(&Replay, &TopicName) -> bool>,
+    ) -> bool {
+        let Some(replays) = &mut self.replays else {
+            return false;
+        };
         let (batch, held) = match mem::take(&mut replays.must_resift) {
             true => (mem::take(&mut self.batch), mem::take(&mut replays.held)),
             false => Default::default(),
         };
-        let has_any = !(batch.is_empty() && held.is_empty() && taken.is_empty());
-        self.is_batch_compact &= !has_any;
+        replays.holds_live &= !replays.held.is_empty();
         let held = held.into_iter().map(|it| (it, true));
         let all = batch
             .into_iter()
             .map(|it| (it, false))
             .chain(held)
             .chain(taken.into_iter().map(|it| (it, false)));
+        let mut has_any = false;
         for (mut delivery, was_held) in all {
-            let Origin::Log(partition, position) = delivery.token.into() else {
+            has_any = true;
+            // History has only messages with a stamp: those of QoS 1 and 2.
+            let (Origin::Log(partition, position), Some(stamp)) =
+                (delivery.token.into(), delivery.message.stamp)
+            else {
                 self.batch.push_back(delivery);
                 continue;
             };
-            let Some(replaced) = replays.replacing(&delivery, partition, position, &mut can_read)
-            else {
+            let topic = &delivery.message.topic;
+            let place = (partition, position);
+            let Some(replaced) = replays.replacing(topic, place, stamp.published_ms(), pass) else {
                 replays.held.push(delivery);
                 continue;
             };
             // The subscription of a held message may have ended meanwhile.
             if was_held || !replaced.is_empty() {
-                let others = session.subscriptions().filter(|(filter, _)| {
-                    !filter.is_shared()
-                        && filter.matches(&delivery.message.topic)
-                        && !replaced.contains(filter)
+                let others = pass.session.subscriptions().filter(|(filter, _)| {
+                    !filter.is_shared() && filter.matches(topic) && !replaced.contains(filter)
                 });
                 match Grant::of(others.map(|(_, state)| *state)) {
                     Some(_) if replaced.is_empty() => {}
@@ -84,7 +145,7 @@ impl Inbox {
                     None => {
                         self.freed += Weight::of(&delivery);
                         if self.lasts && delivery.qos > QoS::AtMostOnce {
-                            self.finished.push((partition, position));
+                            self.finished.push(place);
                         }
                         continue;
                     }
@@ -92,35 +153,64 @@ impl Inbox {
             }
             self.batch.push_back(delivery);
         }
-        replays.is_sifting = !is_over;
+        self.is_batch_compact &= !has_any;
         has_any
     }
 }
 
 impl Replays {
-    /// The filters whose replays deliver this live message from history; `None` if that depends on a page that is being read.
+    /// The filters whose replays deliver this message from history; `None` if that depends on a read.
     fn replacing(
-        &self,
-        delivery: &Delivery,
-        partition: PartitionId,
-        position: Position,
-        can_read: &mut impl FnMut(&Replay, &Delivery) -> bool,
+        &mut self,
+        topic: &TopicName,
+        (partition, position): (PartitionId, Position),
+        published_ms: u64,
+        pass: &mut Pass<'_, impl FnMut(&Replay, &TopicName) -> bool>,
     ) -> Option<Vec<&TopicFilter>> {
         let mut replaced = Vec::new();
-        for Running { replay, tracks } in self.all.values() {
+        for (number, Running { replay, tracks }) in &mut self.all {
             let Some(at) = replay.cursor_of(partition) else {
                 continue;
             };
-            let cursor = &replay.cursors[at];
+            let (cursor, track) = (&replay.cursors[at], &mut tracks[at]);
             let is_live = cursor.is_last && cursor.upto < Some(position);
-            if is_live && cursor.is_finished()
-                || !replay.filter.matches(&delivery.message.topic)
-                || !can_read(replay, delivery)
-            {
+            let is_replayed = !(is_live && cursor.is_finished());
+            if !(is_replayed || track.awaits_kept) || !replay.filter.matches(topic) {
                 continue;
             }
-            if is_live || tracks[at].is_opening {
+            let is_replayed = is_replayed
+                && cursor.terms.allow(position, published_ms)
+                && (pass.has_rule)(replay, topic);
+            if is_replayed && is_live {
+                (self.holds_live, track.has_backlog) = (true, false);
                 return None;
+            }
+            // Later messages must not overtake a held one.
+            track.awaits_kept = track.kept.is_none() && (is_replayed || track.awaits_kept);
+            if track.awaits_kept {
+                self.unprobed.insert((*number, partition));
+                return None;
+            }
+            let (Some(kept), true) = (&track.kept, is_replayed) else {
+                continue;
+            };
+            // A page has the messages that were kept when it was read, even if they have expired since.
+            let is_unread = track.had_gap.is_none() && !track.is_opening && !cursor.is_finished();
+            let now_ms = if is_unread { pass.now_ms } else { 0 };
+            let mut rules = kept.iter().filter(|it| it.filter.matches(topic));
+            if !rules.any(|it| it.reaches(position, published_ms, now_ms)) {
+                continue;
+            }
+            // The oldest messages of history are the next to be dropped. If their page is about to be read, it decides on them.
+            let ends_backlog = kept
+                .iter()
+                .all(|it| it.reaches(position, published_ms, now_ms));
+            track.has_backlog &= !ends_backlog;
+            if track.is_opening || is_unread && ends_backlog && pass.is_idle {
+                return None;
+            }
+            if position <= cursor.terms.live_above {
+                track.discarded_upto = position.max(track.discarded_upto);
             }
             replaced.push(&replay.filter);
         }

@@ -44,10 +44,15 @@ struct Run {
     world: World,
     /// The most messages in a page.
     page: usize,
+    /// History has dropped the messages up to here.
+    floor: Position,
+    /// The probe under way.
+    probe: Option<ReplayRead>,
     /// The step under way, and the number of its stages that are complete.
     read: Option<(ReplayRead, u8)>,
     received: Vec<u64>,
     has_crashed: bool,
+    has_resumed: bool,
 }
 
 impl Run {
@@ -63,18 +68,32 @@ impl Run {
             let passed = Position::end_of(*passed);
             let session = self.world.session();
             let World { inbox, queue, .. } = &mut self.world;
-            inbox.sift(queue, &session, |_| passed, |_, it| is_kept(&it.message));
+            inbox.sift(
+                queue,
+                &client(),
+                &session,
+                now(),
+                |_| passed,
+                |_, it| has_rule(it),
+            );
         }
     }
 
     fn replay(&mut self, fails: bool) {
         let world = &mut self.world;
+        let fill = |read: &mut ReplayRead, world: &World| {
+            for at in (0..read.parts.len()).skip(usize::from(fails && !read.is_resumed())) {
+                read.handle_page(at, page_of(world, &read.parts[at], self.page, self.floor));
+            }
+        };
+        if let Some(mut probe) = self.probe.take() {
+            fill(&mut probe, world);
+            world.inbox.handle_replayed(probe);
+        }
         self.read = match self.read.take() {
-            None => world.inbox.poll_replay(&world.queue).map(|read| (read, 0)),
+            None => None,
             Some((mut read, 0)) => {
-                for at in (0..read.parts.len()).skip(usize::from(fails && !read.is_resumed)) {
-                    read.handle_page(at, page_of(world, &read.parts[at], self.page));
-                }
+                fill(&mut read, world);
                 Some((read, 1))
             }
             Some((read, 1)) => {
@@ -84,13 +103,17 @@ impl Run {
                 Some((read, 2))
             }
             Some((read, _)) => {
-                let session = world.session();
-                world
-                    .inbox
-                    .handle_replayed(&world.queue, read, &client(), &session, now());
+                world.inbox.handle_replayed(read);
                 None
             }
         };
+        self.round();
+        while let Some(read) = self.world.inbox.poll_replay(&self.world.queue) {
+            match read.is_probe() {
+                true => self.probe = Some(read),
+                false => self.read = Some((read, 0)),
+            }
+        }
     }
 
     fn take(&mut self, step: &Step) {
@@ -120,17 +143,18 @@ impl Run {
                     world.reconnect()
                 }
                 world.activate();
-                (self.read, self.has_crashed) = (None, self.has_crashed || is_crash);
+                (self.read, self.probe) = (None, None);
+                (self.has_resumed, self.has_crashed) = (true, self.has_crashed || is_crash);
             }
         }
     }
 }
 
-fn is_kept(message: &Message) -> bool {
-    message.topic.as_str() != "t/live"
+fn has_rule(topic: &TopicName) -> bool {
+    topic.as_str() != "t/live"
 }
 
-fn page_of(world: &World, part: &ReplayPart, most: usize) -> ReplayPage {
+fn page_of(world: &World, part: &ReplayPart, most: usize, floor: Position) -> ReplayPage {
     let key = |it: &LogMessage| (it.message.topic.to_string(), it.position);
     let (cursor, upto) = (&part.cursor, Position::end_of(world.end()));
     let after = cursor
@@ -140,7 +164,11 @@ fn page_of(world: &World, part: &ReplayPart, most: usize) -> ReplayPage {
     let mut items = world.log.clone();
     items.retain(|it| {
         let is_in_round = cursor.above < it.position && it.position <= cursor.upto.unwrap_or(upto);
-        home(it) == cursor.partition && is_kept(&it.message) && is_in_round && Some(key(it)) > after
+        home(it) == cursor.partition
+            && has_rule(&it.message.topic)
+            && it.position > floor
+            && is_in_round
+            && Some(key(it)) > after
     });
     items.sort_by_key(key);
     let next = (items.len() > most).then(|| {
@@ -155,11 +183,28 @@ fn page_of(world: &World, part: &ReplayPart, most: usize) -> ReplayPage {
         next,
         upto,
         notice: None,
+        kept: vec![Kept {
+            filter: TopicFilter::from_static(FILTER),
+            above: floor,
+            from_ms: 0,
+            retention_ms: u64::MAX,
+        }],
     }
 }
 
-/// A replay begins after `stored` messages. If the client `was_subscribed`, they are also queued for it.
-fn begin(mut world: World, stored: usize, was_subscribed: bool, page: usize) -> Run {
+/// A replay begins after `stored` messages. If the client `was_subscribed`, they are also queued for it, and history has `dropped` some.
+fn begin(
+    mut world: World,
+    stored: usize,
+    was_subscribed: bool,
+    dropped: usize,
+    page: usize,
+) -> Run {
+    let dropped = if was_subscribed {
+        dropped.min(stored)
+    } else {
+        0
+    };
     if was_subscribed {
         world.subscribe(FILTER, options(QOS1), None);
     }
@@ -180,13 +225,16 @@ fn begin(mut world: World, stored: usize, was_subscribed: bool, page: usize) -> 
     world
         .replays
         .apply(ReplayChange::Begin(vec![replay.clone()]));
-    world.inbox.start_replay(replay);
+    world.inbox.start_replay(replay, !was_subscribed);
     Run {
         world,
         page,
+        floor: Position::end_of(dropped as u64),
+        probe: None,
         read: None,
         received: Vec::new(),
         has_crashed: false,
+        has_resumed: false,
     }
 }
 
@@ -199,16 +247,21 @@ proptest! {
         was_subscribed: bool,
         room in 1..20usize,
         stored in 0..30usize,
+        dropped in 0..20usize,
         page in 1..6usize,
         steps in prop::collection::vec(step(), 0..300),
     ) {
         let world = if is_persistent { World::lasting(room, 8) } else { World::clean(room) };
-        let mut run = begin(world, stored, was_subscribed, page);
+        let mut run = begin(world, stored, was_subscribed, dropped, page);
         let rest = [Step::Offer(9), Step::ReadLane, Step::Replay { fails: false }, Step::Take(9), Step::Acknowledge];
         steps.iter().chain(rest.iter().cycle().take(3000)).for_each(|step| run.take(step));
         if run.has_crashed {
             let mut seen = HashSet::new();
             run.received.retain(|number| seen.insert(*number));
+        }
+        // Live messages can fill so small a queue during a resumed step, which then overtakes the messages that history has dropped.
+        if run.has_resumed {
+            run.received.sort_by_key(|number| Position::end_of(*number) > run.floor);
         }
         let by_topic = |numbers: Vec<u64>| {
             let mut topics = BTreeMap::<_, Vec<_>>::new();
@@ -226,7 +279,7 @@ proptest! {
 
 #[test]
 fn live_messages_do_not_pile_up_behind_a_stalled_replay() {
-    let mut run = begin(World::clean(2), 20, false, 2);
+    let mut run = begin(World::clean(2), 20, false, 0, 2);
     for _ in 0..100 {
         run.take(&Step::Replay { fails: false });
     }

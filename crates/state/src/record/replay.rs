@@ -11,7 +11,7 @@ use crate::wire::{
     put_count, put_place, put_text, read_bool, read_client, read_epoch, read_filter, read_flags,
     read_list, read_place, read_text, read_topic, read_u8, read_u32, read_u64,
 };
-use crate::{ClientId, DecodeError, Epoch, PartitionId, Position};
+use crate::{ClientId, DecodeError, Epoch, PartitionId, Position, ReplayTerms, Version};
 
 /// Marks the partition number of a replayed message in a session's inflight list and cursors.
 pub const REPLAYED: u16 = 0x4000;
@@ -21,7 +21,7 @@ pub const REPLAYED: u16 = 0x4000;
 pub struct StoredReplays {
     /// Alternates with each step. A replayed message in flight carries it, which tells the open step from the one before.
     pub parity: bool,
-    /// At most one for each subscription. A finished replay stays until its subscription ends, so that a repeated SUBSCRIBE is recognized.
+    /// At most one for each subscription. A finished replay stays until the client unsubscribes, so that a repeated SUBSCRIBE is recognized.
     pub all: Vec<Replay>,
 }
 
@@ -57,6 +57,8 @@ pub struct ReplayCursor {
     pub is_last: bool,
     /// The most messages of the page that begins here, if it belongs to the open step; otherwise 0.
     pub open: u32,
+    /// The messages that the replay has promised. Since version 5.
+    pub terms: ReplayTerms,
 }
 
 /// Changes the replays of a session.
@@ -82,12 +84,29 @@ pub enum ReplayChange {
         /// The cursors that have changed, each with the number of its replay. A later entry wins.
         cursors: Vec<(u32, ReplayCursor)>,
     },
+    /// [Ends](Replay::end) the replays with these numbers, whose subscriptions stay. Each is removed once it is finished. Since version 5.
+    End(Vec<u32>),
 }
 
 const BEGIN: u8 = 1;
 const STEP: u8 = 2;
+const END: u8 = 3;
 
 impl ReplayRecord {
+    pub(super) fn version(&self) -> Version {
+        let has_terms = match &self.change {
+            ReplayChange::Begin(replays) => {
+                (replays.iter().flat_map(|it| &it.cursors)).any(ReplayCursor::has_terms)
+            }
+            ReplayChange::Step { cursors, .. } => cursors.iter().any(|(_, it)| it.has_terms()),
+            ReplayChange::End(_) => true,
+        };
+        match has_terms {
+            true => Version::FIFTH,
+            false => Version::FOURTH,
+        }
+    }
+
     pub(super) fn encode(&self, out: &mut BytesMut) {
         put_text(out, &self.client.0);
         out.put_u64_le(self.epoch.0);
@@ -104,6 +123,11 @@ impl ReplayRecord {
                     cursor.encode(out);
                 }
             }
+            ReplayChange::End(numbers) => {
+                out.put_u8(END);
+                put_count(out, numbers.len());
+                numbers.iter().for_each(|it| out.put_u32_le(*it));
+            }
         }
     }
 
@@ -119,6 +143,7 @@ impl ReplayRecord {
                         Ok((read_u32(buf, "replay")?, ReplayCursor::decode(buf)?))
                     })?,
                 },
+                END => ReplayChange::End(read_list(buf, "replays", |buf| read_u32(buf, "replay"))?),
                 _ => return Err(DecodeError::new("replay record", "unknown")),
             },
         })
@@ -137,15 +162,26 @@ impl StoredReplays {
             }
             ReplayChange::Step { parity, cursors } => {
                 self.parity = parity;
-                for (number, cursor) in cursors {
+                for (number, mut cursor) in cursors {
                     if let Some(replay) = self.all.iter_mut().find(|it| it.number == number)
                         && let Some(at) = replay.cursor_of(cursor.partition)
                     {
+                        // The step may have been read before the end.
+                        cursor.terms.is_ended |= replay.cursors[at].terms.is_ended;
                         replay.cursors[at] = cursor;
                     }
                 }
             }
+            ReplayChange::End(numbers) => {
+                let ended = self
+                    .all
+                    .iter_mut()
+                    .filter(|it| numbers.contains(&it.number));
+                ended.for_each(Replay::end);
+            }
         }
+        self.all
+            .retain(|it| !(it.is_ended() && it.cursors.iter().all(ReplayCursor::is_finished)));
     }
 
     pub(crate) fn encode(&self, out: &mut impl BufMut) {
@@ -169,6 +205,28 @@ impl Replay {
             .binary_search_by_key(&partition, |it| it.partition)
             .ok()
     }
+
+    /// The time before which the cursor with this index skips messages, in Unix milliseconds.
+    #[must_use]
+    pub fn from_ms_at(&self, at: usize) -> u64 {
+        match self.cursors[at].above {
+            Position::START => self.from_ms,
+            _ => 0,
+        }
+    }
+
+    /// Records that the client has unsubscribed, although its subscription stays. See [`ReplayTerms::is_ended`].
+    pub fn end(&mut self) {
+        for cursor in &mut self.cursors {
+            cursor.terms.is_ended = true;
+        }
+    }
+
+    /// Whether [`end`](Self::end) was called.
+    #[must_use]
+    pub fn is_ended(&self) -> bool {
+        self.cursors.first().is_some_and(|it| it.terms.is_ended)
+    }
 }
 
 impl ReplayCursor {
@@ -178,13 +236,37 @@ impl ReplayCursor {
         self.is_last && self.open == 0 && self.upto == Some(self.above)
     }
 
+    /// The cursor of a replay that reads nothing more.
+    #[must_use]
+    pub fn into_finished(self) -> Self {
+        Self {
+            upto: Some(self.above),
+            after: None,
+            is_last: true,
+            open: 0,
+            ..self
+        }
+    }
+
+    /// The position up to which all topics of the replay's `filter` are read. With a wildcard, each further topic begins at the start of the round.
+    #[must_use]
+    pub fn reached(&self, filter: &TopicFilter) -> Position {
+        let after = self.after.as_ref().filter(|_| filter.is_exact());
+        after.map_or(self.above, |(_, position)| *position)
+    }
+
+    fn has_terms(&self) -> bool {
+        self.terms != ReplayTerms::default()
+    }
+
     fn encode(&self, out: &mut impl BufMut) {
         put_place(out, (self.partition, self.above));
         out.put_u32_le(self.open);
         out.put_u8(
             u8::from(self.upto.is_some())
                 | u8::from(self.after.is_some()) << 1
-                | u8::from(self.is_last) << 2,
+                | u8::from(self.is_last) << 2
+                | u8::from(self.has_terms()) << 3,
         );
         if let Some(upto) = self.upto {
             out.put_u64_le(upto.0);
@@ -193,12 +275,15 @@ impl ReplayCursor {
             put_text(out, topic.as_str());
             out.put_u64_le(position.0);
         }
+        if self.has_terms() {
+            self.terms.encode(out);
+        }
     }
 
     fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
         const WHAT: &str = "replay cursor";
         let (partition, above) = read_place(buf)?;
-        let (open, flags) = (read_u32(buf, WHAT)?, read_flags(buf, WHAT, 7)?);
+        let (open, flags) = (read_u32(buf, WHAT)?, read_flags(buf, WHAT, 15)?);
         Ok(Self {
             partition,
             above,
@@ -209,6 +294,10 @@ impl ReplayCursor {
             },
             is_last: flags & 4 != 0,
             open,
+            terms: match flags & 8 {
+                0 => ReplayTerms::default(),
+                _ => ReplayTerms::decode(buf)?,
+            },
         })
     }
 }

@@ -71,3 +71,27 @@ fn a_step_clears_the_previous_one_and_a_replay_ends_with_its_subscription() {
     replica.send(A1, &[unsubscribe]);
     assert_eq!(replica.session("phone").unwrap().replays.all, []);
 }
+
+#[test]
+fn an_ended_replay_is_removed_once_it_is_finished() {
+    let replay = Replay {
+        number: 1,
+        filter: filter("a"),
+        start: Text::from_static("all"),
+        from_ms: 0,
+        rules: vec![1],
+        cursors: vec![ReplayCursor::default()],
+    };
+    let step = |cursor| ReplayChange::Step {
+        parity: true,
+        cursors: vec![(1, cursor)],
+    };
+    let mut replays = crate::StoredReplays::default();
+    replays.apply(ReplayChange::Begin(vec![replay]));
+    replays.apply(ReplayChange::End(vec![1]));
+    // These steps were read before the end.
+    replays.apply(step(ReplayCursor::default()));
+    assert!(replays.all[0].is_ended());
+    replays.apply(step(ReplayCursor::default().into_finished()));
+    assert_eq!(replays.all, []);
+}

@@ -1,11 +1,11 @@
-//! Pins the bytes of replays and of the start of a membership's subscription, which are part of version 4.
+//! Pins the bytes of replays and of the start of a membership's subscription, which are part of versions 4 and 5.
 
 use bytes::BytesMut;
 use magpie_codec::{Text, TopicFilter, TopicName};
 
 use crate::{
     ClientId, Epoch, PartitionId, Position, Record, Replay, ReplayChange, ReplayCursor,
-    ReplayRecord, TopicMembershipRecord, Version,
+    ReplayOldest, ReplayRecord, ReplayTerms, ReplayWindow, TopicMembershipRecord, Version,
 };
 
 #[test]
@@ -18,6 +18,7 @@ fn their_bytes_do_not_change() {
         after: Some((TopicName::from_static("t"), Position(5))),
         is_last: true,
         open: 6,
+        terms: ReplayTerms::default(),
     };
     let replay = Replay {
         number: 7,
@@ -60,6 +61,49 @@ fn their_bytes_do_not_change() {
         record.encode(&mut bytes);
         assert_eq!(super::hex("record", &bytes), format!("record {golden}"));
         assert_eq!(record.version(), Version::FOURTH);
+        assert_eq!(Record::decode(&mut bytes.freeze()), Ok(record));
+    }
+}
+
+#[test]
+fn terms_and_ends_are_of_version_5() {
+    let terms = ReplayTerms {
+        live_above: Position(1),
+        windows: vec![ReplayWindow {
+            above: Position(2),
+            from_ms: 3,
+            until_ms: 4,
+        }],
+        oldest: Some(ReplayOldest {
+            floors: 5,
+            from_ms: 6,
+        }),
+        is_ended: true,
+    };
+    let cursor = ReplayCursor {
+        terms,
+        ..ReplayCursor::default()
+    };
+    let step = ReplayChange::Step {
+        parity: false,
+        cursors: vec![(7, cursor)],
+    };
+    for (change, golden) in [
+        (
+            step,
+            "020001000000070000000000000000000000000000000000080301000000000000000100000002000000000000000300000000000000040000000000000005000000000000000600000000000000",
+        ),
+        (ReplayChange::End(vec![7]), "030100000007000000"),
+    ] {
+        let record = Record::Replay(Box::new(ReplayRecord {
+            client: ClientId(Text::from_static("c")),
+            epoch: Epoch(1),
+            change,
+        }));
+        let mut bytes = BytesMut::new();
+        record.encode(&mut bytes);
+        let expected = format!("record 460100630100000000000000{golden}");
+        assert_eq!(super::hex("record", &bytes), expected);
         assert_eq!(Record::decode(&mut bytes.freeze()), Ok(record));
     }
 }

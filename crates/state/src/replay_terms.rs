@@ -1,0 +1,153 @@
+//! The messages that a replay has promised to its client in one partition. A later step, or a later connection, reports a gap if it cannot
+//! deliver them. Stored since version 5.
+
+use bytes::{BufMut, Bytes};
+
+use crate::record::read_position;
+use crate::wire::{put_count, read_flags, read_list, read_u64};
+use crate::{DecodeError, Position};
+
+/// The terms of a replay in one partition. The default stands for unknown terms, as version 4 stores none.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplayTerms {
+    /// The subscription would have received the messages above this position live, so they need no permission to read history.
+    pub live_above: Position,
+    /// The client's permission to read history. It only narrows during a replay.
+    pub windows: Vec<ReplayWindow>,
+    /// Where history began at the SUBSCRIBE, if the replay starts with all of it.
+    pub oldest: Option<ReplayOldest>,
+    /// The client has unsubscribed, but a topic membership keeps the subscription. The replay reads only the live messages that it has discarded.
+    pub is_ended: bool,
+}
+
+/// A range of a partition's history, by position and by time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReplayWindow {
+    /// Its messages are above this position.
+    pub above: Position,
+    /// They were published at or after this time, in Unix milliseconds.
+    pub from_ms: u64,
+    /// They were published before this time.
+    pub until_ms: u64,
+}
+
+/// The beginning of a partition's history under the rules of a replay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReplayOldest {
+    /// The wrapping sum of the rules' floors. Floors only rise, so it changes when any of them does.
+    pub floors: u64,
+    /// Earlier messages had expired under all rules, in Unix milliseconds.
+    pub from_ms: u64,
+}
+
+impl Default for ReplayTerms {
+    fn default() -> Self {
+        Self {
+            live_above: Position(u64::MAX),
+            windows: vec![ReplayWindow::ALL],
+            oldest: None,
+            is_ended: false,
+        }
+    }
+}
+
+impl ReplayTerms {
+    /// Whether these are the terms of the SUBSCRIBE, and not the default.
+    #[must_use]
+    pub const fn are_known(&self) -> bool {
+        self.live_above.0 != u64::MAX
+    }
+
+    /// The windows that the replay reads.
+    pub fn readable(&self) -> impl Iterator<Item = ReplayWindow> {
+        let live = ReplayWindow {
+            above: self.live_above,
+            ..ReplayWindow::ALL
+        };
+        self.windows.iter().copied().chain([live])
+    }
+
+    /// Whether the replay may deliver a message.
+    #[must_use]
+    pub fn allow(&self, position: Position, published_ms: u64) -> bool {
+        self.readable()
+            .any(|it| position > it.above && (it.from_ms..it.until_ms).contains(&published_ms))
+    }
+
+    /// Reduces the windows to what is still `permitted`. Returns those that have lost a part.
+    pub fn narrow(&mut self, permitted: &[ReplayWindow]) -> Vec<ReplayWindow> {
+        let cut = self.windows.extract_if(.., |it| !it.is_within(permitted));
+        let cut: Vec<_> = cut.collect();
+        for window in &cut {
+            for rest in permitted.iter().map(|it| it.intersect(*window)) {
+                if !rest.is_within(&self.windows) {
+                    self.windows.push(rest);
+                }
+            }
+        }
+        cut
+    }
+
+    pub(crate) fn encode(&self, out: &mut impl BufMut) {
+        out.put_u8(u8::from(self.is_ended) | u8::from(self.oldest.is_some()) << 1);
+        out.put_u64_le(self.live_above.0);
+        put_count(out, self.windows.len());
+        for window in &self.windows {
+            out.put_u64_le(window.above.0);
+            out.put_u64_le(window.from_ms);
+            out.put_u64_le(window.until_ms);
+        }
+        if let Some(oldest) = self.oldest {
+            out.put_u64_le(oldest.floors);
+            out.put_u64_le(oldest.from_ms);
+        }
+    }
+
+    pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        const WHAT: &str = "replay terms";
+        let flags = read_flags(buf, WHAT, 3)?;
+        Ok(Self {
+            is_ended: flags & 1 != 0,
+            live_above: read_position(buf)?,
+            windows: read_list(buf, WHAT, |buf| {
+                Ok(ReplayWindow {
+                    above: read_position(buf)?,
+                    from_ms: read_u64(buf, WHAT)?,
+                    until_ms: read_u64(buf, WHAT)?,
+                })
+            })?,
+            oldest: match flags & 2 {
+                0 => None,
+                _ => Some(ReplayOldest {
+                    floors: read_u64(buf, WHAT)?,
+                    from_ms: read_u64(buf, WHAT)?,
+                }),
+            },
+        })
+    }
+}
+
+impl ReplayWindow {
+    /// All of history.
+    pub const ALL: Self = Self {
+        above: Position::START,
+        from_ms: 0,
+        until_ms: u64::MAX,
+    };
+
+    /// The part that is in both windows.
+    #[must_use]
+    pub fn intersect(self, other: Self) -> Self {
+        Self {
+            above: self.above.max(other.above),
+            from_ms: self.from_ms.max(other.from_ms),
+            until_ms: self.until_ms.min(other.until_ms),
+        }
+    }
+
+    /// Whether the window is empty, or inside one of `others`.
+    #[must_use]
+    pub fn is_within(self, others: &[Self]) -> bool {
+        self.from_ms >= self.until_ms || others.iter().any(|it| it.intersect(self) == self)
+    }
+}
