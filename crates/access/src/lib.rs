@@ -55,8 +55,13 @@ pub enum Error {
     #[error(transparent)]
     Password(#[from] PasswordError),
     /// Text that stands for no subject of a rule.
-    #[error("{0:?} is not one of everybody, anonymous, user:NAME or client:ID")]
+    #[error(
+        "{0:?} is not one of everybody, anonymous, user:NAME, client:ID, user-prefix:TEXT or client-prefix:TEXT"
+    )]
     Who(String),
+    /// A rule for all or for anonymous clients is marked as a prefix.
+    #[error("`prefix` needs a `who` of user:TEXT or client:TEXT")]
+    PrefixWithoutName,
     /// Text that stands for nothing that can be banned.
     #[error("{0:?} is not one of client:ID, user:NAME, address:IP or network:IP/BITS")]
     BanTarget(String),

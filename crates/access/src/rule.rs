@@ -10,6 +10,7 @@ use crate::{Error, Pattern, Subject};
 
 /// One line of the access control list. The order of rules means nothing: any deny that matches wins over any allow.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(into = "Fields", try_from = "Fields")]
 pub struct Rule {
     /// What follows from it.
     pub effect: Effect,
@@ -19,6 +20,17 @@ pub struct Rule {
     pub who: Who,
     /// The topics that the rule applies to.
     pub pattern: Pattern,
+}
+
+/// A rule in the API and in the store. A prefix has a field of its own, so that `who` keeps the forms that released programs parse.
+#[derive(Serialize, Deserialize)]
+struct Fields {
+    effect: Effect,
+    action: Action,
+    who: Who,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    prefix: bool,
+    pattern: Pattern,
 }
 
 /// Number of a rule, given when it is added and never used again.
@@ -52,7 +64,7 @@ pub enum Action {
     History,
 }
 
-/// Whom a rule is about. As text `everybody`, `anonymous`, `user:NAME`, `client:ID`.
+/// Whom a rule is about. As text `everybody`, `anonymous`, `user:NAME`, `client:ID`, `user-prefix:TEXT`, `client-prefix:TEXT`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum Who {
@@ -64,6 +76,10 @@ pub enum Who {
     Client(String),
     /// Clients without a user name.
     Anonymous,
+    /// The clients of all users whose name starts with this text. Since data format 5.
+    UserPrefix(String),
+    /// The clients whose id starts with this text. Since data format 5.
+    ClientPrefix(String),
 }
 
 impl Rule {
@@ -77,7 +93,55 @@ impl Rule {
                 .as_ref()
                 .is_some_and(|username| username.as_str() == name),
             Who::Client(id) => subject.client_id.as_str() == id,
+            Who::UserPrefix(prefix) => subject
+                .username
+                .as_ref()
+                .is_some_and(|username| username.starts_with(prefix)),
+            Who::ClientPrefix(prefix) => subject.client_id.starts_with(prefix),
         }
+    }
+}
+
+impl Who {
+    /// Whether it matches the start of names, and not one name.
+    #[must_use]
+    pub const fn is_prefix(&self) -> bool {
+        matches!(self, Self::UserPrefix(_) | Self::ClientPrefix(_))
+    }
+}
+
+impl From<Rule> for Fields {
+    fn from(rule: Rule) -> Self {
+        Self {
+            effect: rule.effect,
+            action: rule.action,
+            prefix: rule.who.is_prefix(),
+            who: match rule.who {
+                Who::UserPrefix(prefix) => Who::User(prefix),
+                Who::ClientPrefix(prefix) => Who::Client(prefix),
+                who => who,
+            },
+            pattern: rule.pattern,
+        }
+    }
+}
+
+impl TryFrom<Fields> for Rule {
+    type Error = Error;
+
+    fn try_from(fields: Fields) -> Result<Self, Error> {
+        let who = match (fields.who, fields.prefix) {
+            (Who::User(prefix), true) => Who::UserPrefix(prefix),
+            (Who::Client(prefix), true) => Who::ClientPrefix(prefix),
+            (Who::Everybody | Who::Anonymous, true) => return Err(Error::PrefixWithoutName),
+            (who, _) => who,
+        };
+        Ok(Self {
+            effect: fields.effect,
+            action: fields.action,
+            who,
+            pattern: fields.pattern,
+        })
     }
 }
 
@@ -107,6 +171,8 @@ impl fmt::Display for Who {
             Self::Anonymous => f.write_str("anonymous"),
             Self::User(name) => write!(f, "user:{name}"),
             Self::Client(id) => write!(f, "client:{id}"),
+            Self::UserPrefix(prefix) => write!(f, "user-prefix:{prefix}"),
+            Self::ClientPrefix(prefix) => write!(f, "client-prefix:{prefix}"),
         }
     }
 }
@@ -121,6 +187,8 @@ impl FromStr for Who {
             None if text == "anonymous" => Ok(Self::Anonymous),
             Some(("user", name)) => Ok(Self::User(named(name)?)),
             Some(("client", id)) => Ok(Self::Client(named(id)?)),
+            Some(("user-prefix", prefix)) => Ok(Self::UserPrefix(named(prefix)?)),
+            Some(("client-prefix", prefix)) => Ok(Self::ClientPrefix(named(prefix)?)),
             _ => Err(Error::Who(text.to_owned())),
         }
     }

@@ -1,6 +1,6 @@
 //! The rules by whom they are about, each as a trie.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
@@ -15,6 +15,15 @@ pub(super) struct RuleSet {
     anonymous: Trie,
     users: HashMap<Box<str>, Trie, RandomState>,
     clients: HashMap<Box<str>, Trie, RandomState>,
+    user_prefixes: Prefixes,
+    client_prefixes: Prefixes,
+}
+
+/// The rules for prefixes of names. A name costs one lookup per distinct length, however many prefixes there are.
+#[derive(Debug, Default)]
+struct Prefixes {
+    tries: HashMap<Box<str>, Trie, RandomState>,
+    lengths: BTreeSet<usize>,
 }
 
 impl RuleSet {
@@ -26,6 +35,8 @@ impl RuleSet {
                 Who::Anonymous => &mut set.anonymous,
                 Who::User(name) => set.users.entry_ref(&**name).or_default(),
                 Who::Client(id) => set.clients.entry_ref(&**id).or_default(),
+                Who::UserPrefix(prefix) => set.user_prefixes.entry(prefix),
+                Who::ClientPrefix(prefix) => set.client_prefixes.entry(prefix),
             };
             trie.insert(&rule.pattern, Effects::of_rule(rule.effect, rule.action));
         }
@@ -85,8 +96,24 @@ impl RuleSet {
             None => Some(&self.anonymous),
         };
         let by_client = self.clients.get(subject.client_id.as_str());
+        // No prefix is empty, so none matches an anonymous client.
+        let username = subject.username.as_deref().unwrap_or_default();
         [Some(&self.everybody), by_name, by_client]
             .into_iter()
             .flatten()
+            .chain(self.user_prefixes.matching(username))
+            .chain(self.client_prefixes.matching(&subject.client_id))
+    }
+}
+
+impl Prefixes {
+    fn entry(&mut self, prefix: &str) -> &mut Trie {
+        self.lengths.insert(prefix.len());
+        self.tries.entry_ref(prefix).or_default()
+    }
+
+    fn matching(&self, name: &str) -> impl Iterator<Item = &Trie> {
+        let lengths = self.lengths.iter().take_while(|it| **it <= name.len());
+        lengths.filter_map(|length| self.tries.get(name.get(..*length)?))
     }
 }

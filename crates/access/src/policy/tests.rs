@@ -290,8 +290,47 @@ fn a_name_with_wildcards_does_not_get_around_a_deny() {
 }
 
 #[test]
+fn every_matching_prefix_applies_and_other_names_stay_literal() {
+    let policy = policy(&[
+        rule(Effect::Allow, Action::All, "user-prefix:back", "jobs/#"),
+        rule(
+            Effect::Deny,
+            Action::All,
+            "user-prefix:backend-é",
+            "jobs/eu",
+        ),
+        rule(Effect::Deny, Action::All, "client-prefix:test-", "jobs/#"),
+        rule(Effect::Allow, Action::All, "user:ops*", "jobs/#"),
+    ]);
+    for (username, client_id, is_allowed) in [
+        (Some("back"), "c", true),
+        (Some("backend-e"), "c", true),
+        (Some("backend-é1"), "c", false),
+        (Some("backend-1"), "test-1", false),
+        // The length of a prefix falls inside a character.
+        (Some("bacé"), "c", false),
+        (Some("bac"), "c", false),
+        (Some("feedback"), "c", false),
+        (None, "backend-1", false),
+        (Some("ops1"), "c", false),
+        (Some("ops*"), "c", true),
+    ] {
+        let found = policy.may_publish(&subject(username, client_id), "jobs/eu");
+        assert_eq!(found, is_allowed, "{username:?} {client_id}");
+    }
+}
+
+#[test]
 fn what_cannot_be_a_name_cannot_be_set() {
-    for who in ["user:", "client:", "user:a\0b", "somebody", "user", ""] {
+    for who in [
+        "user:",
+        "user-prefix:",
+        "client:",
+        "user:a\0b",
+        "somebody",
+        "user",
+        "",
+    ] {
         assert!(who.parse::<Who>().is_err(), "{who:?}");
     }
     for pattern in ["", "a#", "a/#/b", "+a", "$share/g/a", "a\0"] {
@@ -353,6 +392,10 @@ fn naive(
                 Who::Anonymous => subject.username.is_none(),
                 Who::User(name) => subject.username.as_deref() == Some(name.as_str()),
                 Who::Client(id) => subject.client_id.as_str() == id,
+                Who::UserPrefix(prefix) => {
+                    (subject.username.as_deref()).is_some_and(|name| name.starts_with(prefix))
+                }
+                Who::ClientPrefix(prefix) => subject.client_id.starts_with(prefix),
             })
             .filter_map(|rule| filled(rule.pattern.as_str(), subject))
             .any(|pattern| match effect {
@@ -396,6 +439,9 @@ fn rules() -> impl Strategy<Value = Vec<Rule>> {
                 "user:a",
                 "user:b",
                 "client:b",
+                "user-prefix:a",
+                "client-prefix:b",
+                "client-prefix:bb",
             ][..],
         ),
         filter_of(&["a", "b", "+", "+", "$s", "", "%u", "%c", "%c"]),

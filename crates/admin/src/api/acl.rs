@@ -34,7 +34,7 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("addRules", "Add an ACL rule, or a list of them atomically. A list may have 10,000 rules in 2 MiB. A rule that exists already keeps its id.")
             .response(201, "The rules apply on this node, and on the others within a heartbeat.")
             .response(400, "A rule is invalid, and none was added. The error names the rule and the field.")
-            .response(409, "There are too many rules, a list needs data format 3, or the action `history` needs data format 4.")
+            .response(409, "There are too many rules, or the cluster's data format is too old: a list needs 3, the action `history` 4, and `prefix` 5.")
             .response(500, "The cluster returned no id."),
         Route::delete("/acl/{id}", remove)
             .scopes(&[Admin])
@@ -189,6 +189,11 @@ fn check_format(state: &SharedState, rules: &[Rule]) -> Result<(), ApiError> {
         let error = "the action history needs data format 4: run `magpie ctl upgrade` once all nodes have this release";
         return Err(ApiError::new(StatusCode::CONFLICT, error).field("action"));
     }
+    let has_prefix = rules.iter().any(|rule| rule.who.is_prefix());
+    if has_prefix && !state.cluster()?.allows(Version::FIFTH) {
+        let error = "a rule for a prefix needs data format 5: run `magpie ctl upgrade` once all nodes have this release";
+        return Err(ApiError::new(StatusCode::CONFLICT, error).field("prefix"));
+    }
     Ok(())
 }
 
@@ -238,8 +243,10 @@ mod schema {
         /// The action that the rule applies to. `all` means `publish` and `subscribe`; a deny of `subscribe` or `all` also denies `history`.
         #[schemars(extend("enum" = ["publish", "subscribe", "all", "history"]))]
         action: String,
-        /// `everybody`, `anonymous`, `user:NAME` or `client:ID`.
+        /// `everybody`, `anonymous`, `user:NAME` or `client:ID`. In a request, `user-prefix:TEXT` and `client-prefix:TEXT` imply `prefix`.
         who: String,
+        /// If true, the rule applies to all user names or client ids that start with the one in `who`. Responses omit it if it is false.
+        prefix: Option<bool>,
         /// A topic filter, in which `%u` stands for the user name and `%c` for the client identifier.
         pattern: String,
     }

@@ -13,7 +13,9 @@ import { count, some } from './words.js';
 const READ = 5000;
 const EFFECTS = [['allow', 'allow'], ['deny', 'deny']];
 const ACTIONS = [['all', 'publish and subscribe'], ['publish', 'publish'], ['subscribe', 'subscribe'], ['history', 'read history']];
-const WHO = [['everybody', 'all clients'], ['anonymous', 'anonymous clients'], ['user', 'one user'], ['client', 'one client id']];
+const WHO = [['everybody', 'all clients'], ['anonymous', 'anonymous clients'], ['user', 'one user'], ['client', 'one client id'],
+  ['user-prefix', 'user names that start with'], ['client-prefix', 'client ids that start with']];
+const UNNAMED = ['everybody', 'anonymous'];
 const LOSES = { connection: 'is disconnected and cannot reconnect', subscription: 'is disconnected because a subscription is no longer allowed', publishing: 'can no longer publish' };
 
 export function show(main, { query, signal }) {
@@ -28,7 +30,7 @@ export function show(main, { query, signal }) {
       { title: 'Rule', cell: ({ id }) => id },
       { title: 'Effect', cell: ({ effect }) => make('span', { class: effect === 'deny' ? 'bad' : 'good' }, effect) },
       { title: 'Action', cell: ({ action }) => (action === 'all' ? ACTIONS[0][1] : action) },
-      { title: 'Subject', cell: ({ who }) => who },
+      { title: 'Subject', cell: subject },
       { title: 'Topic filter', cell: ({ pattern }) => make('span', { class: 'mono' }, pattern) },
       { title: '', is: 'do', cell: (rule) => [
         adminButton('Edit', () => edit(rule), { class: 'quiet', 'aria-label': `Edit rule ${rule.id}` }),
@@ -42,16 +44,16 @@ export function show(main, { query, signal }) {
         about.textContent = page.total ? 'Access is denied by default. Deny rules take precedence over allow rules.' : '';
         return { rows: page.rules, next: page.next, total: page.total };
       };
-      return searching(text, ({ who, pattern }) => [who, pattern], (rule) => rule.id, after, limit, load, READ);
+      return searching(text, (rule) => [subject(rule), rule.pattern], (rule) => rule.id, after, limit, load, READ);
     },
   });
 
   /** Adds a rule, or puts a new one in the place of an old one. */
   async function edit(old) {
-    const [kind, name] = /^(user|client):(.*)$/s.exec(old?.who ?? '')?.slice(1) ?? [old?.who ?? 'everybody', ''];
+    const [kind, name] = /^([^:]*):?(.*)$/s.exec(old ? subject(old) : 'everybody').slice(1);
     const named = field('User name or client id', { name: 'name', value: name });
     const show = () => {
-      named.hidden = !['user', 'client'].includes(who.querySelector('select').value);
+      named.hidden = UNNAMED.includes(who.querySelector('select').value);
     };
     const who = field('Subject', { name: 'kind', value: kind, change: show }, WHO);
     show();
@@ -64,7 +66,7 @@ export function show(main, { query, signal }) {
       yes: 'Preview',
       submit: async (given) => {
         const { effect, action, pattern } = given;
-        const body = { effect, action, pattern, who: ['user', 'client'].includes(given.kind) ? `${given.kind}:${given.name}` : given.kind };
+        const body = { effect, action, pattern, who: UNNAMED.includes(given.kind) ? given.kind : `${given.kind}:${given.name}` };
         return { body, preview: await foresee([body], old ? [old.id] : []) };
       },
     });
@@ -87,6 +89,11 @@ export function show(main, { query, signal }) {
   }
 
   main.append(make('h1', {}, 'ACL rules'), about, rules.element);
+}
+
+/** The clients of a rule, as `ctl acl list` shows them. */
+function subject({ who, prefix }) {
+  return prefix ? who.replace(':', '-prefix:') : who;
 }
 
 function foresee(add, removed) {
@@ -121,7 +128,7 @@ function explain() {
     stays: true,
     submit: async (given) => {
       const answer = await ask(path('explain', given));
-      const settled = answer.rules.map((rule) => make('li', {}, `Rule ${rule.id}: ${rule.effect} ${rule.who} ${rule.pattern}`));
+      const settled = answer.rules.map((rule) => make('li', {}, `Rule ${rule.id}: ${rule.effect} ${subject(rule)} ${rule.pattern}`));
       const groups = (answer.memberships ?? []).map(({ filter, publish }) => make('li', {}, `Member of ${filter}${publish ? ', may publish' : ''}`));
       told.replaceChildren(make('div', { class: `note ${answer.allowed ? 'good' : 'bad'}` }, make('span', {}, `${answer.allowed ? 'Allowed' : 'Denied'}: ${answer.why}.`), make('ul', {}, settled, groups)));
     },

@@ -96,6 +96,12 @@ struct Who {
     /// Only the client with this id, whatever its user
     #[arg(long, value_name = "ID")]
     client: Option<String>,
+    /// Only the clients of users whose name starts with this text
+    #[arg(long, value_name = "TEXT")]
+    user_prefix: Option<String>,
+    /// Only the clients whose id starts with this text, whatever their user
+    #[arg(long, value_name = "TEXT")]
+    client_prefix: Option<String>,
     /// Only clients without a user name
     #[arg(long)]
     anonymous: bool,
@@ -103,18 +109,16 @@ struct Who {
 
 impl Who {
     fn text(&self) -> Option<String> {
-        match self {
-            Self {
-                user: Some(name), ..
-            } => Some(format!("user:{name}")),
-            Self {
-                client: Some(id), ..
-            } => Some(format!("client:{id}")),
-            Self {
-                anonymous: true, ..
-            } => Some(String::from("anonymous")),
-            _ => None,
-        }
+        let names = [
+            ("user", &self.user),
+            ("client", &self.client),
+            ("user-prefix", &self.user_prefix),
+            ("client-prefix", &self.client_prefix),
+        ];
+        let named =
+            |(kind, name): (&str, &Option<String>)| Some(format!("{kind}:{}", name.as_ref()?));
+        let anonymous = self.anonymous.then(|| String::from("anonymous"));
+        names.into_iter().find_map(named).or(anonymous)
     }
 }
 
@@ -129,6 +133,9 @@ impl AclArgs {
                 care,
                 ..
             } => {
+                if who.user_prefix.is_some() || who.client_prefix.is_some() {
+                    capacity::check_prefixes(node)?;
+                }
                 let who = who.text().unwrap_or_else(|| String::from("everybody"));
                 let rule =
                     json!({ "effect": effect, "action": action, "who": who, "pattern": pattern });

@@ -83,7 +83,7 @@ fn suspensions(group: &Partition, policy: &Policy) -> Vec<Record> {
     let clients_of = |who: &Who| match who {
         Who::User(name) => group.with_state(|state| state.persistent_clients_of(name)),
         Who::Client(id) => Vec::from_iter(Text::try_from(&**id).map(ClientId)),
-        Who::Everybody | Who::Anonymous => Vec::new(),
+        Who::Everybody | Who::Anonymous | Who::UserPrefix(_) | Who::ClientPrefix(_) => Vec::new(),
     };
     let clients: BTreeSet<ClientId> = denied_names(policy).flat_map(clients_of).collect();
     let offline = clients.into_iter().filter_map(|client| {

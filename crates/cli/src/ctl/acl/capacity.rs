@@ -51,6 +51,22 @@ pub(super) fn check(node: &NodeHttp, existing: &[AclRule], rules: &[Rule]) -> an
             "adding several rules at once needs data format 3: upgrade all nodes, then run `magpie ctl upgrade`"
         );
     }
+    if rules.iter().any(|rule| rule.who.is_prefix()) {
+        check_prefixes(node)?;
+    }
+    Ok(())
+}
+
+/// A node of release 0.3.0 would ignore the field `prefix`, and add the rule for one name.
+///
+/// # Errors
+/// The cluster does not support rules for prefixes yet.
+pub(super) fn check_prefixes(node: &NodeHttp) -> anyhow::Result<()> {
+    if data_format(node)? < 5 {
+        bail!(
+            "a rule for a prefix needs data format 5: upgrade all nodes, then run `magpie ctl upgrade`"
+        );
+    }
     Ok(())
 }
 

@@ -8,6 +8,7 @@ mod draft;
 mod emqx;
 mod erlang;
 mod mosquitto;
+mod name;
 mod precedence;
 
 use std::collections::HashSet;

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
-use magpie_access::{Action, Effect, Pattern, Rule, Who};
+use magpie_access::Rule;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::capacity;
@@ -45,13 +46,14 @@ fn from_json(text: &str) -> anyhow::Result<Vec<Rule>> {
     /// Unknown fields are refused, since ignoring a mistyped one would change the rule.
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
+    #[expect(dead_code, reason = "it only checks the names of the fields")]
     struct Listed {
-        #[serde(rename = "id")]
-        _id: Option<u64>,
-        effect: Effect,
-        action: Action,
-        who: Who,
-        pattern: Pattern,
+        id: Option<u64>,
+        effect: IgnoredAny,
+        action: IgnoredAny,
+        who: IgnoredAny,
+        prefix: Option<bool>,
+        pattern: IgnoredAny,
     }
     let file: Value = serde_json::from_str(text)
         .context("invalid JSON (for EMQX's acl.conf, use `magpie ctl acl import`)")?;
@@ -60,13 +62,8 @@ fn from_json(text: &str) -> anyhow::Result<Vec<Rule>> {
     let read = |(number, rule): (usize, &Value)| {
         // The error of serde would quote a value.
         anyhow::ensure!(rule.is_object(), "rule {number} is not an object");
-        let rule = Listed::deserialize(rule).with_context(|| format!("rule {number}"))?;
-        Ok(Rule {
-            effect: rule.effect,
-            action: rule.action,
-            who: rule.who,
-            pattern: rule.pattern,
-        })
+        let parsed = Listed::deserialize(rule).and_then(|_| Rule::deserialize(rule));
+        parsed.with_context(|| format!("rule {number}"))
     };
     (1..).zip(rules).map(read).collect()
 }
@@ -85,8 +82,8 @@ fn from_line(line: &str) -> anyhow::Result<Rule> {
     }
     let [effect @ ("allow" | "deny"), action, who, pattern] = words[..] else {
         bail!(
-            "a rule is `allow|deny publish|subscribe|all|history WHO PATTERN`, where WHO is everybody, anonymous, user:NAME or client:ID; \
-             for a name or a pattern with spaces, {USE_JSON}"
+            "a rule is `allow|deny publish|subscribe|all|history WHO PATTERN`, where WHO is everybody, anonymous, user:NAME, client:ID, \
+             user-prefix:TEXT or client-prefix:TEXT; for a name or a pattern with spaces, {USE_JSON}"
         );
     };
     for word in [who, pattern] {
@@ -131,6 +128,20 @@ mod tests {
         for text in [table, typed, json, list] {
             assert_eq!(parse(text).unwrap(), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn a_prefix_survives_both_forms_of_the_list() {
+        let rules = parse("allow all user-prefix:backend- a\nallow all user:backend-* a").unwrap();
+        let listed = json!([
+            {"effect": "allow", "action": "all", "who": "user:backend-", "prefix": true, "pattern": "a"},
+            {"effect": "allow", "action": "all", "who": "user:backend-*", "pattern": "a"},
+        ]);
+        assert_eq!(json!(rules), listed);
+        assert_eq!(parse(&listed.to_string()).unwrap(), rules);
+        let nameless = r#"[{"effect": "deny", "action": "all", "who": "everybody", "prefix": true, "pattern": "a"}]"#;
+        let error = format!("{:#}", parse(nameless).unwrap_err());
+        assert!(error.starts_with("rule 1: `prefix` needs"), "{error}");
     }
 
     #[test]

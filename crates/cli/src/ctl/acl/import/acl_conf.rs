@@ -5,6 +5,7 @@ use magpie_access::{Action, Effect, Who};
 
 use super::draft::Draft;
 use super::erlang::{self, Term};
+use super::name::Name;
 use super::precedence::{actions_overlap, clients_overlap};
 use super::{Imported, Line, emqx};
 use crate::ctl::import::Place;
@@ -93,8 +94,8 @@ fn alternatives(who: &Term) -> Vec<&Term> {
 fn read_subject(who: &Term, draft: &mut Draft) {
     match who.tagged() {
         None if who.word() == Some("all") => {}
-        Some(("user" | "username", [name])) => read_name(name, Who::User, draft),
-        Some(("client" | "clientid", [name])) => read_name(name, Who::Client, draft),
+        Some(("user" | "username", [name])) => read_name(name, Name::User, draft),
+        Some(("client" | "clientid", [name])) => read_name(name, Name::Client, draft),
         Some(("and", [Term::List(terms)])) => terms.iter().for_each(|it| read_subject(it, draft)),
         Some(("or", _)) => draft.drop_condition("'or' within 'and'"),
         Some((condition, _)) => draft.drop_condition(format!("a condition on {condition}")),
@@ -102,24 +103,14 @@ fn read_subject(who: &Term, draft: &mut Draft) {
     }
 }
 
-fn read_name(name: &Term, who: fn(String) -> Who, draft: &mut Draft) {
+fn read_name(name: &Term, kind: Name, draft: &mut Draft) {
     match (name, name.tagged()) {
-        (Term::Text(name), _) => draft.restrict(who(name.clone())),
+        (Term::Text(name), _) => draft.restrict(kind.exactly(name.clone())),
         // EMQX 4 has `{user, all}`.
         (Term::Word(word), _) if word == "all" => {}
-        (_, Some(("re", [Term::Text(expression)]))) => match only_match(expression) {
-            Some(name) => draft.restrict(who(name.to_owned())),
-            None => draft.drop_condition("a regular expression"),
-        },
+        (_, Some(("re", [Term::Text(expression)]))) => kind.restrict_to(expression, draft),
         _ => draft.drop_condition("this subject"),
     }
-}
-
-/// The name in a regular expression of the form `^name$`, which EMQX's default file uses.
-fn only_match(expression: &str) -> Option<&str> {
-    let name = expression.strip_prefix('^')?.strip_suffix('$')?;
-    let is_literal = |it: char| it.is_alphanumeric() || "_-@".contains(it);
-    name.chars().all(is_literal).then_some(name)
 }
 
 fn read_action(action: &Term, draft: &mut Draft) {

@@ -40,12 +40,19 @@ impl Draft {
         }
     }
 
-    /// Restricts the rule to some clients. A rule has one subject: a user is kept, since clients choose their ids.
+    /// Restricts the rule to some clients. A rule has one subject: users are kept, since clients choose their ids.
     pub(super) fn restrict(&mut self, who: Who) {
         if self.who != Who::Everybody && self.who != who {
             self.drop_condition("a combination of names");
         }
-        if !matches!(self.who, Who::User(_)) {
+        let rank = |who: &Who| match who {
+            Who::Everybody => 0,
+            Who::ClientPrefix(_) => 1,
+            Who::Client(_) => 2,
+            Who::UserPrefix(_) => 3,
+            Who::User(_) | Who::Anonymous => 4,
+        };
+        if rank(&who) > rank(&self.who) {
             self.who = who;
         }
     }

@@ -7,6 +7,7 @@ use magpie_access::{Action, Effect, Who};
 use serde_json::Value;
 
 use super::draft::Draft;
+use super::name::Name;
 use super::{Imported, Line};
 use crate::ctl::import::rows::{Header, Row};
 
@@ -133,6 +134,11 @@ fn read_subject(row: &mut Row, draft: &mut Draft) -> usize {
     };
     for who in user.into_iter().chain(client) {
         draft.restrict(who);
+    }
+    for (column, kind) in [("username_re", Name::User), ("clientid_re", Name::Client)] {
+        if let Some(expression) = row.take(&[column]) {
+            kind.restrict_to(&expression, draft);
+        }
     }
     stage
 }

@@ -98,10 +98,19 @@ pub(super) fn actions_overlap(a: Action, b: Action) -> bool {
 }
 
 pub(super) fn clients_overlap(a: &Who, b: &Who) -> bool {
+    use Who::{Client, ClientPrefix, Everybody, User, UserPrefix};
     match (a, b) {
-        (Who::Client(_), Who::Client(_)) => a == b,
+        (Client(_), Client(_)) => a == b,
+        (UserPrefix(a), UserPrefix(b)) | (ClientPrefix(a), ClientPrefix(b)) => {
+            a.starts_with(b) || b.starts_with(a)
+        }
+        (UserPrefix(prefix), User(name))
+        | (User(name), UserPrefix(prefix))
+        | (ClientPrefix(prefix), Client(name))
+        | (Client(name), ClientPrefix(prefix)) => name.starts_with(prefix),
         // Any user can choose any client id.
-        (Who::Everybody | Who::Client(_), _) | (_, Who::Everybody | Who::Client(_)) => true,
+        (Everybody | Client(_) | ClientPrefix(_), _)
+        | (_, Everybody | Client(_) | ClientPrefix(_)) => true,
         _ => a == b,
     }
 }

@@ -255,6 +255,39 @@ fn an_acl_conf_is_read() {
 }
 
 #[test]
+fn a_regular_expression_for_a_prefix_becomes_a_rule_for_that_prefix() {
+    let text = r#"{deny, {clientid, {re, "^test\\.eu-.*$"}}, all, ["live/#"]}.
+        {allow, {username, {re, "^backend-"}}, all, ["jobs/#"]}.
+        {deny, {username, {re, "^guest-.*"}}, all, ["jobs/#"]}.
+        {deny, {username, {re, "^back"}}, all, ["jobs/#"]}.
+        {allow, {username, {re, "backend-"}}, all, ["a"]}.
+        {allow, {username, {re, "^backend-?"}}, all, ["a"]}.
+        {allow, {username, {re, "^backend.eu"}}, all, ["a"]}.
+        {allow, {username, {re, "^backend-|ops"}}, all, ["a"]}.
+        {allow, {username, {re, "^backend-\\d"}}, all, ["a"]}."#;
+    let expected = [
+        "1 deny all client-prefix:test.eu- live/#",
+        "2 allow all user-prefix:backend- jobs/#",
+        "3 deny all user-prefix:guest- jobs/#",
+        // It would override line 2, which came first.
+        "4 redundant",
+        "5 left out: a rule cannot express a regular expression",
+        "6 left out: a rule cannot express a regular expression",
+        "7 left out: a rule cannot express a regular expression",
+        "8 left out: a rule cannot express a regular expression",
+        "9 left out: a rule cannot express a regular expression",
+    ];
+    check(text, &expected);
+    let database = r#"{"rules": [{"permission": "allow", "action": "all", "topic": "a", "username_re": "^backend-"},
+        {"permission": "deny", "action": "all", "topic": "b", "clientid_re": "^test-"}]}"#;
+    let expected = [
+        "1 allow all user-prefix:backend- a",
+        "2 deny all client-prefix:test- b",
+    ];
+    check(database, &expected);
+}
+
+#[test]
 fn a_deny_of_all_topics_includes_the_system_topics() {
     let text = r#"{deny, {user, "ben"}, all, all}. {allow, all, subscribe, "$SYS/#"}. {allow, {security_profile, legacy}}."#;
     let expected = [
