@@ -24,16 +24,21 @@
 //! **A snapshot is installed atomically.** It is written to the staging slot and flushed, and then a write of one key switches the slots. A
 //! crash leaves either the old state or the new one.
 
-use std::collections::HashMap;
+mod long_keys;
+mod rows;
+
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use magpie_state::{Position, Row, RowValue};
+use magpie_state::{Position, Row, RowValue, Version};
 use magpie_storage::{Batch, GroupId, KeyValue, Tree};
 use parking_lot::Mutex;
 use prost::Message as _;
 
+pub(super) use self::rows::Rows;
+use self::rows::{part_count, part_key, prefixed};
 use super::entry::SnapshotMeta;
 use super::stored::StoredRow;
 use super::{proto, wire};
@@ -48,6 +53,8 @@ const REDO_END: u8 = b'e';
 const PART_BYTES: usize = 60 << 10;
 /// The limit on bytes of rows in one batch.
 const BATCH_BYTES: usize = 2 << 20;
+/// The bytes of unchanged rows that one checkpoint moves to shortened keys.
+const MOVED_BYTES: usize = 64 << 20;
 
 /// Reads the record at a position from the log, as the value of a [`RowValue::Logged`] row. Returns `None` if there is no such record.
 pub(super) type ReadBack<'a> = &'a mut dyn FnMut(Position) -> io::Result<Option<Bytes>>;
@@ -61,6 +68,10 @@ pub(super) struct Checkpoint {
     meta: SnapshotMeta,
     /// The number of parts of each row whose value is split.
     parts: HashMap<Vec<u8>, u32>,
+    /// The data format in effect, which decides whether [long keys](long_keys) are shortened.
+    format: Version,
+    /// The long keys that are stored in full, as before data format 5.
+    unshortened: BTreeSet<Vec<u8>>,
 }
 
 impl Checkpoint {
@@ -81,20 +92,36 @@ impl Checkpoint {
         let tree = store
             .tree(&tree_name(group, slot))
             .map_err(io::Error::other)?;
-        let mut checkpoint = Self {
+        let mut checkpoint = Self::empty(store, group, slot, tree);
+        if let Some(meta) = checkpoint.get(&[META])? {
+            checkpoint.meta = decode_meta(meta)?;
+        }
+        checkpoint.scan_keys()?;
+        checkpoint.recover()?;
+        Ok(checkpoint)
+    }
+
+    fn empty(store: Arc<dyn KeyValue>, group: GroupId, slot: u8, tree: Arc<dyn Tree>) -> Self {
+        Self {
             store,
             group,
             slot,
             tree,
             meta: SnapshotMeta::default(),
             parts: HashMap::new(),
-        };
-        if let Some(meta) = checkpoint.get(&[META])? {
-            checkpoint.meta = decode_meta(meta)?;
+            format: Version::FIRST,
+            unshortened: BTreeSet::new(),
         }
-        checkpoint.find_parts()?;
-        checkpoint.recover()?;
-        Ok(checkpoint)
+    }
+
+    /// The data format of the state, as last [raised](Self::raise_format).
+    pub(super) const fn format(&self) -> Version {
+        self.format
+    }
+
+    /// Allows later writes to use this data format.
+    pub(super) fn raise_format(&mut self, format: Version) {
+        self.format = self.format.max(format);
     }
 
     /// The last entry that the checkpoint includes, and the membership at that entry.
@@ -113,6 +140,7 @@ impl Checkpoint {
         meta: SnapshotMeta,
         read_back: ReadBack<'_>,
     ) -> io::Result<()> {
+        let rows = self.shorten_keys(rows, read_back)?;
         if let Some(changes) = self.resolve_if_small(&rows, read_back)? {
             let mut batch = Batch::default();
             for change in changes {
@@ -150,19 +178,14 @@ impl Checkpoint {
         }
     }
 
-    /// Clears the staging slot for a new snapshot.
-    pub(super) fn stage(&self) -> io::Result<Staging> {
+    /// Clears the staging slot for a new snapshot of a state in this data format.
+    pub(super) fn stage(&self, format: Version) -> io::Result<Staging> {
         let name = tree_name(self.group, 1 - self.slot);
         self.store.drop_tree(&name).map_err(io::Error::other)?;
         let tree = self.store.tree(&name).map_err(io::Error::other)?;
-        Ok(Staging(Self {
-            store: Arc::clone(&self.store),
-            group: self.group,
-            slot: 1 - self.slot,
-            tree,
-            meta: SnapshotMeta::default(),
-            parts: HashMap::new(),
-        }))
+        let mut staged = Self::empty(Arc::clone(&self.store), self.group, 1 - self.slot, tree);
+        staged.raise_format(self.format.max(format));
+        Ok(Staging(staged))
     }
 
     /// Durably makes a staged snapshot the checkpoint. The old rows stay readable until [`drop_replaced`](Self::drop_replaced).
@@ -200,16 +223,57 @@ impl Checkpoint {
         self.store.flush().map_err(io::Error::other)
     }
 
-    fn find_parts(&mut self) -> io::Result<()> {
-        let mut parts = HashMap::new();
+    /// Finds the rows that are split, and those with a long key.
+    fn scan_keys(&mut self) -> io::Result<()> {
         let visited = self.tree.scan_prefix(&[ROW], &[ROW], &mut |key, value| {
             if let Some(count) = part_count(value) {
-                parts.insert(key[1..].to_vec(), count);
+                self.parts.insert(key[1..].to_vec(), count);
+            }
+            if long_keys::is_long(&key[1..]) {
+                self.unshortened.insert(key[1..].to_vec());
             }
             true
         });
-        self.parts = parts;
         visited.map_err(io::Error::other)
+    }
+
+    fn must_shorten(&self, key: &[u8]) -> bool {
+        long_keys::is_long(key) && self.format >= Version::FIFTH
+    }
+
+    /// Replaces the changes of rows with long keys by those of their stored form, and adds some rows that an earlier format has left.
+    fn shorten_keys(&self, rows: Vec<Row>, read_back: ReadBack<'_>) -> io::Result<Vec<Row>> {
+        if self.format < Version::FIFTH {
+            return Ok(rows);
+        }
+        let (long, mut rows): (Vec<_>, Vec<_>) = rows
+            .into_iter()
+            .partition(|row| self.must_shorten(&row.key));
+        let mut shorten = |key: &[u8], value: Option<Bytes>| {
+            if self.unshortened.contains(key) {
+                let key = key.to_vec();
+                rows.push(Row { key, value: None });
+            }
+            rows.push(Row {
+                key: long_keys::shortened_key(key),
+                value: value.map(|value| long_keys::value_with_key(key, &value).into()),
+            });
+        };
+        let mut changed = HashSet::new();
+        for Row { key, value } in long {
+            shorten(&key, value_of(value, read_back)?);
+            changed.insert(key);
+        }
+        let mut moved_bytes = 0;
+        for key in self.unshortened.iter().filter(|it| !changed.contains(*it)) {
+            let value = self.rows().row(key)?;
+            moved_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+            shorten(key, value);
+            if moved_bytes >= MOVED_BYTES {
+                break;
+            }
+        }
+        Ok(rows)
     }
 
     /// Resolves the rows' values if all of them fit into one batch; returns `None` otherwise.
@@ -245,6 +309,12 @@ impl Checkpoint {
     }
 
     fn put(&mut self, batch: &mut Batch, (key, value): Change) {
+        if long_keys::is_long(&key) {
+            match value {
+                Some(_) => self.unshortened.insert(key.clone()),
+                None => self.unshortened.remove(&key),
+            };
+        }
         let old = self.parts.remove(&key).unwrap_or(0);
         let mut new = 0;
         let long = value.as_ref().filter(|value| value.len() > PART_BYTES);
@@ -401,69 +471,6 @@ struct PendingBatch {
 /// A row's key and new value; `None` deletes the row.
 type Change = (Vec<u8>, Option<Bytes>);
 
-/// Reads rows without the checkpoint's lock. Two rows may therefore come from different checkpoints, and so may the parts of a long row
-/// that is being overwritten.
-#[derive(Clone)]
-pub(super) struct Rows {
-    tree: Arc<dyn Tree>,
-}
-
-impl Rows {
-    /// Returns the value of the row with this key.
-    pub(super) fn row(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        let value = self
-            .tree
-            .get(&prefixed(ROW, key))
-            .map_err(io::Error::other)?;
-        value.map(|value| self.assemble(key, value)).transpose()
-    }
-
-    /// Returns the rows whose key begins with `prefix`, after the key `after`: about `bytes_max` bytes, and at least one row if any
-    /// remains.
-    pub(super) fn after(
-        &self,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        bytes_max: usize,
-    ) -> io::Result<Vec<StoredRow>> {
-        let prefix = prefixed(ROW, prefix);
-        let mut from = prefix.clone();
-        if let Some(after) = after {
-            from = prefixed(ROW, after);
-            // Appending a zero byte gives the smallest greater key.
-            from.push(0);
-        }
-        let mut rows = Vec::new();
-        let mut bytes = 0;
-        let visited = self.tree.scan_prefix(&prefix, &from, &mut |key, value| {
-            let parts = part_count(value).map_or(0, |parts| parts as usize * PART_BYTES);
-            bytes += key.len() + value.len() + parts;
-            rows.push((key[1..].to_vec(), Bytes::copy_from_slice(value)));
-            bytes < bytes_max
-        });
-        visited.map_err(io::Error::other)?;
-        rows.into_iter()
-            .map(|(key, value)| self.assemble(&key, value).map(|value| (key, value)))
-            .collect()
-    }
-
-    /// Converts a stored value into the row's value: strips its marker byte, or joins its parts.
-    fn assemble(&self, key: &[u8], value: Bytes) -> io::Result<Bytes> {
-        let Some(count) = part_count(&value) else {
-            return Ok(value.slice(1.min(value.len())..));
-        };
-        let mut whole = BytesMut::new();
-        for part in 0..count {
-            let part = self
-                .tree
-                .get(&part_key(key, part))
-                .map_err(io::Error::other)?;
-            whole.put(part.ok_or_else(|| io::Error::other("a part of a row is missing"))?);
-        }
-        Ok(whole.freeze())
-    }
-}
-
 /// A snapshot that is being written to the staging slot.
 pub(super) struct Staging(Checkpoint);
 
@@ -471,7 +478,11 @@ impl Staging {
     /// Adds rows. Each key may occur only once in a snapshot.
     pub(super) fn put(&mut self, rows: Vec<StoredRow>) -> io::Result<()> {
         let mut pending = PendingBatch::default();
-        for (key, value) in rows {
+        for (mut key, mut value) in rows {
+            if self.0.must_shorten(&key) {
+                value = long_keys::value_with_key(&key, &value).into();
+                key = long_keys::shortened_key(&key);
+            }
             self.0.write_in_place(&mut pending, (key, Some(value)))?;
         }
         self.0.apply_all(pending.batch)
@@ -513,28 +524,8 @@ fn tree_name(group: GroupId, slot: u8) -> String {
     format!("raft-{group}-{slot}")
 }
 
-fn prefixed(prefix: u8, key: &[u8]) -> Vec<u8> {
-    let mut prefixed = Vec::with_capacity(key.len() + 1);
-    prefixed.push(prefix);
-    prefixed.extend_from_slice(key);
-    prefixed
-}
-
 fn numbered(prefix: u8, number: u32) -> Vec<u8> {
     prefixed(prefix, &number.to_be_bytes())
-}
-
-fn part_key(key: &[u8], part: u32) -> Vec<u8> {
-    let mut part_key = prefixed(PART, key);
-    part_key.extend_from_slice(&part.to_be_bytes());
-    part_key
-}
-
-fn part_count(value: &[u8]) -> Option<u32> {
-    let (&1, count) = value.split_first()? else {
-        return None;
-    };
-    Some(u32::from_le_bytes(count.try_into().ok()?))
 }
 
 fn change_bytes((key, value): &Change) -> usize {

@@ -124,9 +124,10 @@ impl<M: StateMachine> Driver<M> {
         store: LogStore,
         observer: Arc<dyn Observer<M>>,
     ) -> io::Result<Self> {
-        let checkpoint = Checkpoint::open(key_value, group)?;
+        let mut checkpoint = Checkpoint::open(key_value, group)?;
         let meta = checkpoint.meta().clone();
         let machine: M = load(&store, |after| checkpoint.rows_after(after, LOAD_BYTES))?;
+        checkpoint.raise_format(machine.data_format());
         let applied = meta.last_log_id.map_or(0, |last| last.index);
         let latest = LatestMeta::default();
         latest.set(meta.clone());
@@ -170,7 +171,7 @@ impl<M: StateMachine> Driver<M> {
         let from = from.read_owned().await;
         let own = Arc::clone(&self.shared.checkpoint).read_owned().await;
         magpie_task::spawn_blocking(move || {
-            let mut staging = own.stage()?;
+            let mut staging = own.stage(from.format())?;
             let mut after: Option<Vec<u8>> = None;
             loop {
                 let rows = from.rows_after(after.as_deref(), LOAD_BYTES)?;
@@ -314,6 +315,7 @@ impl<M: StateMachine> AppliedState<M> {
             }
             let bytes = self.applied_bytes.load(Ordering::Relaxed);
             self.checkpointed_bytes.store(bytes, Ordering::Relaxed);
+            checkpoint.raise_format(state.machine.data_format());
             let rows = state.machine.take_changed();
             (rows, state.meta(), state.machine.purge_bound())
         };

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use magpie_state::NodeId;
+use magpie_state::{NodeId, Version};
 use magpie_storage::{GroupId, KeyValue, Log, Purged, ReadOnlyLog};
 
 use super::checkpoint::{Checkpoint, Staging};
@@ -166,7 +166,7 @@ impl FirstReplica {
         let checkpoint = Checkpoint::open(store, group)?;
         Ok(Self {
             group,
-            staging: checkpoint.stage()?,
+            staging: checkpoint.stage(Version::NEWEST)?,
             checkpoint,
         })
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use magpie_rpc::MESSAGE_BYTES_MAX;
-use magpie_state::Carry;
+use magpie_state::{Carry, Version};
 use openraft::raft::SnapshotResponse;
 use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard, mpsc};
 use tokio::time::Instant;
@@ -118,6 +118,7 @@ async fn feed(
     send(Part::Head(SnapshotHead {
         vote: Some(wire::vote(&vote)),
         meta: Some(meta),
+        data_format: checkpoint.format().0,
     }))
     .await?;
     let mut rows = AllRows::new(checkpoint, log, carry);
@@ -264,9 +265,10 @@ pub(super) async fn receive(
         .and_then(wire::to_snapshot_meta)
         .ok_or_else(|| Status::invalid_argument("the snapshot's metadata is missing or invalid"))?;
     check_term(&vote, &meta)?;
+    let format = Version(head.data_format);
     let mut staging = {
         let checkpoint = checkpoint.read_owned().await;
-        blocking(move || checkpoint.stage()).await?
+        blocking(move || checkpoint.stage(format)).await?
     };
     let mut count = 0;
     let mut crc = crc32fast::Hasher::new();

@@ -87,6 +87,11 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         u64::MAX
     }
 
+    /// The data format in which the rows may be stored. Only a state with long keys needs to report it.
+    fn data_format(&self) -> crate::Version {
+        crate::Version::FIRST
+    }
+
     /// Whether the node copies the log elsewhere. Entries then stay in the log until it reports them as archived.
     fn is_archived(&self) -> bool {
         false

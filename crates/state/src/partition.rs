@@ -508,6 +508,10 @@ impl StateMachine for PartitionState {
         self.kept.trimmed()
     }
 
+    fn data_format(&self) -> Version {
+        self.version
+    }
+
     fn is_archived(&self) -> bool {
         self.has_series()
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use magpie_state::{Position, Row, RowValue};
+use magpie_state::{Position, Row, RowValue, Version};
 use magpie_storage::{Batch, Error, GroupId, KeyValue, MemoryStore, SledStore, Tree};
 
 use crate::checkpoint::Checkpoint;
@@ -111,7 +111,13 @@ fn content(checkpoint: &Checkpoint) -> Content {
     }
 }
 
-/// More rows than fit into a batch, of which one is long.
+/// A key that differs from its neighbours early and at its end, so that sled cannot compress it.
+fn long_key(number: u16, bytes: usize) -> Vec<u8> {
+    let text = format!("R{}/{}/{number}", number / 4, "t".repeat(bytes));
+    text.into_bytes()
+}
+
+/// More rows than fit into a batch, of which one is long and one has a long key.
 fn many(generation: u8) -> Content {
     let mut rows: Content = (0..Batch::KEYS_MAX as u32 * 3 / 2)
         .map(|n| (n.to_be_bytes().to_vec(), vec![generation; 20]))
@@ -120,6 +126,7 @@ fn many(generation: u8) -> Content {
         b"long".to_vec(),
         vec![generation; 200_000 / usize::from(generation)],
     );
+    rows.insert(long_key(0, 3000), vec![generation; 70_000]);
     rows
 }
 
@@ -240,7 +247,7 @@ fn a_snapshot_is_installed_wholly_or_not_at_all() {
     let staged = new.clone();
     check_atomic(
         move |checkpoint| {
-            let mut staging = checkpoint.stage()?;
+            let mut staging = checkpoint.stage(Version::NEWEST)?;
             let rows = staged.iter();
             let rows = rows.map(|(key, value)| (key.clone(), value.clone().into()));
             staging.put(rows.collect())?;
@@ -259,7 +266,7 @@ fn the_rows_that_a_snapshot_replaces_can_be_read_until_they_are_dropped() {
     let mut checkpoint = Checkpoint::open(Arc::clone(&store) as _, GROUP).unwrap();
     write(&mut checkpoint, &many(1), 1).unwrap();
     let before = checkpoint.rows();
-    let mut staging = checkpoint.stage().unwrap();
+    let mut staging = checkpoint.stage(Version::NEWEST).unwrap();
     staging.finish(meta(20)).unwrap();
     checkpoint.install(staging).unwrap();
     assert_eq!(before.row(b"long").unwrap().unwrap(), vec![1; 200_000]);
@@ -298,4 +305,90 @@ fn changes_and_deletions_add_up() {
     expected.insert(b"new".to_vec(), Vec::new());
     assert!(content(&checkpoint) == expected);
     assert_eq!(checkpoint.meta(), &meta(2));
+}
+
+/// Writes rows with long keys to sled, and returns the number of nodes that it keeps in files of their own, which it never syncs.
+fn unsynced_files(write: impl FnOnce(&mut Checkpoint, &Content)) -> usize {
+    let mut all: Content = (0..40)
+        .map(|n| (long_key(n, 56_000), vec![1; 10]))
+        .collect();
+    all.insert(long_key(7, 56_000), vec![2; 4 << 20]);
+    let dir = tempfile::tempdir().unwrap();
+    let store = Arc::new(SledStore::open(dir.path().join("db"), 1 << 20).unwrap());
+    let mut checkpoint = Checkpoint::open(Arc::clone(&store) as _, GROUP).unwrap();
+    write(&mut checkpoint, &all);
+    assert!(content(&checkpoint) == all);
+    let blobs = std::fs::read_dir(dir.path().join("db/blobs"));
+    blobs.unwrap().count()
+}
+
+#[test]
+fn long_keys_leave_no_file_that_sled_does_not_sync() {
+    let checkpointed = |format| {
+        unsynced_files(|checkpoint, all| {
+            checkpoint.raise_format(format);
+            write(checkpoint, all, 1).unwrap();
+        })
+    };
+    assert_ne!(checkpointed(Version::FOURTH), 0, "the rows are too small");
+    assert_eq!(checkpointed(Version::FIFTH), 0);
+    let installed = unsynced_files(|checkpoint, all| {
+        let mut staging = checkpoint.stage(Version::FIFTH).unwrap();
+        let rows = all.iter().map(|(k, v)| (k.clone(), v.clone().into()));
+        staging.put(rows.collect()).unwrap();
+        staging.finish(meta(1)).unwrap();
+        checkpoint.install(staging).unwrap();
+    });
+    assert_eq!(installed, 0);
+}
+
+#[test]
+fn long_keys_of_an_earlier_format_are_shortened_by_the_next_checkpoint() {
+    let store = MemoryStore::default();
+    let longest_key = || {
+        let (tree, mut longest) = (store.tree("raft-5-0").unwrap(), 0);
+        let mut measure = |key: &[u8], _: &[u8]| {
+            longest = longest.max(key.len());
+            true
+        };
+        tree.scan_prefix(&[], &[], &mut measure).unwrap();
+        longest
+    };
+    let key = |n| long_key(n, 3000);
+    let mut all: Content = (0..9).map(|n| (key(n), vec![1; 70_000])).collect();
+    let mut checkpoint = Checkpoint::open(Arc::new(store.clone()), GROUP).unwrap();
+    checkpoint.raise_format(Version::FOURTH);
+    write(&mut checkpoint, &all, 1).unwrap();
+    assert!(longest_key() > 3000, "release 0.3.0 must still read it");
+
+    let mut checkpoint = Checkpoint::open(Arc::new(store.clone()), GROUP).unwrap();
+    checkpoint.raise_format(Version::FIFTH);
+    // The first deletion meets a key in full, and the second a shortened one.
+    for n in [0, 1] {
+        all.remove(&key(n));
+        all.insert(key(n + 2), vec![2; 5]);
+        let changes = [key(n), key(n + 2)].map(|key| Row {
+            value: all.get(&key).cloned().map(RowValue::Bytes),
+            key,
+        });
+        checkpoint
+            .write(changes.into(), meta(2), &mut |_| panic!("all is here"))
+            .unwrap();
+        assert!(longest_key() < 200);
+        assert!(content(&checkpoint) == all);
+    }
+    assert_eq!(
+        checkpoint.rows().row(&key(8)).unwrap().unwrap(),
+        all[&key(8)]
+    );
+    assert_eq!(checkpoint.rows().row(&key(1)).unwrap(), None);
+}
+
+#[test]
+fn the_checkpoint_that_shortens_keys_is_atomic() {
+    let upgrade = |checkpoint: &mut Checkpoint| {
+        checkpoint.raise_format(Version::FIFTH);
+        write(checkpoint, &many(2), 20)
+    };
+    check_atomic(upgrade, &many(2));
 }

@@ -89,6 +89,7 @@ fn send_snapshot(nodes: &Nodes, last: LogId) -> Result<Vote, Status> {
     let head = SnapshotHead {
         vote: Some(wire::vote(&vote())),
         meta: Some(wire::snapshot_meta(&meta)),
+        data_format: 0,
     };
     let parts = [Part::Head(head), Part::Tail(SnapshotTail::default())];
     let parts = stream::iter(parts.map(|part| SnapshotPart { part: Some(part) }));

@@ -56,7 +56,12 @@ async fn what_a_snapshot_passed_over_is_a_gap_before_the_log_is_purged() {
     };
     let shared = Arc::clone(driver.shared());
     let receiving = Arc::clone(&shared.receiving).lock_owned().await;
-    let mut staging = shared.checkpoint.read().await.stage().unwrap();
+    let mut staging = shared
+        .checkpoint
+        .read()
+        .await
+        .stage(magpie_state::Version::FIRST)
+        .unwrap();
     staging.finish(meta.clone()).unwrap();
     let body = SnapshotBody::Staged(Box::new((staging, receiving)));
     driver.install_snapshot(&meta, body).await.unwrap();

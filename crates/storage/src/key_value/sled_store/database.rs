@@ -50,8 +50,8 @@ impl Database {
             .path(dir)
             .cache_capacity(cache_bytes)
             // sled writes a node beyond a quarter of a segment to a file of its own and never syncs
-            // that file. A node holds at most 17 values of Batch::VALUE_BYTES_MAX, so with this
-            // there are no such files.
+            // that file. A node holds at most 17 values of Batch::VALUE_BYTES_MAX, and checkpoints
+            // shorten long keys, so with this there are no such files.
             .segment_size(SEGMENT_BYTES)
             // sled's flusher thread would write at any time, also when `Room` has neither reserved space nor synced the file's length.
             .flush_every_ms(None);
