@@ -59,7 +59,9 @@ impl InspectArgs {
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
         if self.path.is_dir() {
             let summary = DirectorySummary::read(&self.path)?;
-            return self.show(&summary, DirectorySummary::print);
+            let code = self.show(&summary, DirectorySummary::print)?;
+            summary.check_complete(&self.path)?;
+            return Ok(code);
         }
         let name = self.path.display();
         let summary = if self.path == Path::new("-") {

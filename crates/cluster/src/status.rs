@@ -7,6 +7,8 @@ pub(crate) mod fatal_switch;
 use magpie_state::Version;
 use serde::{Deserialize, Serialize};
 
+use crate::partitions::groups::name_of;
+
 /// One node's view of the cluster.
 #[derive(Debug, Clone, Serialize)]
 pub struct Status {
@@ -365,7 +367,11 @@ impl From<magpie_raft::StartError> for Fatal {
             magpie_raft::StartError::Storage { source, .. } if is_refused(source) => {
                 Self::Disk(error.to_string())
             }
-            error => Self::Damaged(error.to_string()),
+            magpie_raft::StartError::Storage { group, source } => Self::Damaged(format!(
+                "this node's replica of {} is damaged: {source}",
+                name_of(*group)
+            )),
+            magpie_raft::StartError::Config { .. } => Self::Damaged(error.to_string()),
         }
     }
 }
@@ -411,9 +417,7 @@ impl StartError {
     pub(crate) fn classify(error: &magpie_storage::Error, text: String) -> Self {
         match error {
             error if error.is_shortage() => Self::NoRoom(text),
-            magpie_storage::Error::Damaged { .. } | magpie_storage::Error::KeyValue { .. } => {
-                Self::DataDir(text)
-            }
+            error if error.is_damage() => Self::DataDir(text),
             magpie_storage::Error::NewerFormat { .. } => Self::Newer(text),
             magpie_storage::Error::Io { source, .. } if source.raw_os_error() == Some(EIO) => {
                 Self::Disk(format!("{text}; check the disk, then start the node again"))

@@ -36,7 +36,9 @@ impl From<Fatal> for Error {
         match fatal {
             Fatal::Down(why) => Self::DeclaredDown(why),
             Fatal::Full(why) => Self::DiskFull(why),
-            Fatal::Disk(why) | Fatal::Damaged(why) => Self::Disk(why),
+            Fatal::Disk(why) | Fatal::Damaged(why) => Self::Disk(format!(
+                "{why}. Check the disk, then start the node again; if its data is damaged, it then says how to go on"
+            )),
             Fatal::Fenced(why) => Self::Fenced(why),
             Fatal::Newer(why) => Self::NewerFormat(why),
         }

@@ -188,11 +188,19 @@ impl<M: StateMachine> RaftGroup<M> {
             Arc::clone(&config),
             carry,
         );
+        // openraft refuses this too, but in its own terms.
+        let has_gap = store.range().start > *shared.applied().borrow() + 1;
+        let explain = |fatal: String| match has_gap {
+            true => io::Error::other(
+                "entries are missing between the checkpoint in db/ and the log; was db/ deleted, or replaced by an older copy?",
+            ),
+            false => io::Error::other(fatal),
+        };
         let driver = AnyDriver::from(driver);
         let raft = start_raft(node, openraft_config, transport, store.clone(), driver)
             .instrument(span.clone())
             .await
-            .map_err(|fatal| start_error(io::Error::other(fatal.to_string())))?;
+            .map_err(|fatal| start_error(explain(fatal.to_string())))?;
         let stop = CancellationToken::new();
         let (leadership, fatal) =
             watch_raft(&raft, &shared, group, node, stop.clone(), span.clone());

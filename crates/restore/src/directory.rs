@@ -37,15 +37,19 @@ pub(crate) struct Directory {
 impl Directory {
     /// Verifies the log, and copies the store into the new directory `copy`.
     pub(crate) fn open(path: &Path, copy: &Path) -> Result<Self, Error> {
-        let dir = StoppedDataDir::open(path, Version::NEWEST.0).map_err(|error| match error {
+        let of_source = |error| match error {
             magpie_storage::Error::InUse { .. } => Error::Running(error),
+            error if error.is_damage() => Error::Damaged(error.to_string()),
             error => Error::Storage(error),
+        };
+        let dir = StoppedDataDir::open(path, Version::NEWEST.0).map_err(of_source)?;
+        let identity = StoredIdentity::read(&dir).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData => Error::Damaged(format!("{}: {error}", path.display())),
+            _ => Error::io(path)(error),
         })?;
-        let identity = StoredIdentity::read(&dir).map_err(Error::io(path))?;
-        let log = Arc::new(dir.log()?);
+        let log = Arc::new(dir.log().map_err(of_source)?);
         let store = dir.copy_of_store(copy, STORE_CACHE_BYTES);
-        // The store's own errors name the copy.
-        let store = store.map_err(io::Error::other).map_err(Error::io(path))?;
+        let store = store.map_err(of_source)?;
         check_space(copy)?;
         Ok(Self {
             path: path.to_owned(),

@@ -1,11 +1,20 @@
 //! The reasons why a restore or an inspection fails.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use magpie_backup::Group;
+use magpie_cluster::history_dir;
 use magpie_state::partition::Split;
-use magpie_state::{ClusterId, PARTITIONS_MAX};
+use magpie_state::{ClusterId, PARTITIONS_MAX, PartitionId};
+
+/// What to do with a directory whose log, store or identity is damaged.
+const DAMAGE_ADVICE: &str = "Do not delete the directory. If the other nodes are ready, replace this node. Otherwise restore from the other nodes' \
+                             directories or a backup, and leave this one out: follow docs/guides/recovery.md";
+
+/// What to do with a directory whose history files are damaged or missing.
+const HISTORY_ADVICE: &str = "Keep the directory. When its node starts, it copies missing history from the other replicas. For a restore, add \
+                                  the other nodes' directories or a backup, which make up for it";
 
 /// Why a restore or an inspection failed. The sources are unchanged in every case.
 #[derive(Debug, thiserror::Error)]
@@ -13,6 +22,9 @@ pub enum Error {
     /// A directory cannot be opened, or the new one cannot be written.
     #[error("{0}")]
     Storage(magpie_storage::Error),
+    /// The log, the store or the identity in a source directory is damaged.
+    #[error("{0}. {DAMAGE_ADVICE}")]
+    Damaged(String),
     /// A node runs on a directory.
     #[error("{0}: stop that node first; the directory of a running node cannot be read")]
     Running(magpie_storage::Error),
@@ -25,7 +37,7 @@ pub enum Error {
         error: io::Error,
     },
     /// A replica in a data directory is damaged.
-    #[error("{}: {group} cannot be read: {error}", path.display())]
+    #[error("{}: {group} cannot be read: {error}. {DAMAGE_ADVICE}", path.display())]
     Replica {
         /// The data directory.
         path: PathBuf,
@@ -76,8 +88,19 @@ pub enum Error {
         found: u16,
     },
     /// A history file cannot be read or written.
-    #[error("{0}")]
+    #[error("{error}{advice}", error = .0, advice = history_advice(.0))]
     History(magpie_history::Error),
+    /// A directory lacks ranges of history that its log does not have either.
+    #[error(
+        "{}: a history file is missing in {}. It was deleted, or the node stopped before it had copied it. {HISTORY_ADVICE}",
+        path.display(), history_dirs(partitions)
+    )]
+    HistoryMissing {
+        /// The data directory.
+        path: PathBuf,
+        /// The partitions of those ranges.
+        partitions: Vec<u16>,
+    },
     /// The disk is nearly full.
     #[error("{}: less than {} MiB of disk space is left: free some, and try again", path.display(), needed >> 20)]
     DiskFull {
@@ -104,6 +127,22 @@ impl Error {
     pub(crate) fn io(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         |error| Self::Io { path, error }
+    }
+}
+
+fn history_dirs(partitions: &[u16]) -> String {
+    let dir = |it: &u16| {
+        history_dir(Path::new(""), PartitionId(*it))
+            .display()
+            .to_string()
+    };
+    partitions.iter().map(dir).collect::<Vec<_>>().join(", ")
+}
+
+fn history_advice(error: &magpie_history::Error) -> String {
+    match error {
+        magpie_history::Error::Damaged { .. } => format!(". {HISTORY_ADVICE}"),
+        _ => String::new(),
     }
 }
 

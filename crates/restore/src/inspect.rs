@@ -1,5 +1,6 @@
 //! Verifies the data directory of a stopped node by reading it as a restore would.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use magpie_backup::{Contents, Group, Section};
@@ -28,8 +29,8 @@ pub struct Inspected {
     pub replicas: Vec<Section>,
     /// The totals of those replicas.
     pub contents: Contents,
-    /// The parts of their history and sink backlogs that are neither in a file nor in the log.
-    pub history_holes: usize,
+    /// The number of ranges of history and sink backlogs that are neither in a file nor in the log, for each partition that has any.
+    pub history_holes: BTreeMap<PartitionId, usize>,
 }
 
 /// Reads all of a directory without changing it. Its key-value store is copied to the system's temporary directory meanwhile.
@@ -48,7 +49,7 @@ pub fn inspect(path: &Path) -> Result<Inspected, Error> {
         .cluster()
         .map_or(0, |_| control.settings().partitions);
     let (mut replicas, mut contents) = (Vec::new(), Contents::default());
-    let mut history_holes = 0;
+    let mut history_holes = BTreeMap::new();
     contents.add_control(&control);
     for group in Group::all(partitions) {
         let Some(replica) = directory.replica(group)? else {
@@ -59,7 +60,8 @@ pub fn inspect(path: &Path) -> Result<Inspected, Error> {
         if let Group::Partition(partition) = group {
             let state = replica.partition(&mut |_| Ok(()))?;
             contents.add_partition(&state);
-            history_holes += add_history(&replica, partition, &state, &mut contents)?;
+            let holes = add_history(&replica, partition, &state, &mut contents)?;
+            history_holes.extend((holes > 0).then_some((partition, holes)));
         }
     }
     let member = control.members().get(&directory.identity.node);

@@ -23,6 +23,7 @@ use rustix::io::Errno;
 use crate::ballast;
 use crate::disk::{Disk as _, RealDisk, descriptors};
 use crate::error::Error;
+use crate::log::segment_number_of;
 pub use offline::{StoppedDataDir, UnfinishedDataDir};
 
 /// The format of a new directory, which everybody reads.
@@ -96,6 +97,31 @@ impl DataDir {
     #[must_use]
     pub fn log_dir(&self) -> PathBuf {
         self.path.join("log")
+    }
+
+    /// Whether the log has a segment. It always has one after its first opening.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn has_log(&self) -> Result<bool, Error> {
+        match RealDisk.list(&self.log_dir()) {
+            Ok(names) => Ok(names.iter().any(|name| segment_number_of(name).is_some())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(Error::io("list", &self.log_dir())(error)),
+        }
+    }
+
+    /// Refuses a directory whose log was deleted.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`], [`Error::Io`].
+    pub fn check_log(&self) -> Result<(), Error> {
+        let deleted = || Error::Damaged {
+            file: self.log_dir(),
+            offset: 0,
+            reason: "the files of the write-ahead log are missing",
+        };
+        self.has_log()?.then_some(()).ok_or_else(deleted)
     }
 
     /// Where the key-value store lives.

@@ -35,13 +35,13 @@ pub enum Error {
     /// The log was closed; no operation is accepted any more.
     #[error("the log is closed")]
     Closed,
-    /// The log holds something that was synced once and cannot be read now. Starting from it could
+    /// A file holds something that was synced once and cannot be read now. Starting from it could
     /// take back what was promised: this replica has to be replaced, or the file restored.
-    #[error("{}: damaged at byte {offset}: {reason}", file.display())]
+    #[error("{}: damaged{}: {reason}", file.display(), place(*offset))]
     Damaged {
         /// The damaged file.
         file: PathBuf,
-        /// Where in the file the damage starts, in bytes.
+        /// Where in the file the damage starts, in bytes; 0 if it concerns the whole file.
         offset: u64,
         /// What is wrong there.
         reason: &'static str,
@@ -85,7 +85,7 @@ pub enum Error {
         known: u32,
     },
     /// The directory has files in it, but none that says it is a data directory.
-    #[error("{}: not empty, and not a data directory of this broker", path.display())]
+    #[error("{}: not empty, and not a data directory of this broker, since it has no file FORMAT: choose an empty directory, or put that file back", path.display())]
     NotADataDirectory {
         /// The directory that was to be opened.
         path: PathBuf,
@@ -102,10 +102,10 @@ pub enum Error {
         /// The directory that was to be filled.
         path: PathBuf,
     },
-    /// The key-value store is damaged, or has found a bug in itself.
+    /// The key-value store refuses an operation, or has found a bug in itself.
     #[error("key-value store: {reason}")]
     KeyValue {
-        /// The store's own words.
+        /// The store's path, and what is wrong.
         reason: Arc<str>,
     },
 }
@@ -118,6 +118,30 @@ impl Error {
             path,
             source: Arc::new(source),
         }
+    }
+
+    /// A file or directory that every data directory has is missing.
+    pub(crate) fn missing(path: PathBuf) -> Self {
+        Self::Damaged {
+            file: path,
+            offset: 0,
+            reason: "it is missing",
+        }
+    }
+
+    /// The store in `dir` cannot be read. sled does not report which of its files is the cause.
+    pub(crate) fn damaged_store(dir: &Path) -> Self {
+        Self::Damaged {
+            file: dir.to_owned(),
+            offset: 0,
+            reason: "a file of the key-value store is missing, truncated or corrupt",
+        }
+    }
+
+    /// Whether stored data is damaged, so that trying again cannot help.
+    #[must_use]
+    pub const fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::KeyValue { .. })
     }
 
     /// Whether the system was short of room on the disk or of file descriptors, which passes when others give some back.
@@ -137,6 +161,13 @@ pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
     )
+}
+
+fn place(offset: u64) -> String {
+    match offset {
+        0 => String::new(),
+        _ => format!(" at byte {offset}"),
+    }
 }
 
 fn holder(pid: Option<u32>) -> String {

@@ -48,6 +48,7 @@ pub use group::{Entry, GroupId, Purged};
 pub use metrics::{FsyncHistogram, Metrics};
 pub use read_only::ReadOnlyLog;
 pub use recovery::TornTail;
+pub(crate) use segment::number_of as segment_number_of;
 pub use space::Space;
 
 use crate::disk::Disk;

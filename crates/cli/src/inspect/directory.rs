@@ -20,8 +20,10 @@ pub(super) struct DirectorySummary {
     partitions: u16,
     #[serde(flatten)]
     contents: Contents,
-    /// The parts of history that the node had yet to copy from other replicas.
+    /// The ranges of history that the directory lacks.
     history_holes: usize,
+    /// The partitions of those ranges.
+    incomplete_partitions: Vec<u16>,
     /// The groups that have a replica here.
     groups: Vec<ReplicaSummary>,
 }
@@ -50,7 +52,8 @@ impl DirectorySummary {
             data_format: found.data_format,
             partitions: found.partitions,
             contents: found.contents,
-            history_holes: found.history_holes,
+            history_holes: found.history_holes.values().sum(),
+            incomplete_partitions: found.history_holes.keys().map(|it| it.0).collect(),
             groups: groups.collect(),
         })
     }
@@ -58,7 +61,10 @@ impl DirectorySummary {
     pub(super) fn print(&self) {
         let name = self.node_name.as_deref().unwrap_or("unnamed");
         let replicas: Vec<_> = self.groups.iter().map(|it| it.group.as_str()).collect();
-        println!("The data directory is intact.\n");
+        match self.history_holes {
+            0 => println!("The data directory is intact.\n"),
+            _ => println!("The data directory lacks a part of its history.\n"),
+        }
         println!(
             "cluster            {}",
             self.cluster_id.as_deref().unwrap_or("none")
@@ -71,11 +77,15 @@ impl DirectorySummary {
         println!("partitions         {}", self.partitions);
         println!("replicas           {}", replicas.join(", "));
         print_contents(&self.contents);
-        if self.history_holes > 0 {
-            println!(
-                "\nThe node had yet to copy {} parts of the history from other replicas.",
-                self.history_holes
-            );
+    }
+
+    /// # Errors
+    /// The directory at `path`, which was read, lacks a part of its history.
+    pub(super) fn check_complete(self, path: &Path) -> Result<(), magpie_restore::Error> {
+        let (path, partitions) = (path.to_owned(), self.incomplete_partitions);
+        match partitions.is_empty() {
+            true => Ok(()),
+            false => Err(magpie_restore::Error::HistoryMissing { path, partitions }),
         }
     }
 }

@@ -222,6 +222,27 @@ fn everything_that_an_acl_conf_denies_stays_denied() {
 }
 
 #[test]
+fn rules_for_a_prefix_apply_to_the_names_that_start_with_it() {
+    let node = Node::start();
+    imports(&node, "user import", "backend-1:secret\nann:secret\n");
+    let file = r#"{deny, {clientid, {re, "^test-"}}, all, ["jobs/#"]}.
+        {allow, {username, {re, "^backend-"}}, all, ["jobs/#"]}."#;
+    imports(&node, "acl import", file);
+    node.prints("ctl acl add allow publish jobs/own --user-prefix an");
+    let subjects = listed(&node, "acl", "rules", "who");
+    assert_eq!(subjects, ["client:test-", "user:backend-", "user:an"]);
+    for (client, is_allowed) in [
+        ("-u backend-1 -i live-1 -t jobs/1", true),
+        ("-u backend-1 -i test-1 -t jobs/1", false),
+        ("-u ann -i live-1 -t jobs/1", false),
+        ("-u ann -i live-1 -t jobs/own", true),
+    ] {
+        let code = node.run(&format!("pub -P secret -q 1 -n {client}")).0;
+        assert_eq!(code == 0, is_allowed, "{client}");
+    }
+}
+
+#[test]
 fn a_dry_run_predicts_the_limits_on_rules() {
     let node = Node::start();
     let lines = |count: usize, start: &str| {

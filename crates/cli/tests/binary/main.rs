@@ -9,6 +9,7 @@ mod clients;
 mod cluster;
 mod common;
 mod ctl;
+mod damage;
 mod dev;
 mod endless_input;
 mod escaping;

@@ -95,7 +95,7 @@ impl IdentityFile {
         let mut content = match stored {
             Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
                 StartError::DataDir(format!(
-                    "{}: not readable as a node's identity ({error})",
+                    "{}: damaged: it is not a node's identity ({error})",
                     path.display()
                 ))
             })?,
@@ -250,12 +250,16 @@ impl StoredIdentity {
     /// Reads the identity of a stopped node.
     ///
     /// # Errors
-    /// The file is missing or cannot be read.
+    /// The file cannot be read. The kind is [`InvalidData`](io::ErrorKind::InvalidData) if it is missing or damaged.
     pub fn read(dir: &StoppedDataDir) -> io::Result<Self> {
+        let damaged = |what| io::Error::new(io::ErrorKind::InvalidData, what);
         let bytes = dir.read_file(FILE).map_err(io::Error::other)?;
-        let bytes = bytes.ok_or_else(|| io::Error::other(format!("{FILE} is missing")))?;
-        let content: Content = serde_json::from_slice(&bytes)
-            .map_err(|error| io::Error::other(format!("{FILE} is damaged: {error}")))?;
+        let bytes = bytes.ok_or_else(|| damaged(format!("{FILE} is missing")))?;
+        let content: Content = serde_json::from_slice(&bytes).map_err(|error| {
+            damaged(format!(
+                "{FILE} is damaged: it is not a node's identity ({error})"
+            ))
+        })?;
         Ok(Self {
             node: content.node,
             cluster: content.cluster,
@@ -305,6 +309,25 @@ pub(crate) fn check_required_cluster(config: &Config) -> Result<(), StartError> 
     Err(StartError::Config(format!(
         "cluster_id is {required}, but the data directory {dir} {problem}"
     )))
+}
+
+/// Refuses a data directory that has lost its identity or its log. A node creates the identity first, then the log, and joins a cluster only
+/// after that. With a new log it would take back its votes and acknowledged messages, and with a new identity use those of another node.
+pub(crate) fn check_complete(dir: &DataDir) -> Result<(), StartError> {
+    let Some(bytes) = dir.read_file(FILE).map_err(cannot)? else {
+        let missing = format!(
+            "{}: damaged: it is missing",
+            dir.path().join(FILE).display()
+        );
+        return match dir.has_log().map_err(cannot)? {
+            true => Err(StartError::DataDir(missing)),
+            false => Ok(()),
+        };
+    };
+    match serde_json::from_slice(&bytes).is_ok_and(|it: Content| it.cluster.is_some()) {
+        true => dir.check_log().map_err(cannot),
+        false => Ok(()),
+    }
 }
 
 /// A random number from the operating system.

@@ -10,7 +10,7 @@ use magpie_state::NodeId;
 
 use super::Membership;
 use super::peers::Report;
-use crate::partitions::groups::{CONTROL, group_of};
+use crate::partitions::groups::{CONTROL, group_of, name_of};
 
 impl Membership {
     /// Why this node does not count towards its majorities yet. Once there is no reason, none returns until the next start: a replica that
@@ -89,13 +89,6 @@ fn is_needed(
     // Joint consensus needs two majorities, which the report does not list.
     report.members.is_joint
         || (is_majority(responding.count() + 1) && !is_majority(dependable.count()))
-}
-
-fn name_of(group: GroupId) -> String {
-    match group.0.checked_sub(CONTROL.0 + 1) {
-        Some(number) => format!("partition {number}"),
-        None => String::from("the control group"),
-    }
 }
 
 #[cfg(test)]

@@ -35,6 +35,14 @@ pub const fn group_of(partition: PartitionId) -> GroupId {
     GroupId(1 + partition.0 as u32)
 }
 
+/// A group as messages to the operator name it.
+pub(crate) fn name_of(group: GroupId) -> String {
+    match group.0.checked_sub(CONTROL.0 + 1) {
+        Some(number) => format!("partition {number}"),
+        None => String::from("the control group"),
+    }
+}
+
 /// The local replicas, which change with the placement. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Groups {

@@ -113,7 +113,7 @@ fn content(checkpoint: &Checkpoint) -> Content {
 
 /// A key that differs from its neighbours early and at its end, so that sled cannot compress it.
 fn long_key(number: u16, bytes: usize) -> Vec<u8> {
-    let text = format!("R{}/{}/{number}", number / 4, "t".repeat(bytes));
+    let text = format!("R{}/{}/{number}", number / 50, "t".repeat(bytes));
     text.into_bytes()
 }
 
@@ -309,10 +309,10 @@ fn changes_and_deletions_add_up() {
 
 /// Writes rows with long keys to sled, and returns the number of nodes that it keeps in files of their own, which it never syncs.
 fn unsynced_files(write: impl FnOnce(&mut Checkpoint, &Content)) -> usize {
-    let mut all: Content = (0..40)
+    let mut all: Content = (0..600)
         .map(|n| (long_key(n, 56_000), vec![1; 10]))
         .collect();
-    all.insert(long_key(7, 56_000), vec![2; 4 << 20]);
+    all.insert(long_key(7, 56_000), vec![2; 1 << 20]);
     let dir = tempfile::tempdir().unwrap();
     let store = Arc::new(SledStore::open(dir.path().join("db"), 1 << 20).unwrap());
     let mut checkpoint = Checkpoint::open(Arc::clone(&store) as _, GROUP).unwrap();

@@ -30,7 +30,10 @@ impl StoppedDataDir {
             let path = path.to_owned();
             return Err(Error::UnfinishedRestore { path });
         }
-        let format = File::open(format).map_err(Error::io("open it as a data directory", path))?;
+        let format = File::open(format).map_err(Error::io(
+            "open its file FORMAT, which every data directory has",
+            path,
+        ))?;
         // A copy may lack the lock file. No node runs on it then, because a node creates one.
         let mut lock = File::open(path.join(LOCK_FILE)).unwrap_or(format);
         if flock(&lock, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK) {
@@ -66,6 +69,7 @@ impl StoppedDataDir {
     /// # Errors
     /// As [`ReadOnlyLog::open`].
     pub fn log(&self) -> Result<ReadOnlyLog, Error> {
+        self.0.check_log()?;
         ReadOnlyLog::open(&self.0.log_dir())
     }
 
@@ -75,8 +79,15 @@ impl StoppedDataDir {
     /// As [`SledStore::open`].
     pub fn copy_of_store(&self, to: &Path, cache_bytes: u64) -> Result<SledStore, Error> {
         let from = SledStore::complete_dir(&self.0.db_dir());
+        if !from.exists() {
+            return Err(Error::missing(from));
+        }
         copy_tree(&from, to).map_err(Error::io("make a temporary copy", &from))?;
-        SledStore::open(to, cache_bytes)
+        // The copy's error would name the copy.
+        SledStore::open(to, cache_bytes).map_err(|error| match error.is_damage() {
+            true => Error::damaged_store(&from),
+            false => error,
+        })
     }
 }
 

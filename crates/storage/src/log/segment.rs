@@ -143,7 +143,7 @@ pub(super) fn file_name(number: u32) -> String {
 }
 
 /// The number in the name of a segment's file.
-pub(super) fn number_of(name: &str) -> Option<u32> {
+pub(crate) fn number_of(name: &str) -> Option<u32> {
     name.strip_suffix(".log")?.parse().ok()
 }
 

@@ -202,9 +202,12 @@ fn open_unlocked(config: &sled::Config) -> sled::Result<sled::Db> {
 /// Only what sled has read and cannot make sense of is damage. What the system refuses may work another time.
 fn failed(error: sled::Error, path: &Path) -> Error {
     match error {
-        // A file that ends too early.
         sled::Error::Io(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
             Error::io("use", path)(error)
+        }
+        // Here, an I/O error is a file that ends too early.
+        sled::Error::Io(_) | sled::Error::Corruption { .. } => {
+            Error::damaged_store(path.parent().unwrap_or(path))
         }
         error => Error::KeyValue {
             reason: format!("{}: {error}", path.display()).into(),
