@@ -1,6 +1,7 @@
 //! What only a running cluster shows: the fields of `ctl --json` and of answers of the HTTP API, and metrics with their labels.
 
 use std::collections::BTreeSet;
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -36,6 +37,7 @@ fn what_a_cluster_tells_stays() {
     let mut cluster = Cluster::start();
     cluster.meet_clients();
     let awake = cluster.keep_clients();
+    let _receiver = cluster.use_format_4();
     let mut answers = BTreeSet::new();
     for path in SHOWN {
         let answer = cluster.http(0, &format!("/api/v1{path}"));
@@ -208,6 +210,29 @@ impl Cluster {
         let direct = ["pub", "-p", &port, "-t", "chat/a", "-m", "x"];
         assert_eq!(run(&mut binary(&direct)).0, 0);
         awake
+    }
+
+    /// History, memberships, API keys, a sink, erasure and a backup. Returns the sink's receiver, which never answers.
+    fn use_format_4(&mut self) -> TcpListener {
+        let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}/", receiver.local_addr().unwrap());
+        let sink = ["out", "--filter", "chat/#", "--url", &url, "--no-probe"];
+        self.ctl("sink add", &sink);
+        self.ctl("sink pause", &["out"]);
+        self.ctl("history set", &["chat/#", "--for", "1d"]);
+        self.ctl("membership add", &["ann", "chat/a"]);
+        self.ctl("api-key add", &["reader", "--scope", "read"]);
+        let publish = ["-t", "chat/a", "-m", "x"];
+        assert_eq!(run(&mut self.client("pub", 1, &publish)).0, 0);
+        self.ctl("history show", &["chat/a"]);
+        self.ctl("erasure topic", &["chat/b", "--yes"]);
+        self.ctl("membership list", &["--user", "ann"]);
+        for list in ["history list", "sink list", "api-key list"] {
+            self.ctl(list, &[]);
+        }
+        let backup = self.home.path().join("magpie.backup");
+        self.ctl("backup", &[backup.to_str().unwrap()]);
+        receiver
     }
 
     /// Undoes what was set, and takes the third node out.
