@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Upgrades a cluster under load, node by node: from the last release to this version, back, and on to the next one. Nothing acknowledged is missing,
-doubled or out of order.
+doubled or out of order. History, memberships and a sink are in use throughout.
 
     tests/outer/released.py                                       # builds the release, once
     tests/outer/rolling.py --magpie target/debug/magpie [--seed N]
@@ -24,6 +24,7 @@ from durable_faults import kill, kill_one
 from durable_rig import Rig
 from nodes import Cluster
 from report import Suite, check, wait_until
+from rolling_features import Chat
 
 # The exit code of a node that finds data of a newer format.
 NEWER_DATA = 72
@@ -150,6 +151,12 @@ def go_on(older, following, formats):
     return fault
 
 
+def step(rig, chat, name, fault, rows):
+    with chat.going_on():
+        result = trial(rig, name, fault, rows)
+    return f"{result}; {chat.verify()}"
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--magpie", required=True, help="a build with fail points")
@@ -171,6 +178,7 @@ def scenario(suite, before, this, following):
     if not suite.step(f"three nodes of {before} start", lambda: cluster.__enter__() and None):
         return
     rig = Rig(cluster, None, suite.random, suite.seed)
+    chat = Chat(cluster, before.magpie)
     rows = []
     first, *others = suite.random.sample(cluster.nodes, 3)
     formats = Formats(cluster, this.magpie)
@@ -181,11 +189,12 @@ def scenario(suite, before, this, following):
         f"all go to {following}, and write its data format": go_on([before, this], following, formats),
     }
     try:
-        if suite.step("clients start and subscribe", rig.start):
+        if suite.step("a chat gets history, a member and a sink", chat.start) and suite.step("clients start and subscribe", rig.start):
             for name, fault in steps.items():
-                suite.step(name, trial, rig, name, fault, rows)
+                suite.step(name, step, rig, chat, name, fault, rows)
     finally:
         rig.stop()
+        chat.stop()
         cluster.__exit__(None, None, None)
     show(rows)
 

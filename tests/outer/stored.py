@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Opens what released versions have stored, and finds and delivers everything.
 
-`stored/VERSION.tar.xz` has the data directories of three nodes. They were made by `stored.py --make VERSION --magpie BINARY`, with the binary of that
+`stored/VERSION.tar.xz` has the data directories of three nodes, and from format 4 on a backup. They were made by `stored.py --make VERSION --magpie BINARY`, with the binary of that
 release, and are never made again: what a release wrote is what it wrote.
 """
 
@@ -17,6 +17,7 @@ import time
 import urllib.request
 from pathlib import Path
 
+import stored_features
 from nodes import Node, free_ports
 from report import Failure, Suite, check, wait_until
 
@@ -145,6 +146,7 @@ def make(magpie, version):
             tool("mosquitto_sub", three_, "-i", "scribe", "-c", "-q", "1", "-t", "$share/scribes;magpie-order=topic/log", "-E")
             for text in LOG:
                 tool("mosquitto_pub", one, "-q", "1", "-t", "log", "-m", text)
+            stored_features.make(magpie, one, home)
             # Received, and not released: a repeat must not be delivered again.
             sender = Raw(one, "sender", 0)
             sender.send(0x34, PUBLISHED_TWICE)
@@ -166,8 +168,9 @@ def make(magpie, version):
             wisher.send_signal(signal.SIGKILL)
             wisher.wait()
             time.sleep(2)
+            three.ctl("backup", str(home / "magpie.backup"))
         with tarfile.open(STORED / f"{version}.tar.xz", "w:xz", preset=9) as archive:
-            for name in ("node1", "node2", "node3", "packet_id", "id", "calls"):
+            for name in ("node1", "node2", "node3", "packet_id", "id", "calls", "api_key", "magpie.backup"):
                 # Without what only keeps room on the disk.
                 archive.add(home / name, name, filter=lambda entry: None if entry.name.endswith("/reserve") else entry)
 
@@ -216,6 +219,22 @@ def opened(magpie, archive):
             check("client:bad" in three.ctl("ban", "list"), "the ban is gone")
             told = wills.communicate(timeout=100)[0].split()
             check(told == ["bye"], f"the will is {told}")
+            if (home / "api_key").exists():
+                stored_features.check_stored(two, home)
+                check_upgrade(three, home)
+                stored_features.check_delivered(magpie, two)
+
+
+def check_upgrade(three, home):
+    """The data is the same in the newest format, after every row was written to the store and read from it again."""
+    three.ctl("upgrade")
+    three.ctl("erasure", "topic", "long/none")
+    three.ctl("erasure", "flush")
+    node = three.nodes[1]
+    node.stop()
+    node.start()
+    wait_until("the node is ready again", 120, node.is_ready)
+    stored_features.check_stored(node, home)
 
 
 def check_people(three, home):

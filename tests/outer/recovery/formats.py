@@ -1,23 +1,25 @@
-"""The data directories that earlier formats have stored (see `stored.py`) are restored with everything in them."""
+"""The data directories and backups that earlier formats have stored (see `stored.py`) are restored with everything in them."""
 
 import functools
 import tarfile
 import tempfile
 from pathlib import Path
 
+import stored_features
 from operating import ctl_of, restored, run
 from report import check
 from stored import ANN, CHAT, JOBS, LOG, STORED, publish_once, tool
 
 
-def restores(archive, options):
+def restores(archive, is_backup, options):
     magpie = options.magpie
     with tempfile.TemporaryDirectory(prefix="magpie-stored-") as home:
         home = Path(home)
         with tarfile.open(archive) as stored:
             # Without a filter: the Python of Debian 12 has none, and the archive is ours.
             stored.extractall(home)
-        with restored(magpie, "--from-data-dir", home / "node1", home / "node3", "--yes", count=1) as cluster:
+        sources = (home / "magpie.backup",) if is_backup else ("--from-data-dir", home / "node1", home / "node3")
+        with restored(magpie, *sources, "--yes", count=1) as cluster:
             (node,) = cluster.nodes
 
             def queued(client, count, *flags):
@@ -38,8 +40,12 @@ def restores(archive, options):
             if (home / "calls").exists():
                 check(queued("phone", 1, *ANN) == ["ring"], "the backend's subscription is missing")
                 check(queued("scribe", len(LOG)) == LOG, "the ordered share group's messages are missing or out of order")
+            if (home / "api_key").exists():
+                stored_features.check_stored(node, home)
+                stored_features.check_delivered(magpie, node)
             if options.long:
                 check(tool("mosquitto_sub", node, "-q", "1", "-t", "gone/#", "-C", "1", "-W", "80") == ["bye"], "the delayed will is missing")
 
 
-CASES = {f"directories of {path.name.removesuffix('.tar.xz')}": functools.partial(restores, path) for path in sorted(STORED.glob("*.tar.xz"))}
+CASES = {f"directories of {path.name.removesuffix('.tar.xz')}": functools.partial(restores, path, False) for path in sorted(STORED.glob("*.tar.xz"))}
+CASES["backup of format-4"] = functools.partial(restores, STORED / "format-4.tar.xz", True)

@@ -1,0 +1,156 @@
+"""A chat that goes on during a rolling upgrade. Each acknowledged message must reach its history, a replay, a member's devices and a sink, in order."""
+
+import contextlib
+import itertools
+import json
+import re
+import threading
+import time
+import urllib.parse
+import urllib.request
+from http.client import HTTPException
+
+import paho.mqtt.client as mqtt
+import webhook
+from report import Failure, check, wait_until
+from stored_features import BEN, ctl
+
+TOPIC = "chat/42"
+QUOTED = urllib.parse.quote(TOPIC, safe="")
+WITHIN_S = 60
+
+
+def api(node, method, path, body=None):
+    data = None if body is None else json.dumps(body).encode()
+    headers = {"Content-Type": "application/json", "Authorization": f"Bearer {node.token}"}
+    request = urllib.request.Request(f"http://{node.host}:{node.http}/api/v1{path}", data, headers, method=method)
+    with urllib.request.urlopen(request, timeout=15) as response:
+        return json.loads(response.read() or "null")
+
+
+class Device:
+    """A device of the member. While it is online, it reconnects to its node. A persistent session gets the chat through the membership alone."""
+
+    def __init__(self, name, node, is_persistent=True):
+        self.name, self.node, self.received = name, node, []
+        self.connected = threading.Event()
+        self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, name, clean_session=not is_persistent)
+        self.client.username_pw_set(BEN[1], BEN[3])
+        self.client.reconnect_delay_set(1, 1)
+        self.client.on_connect = lambda _client, _data, _flags, reason, _properties: reason.is_failure or self.connected.set()
+        self.client.on_message = lambda _client, _data, message: self.received.append(message.payload.decode())
+
+    @contextlib.contextmanager
+    def online(self):
+        self.connected.clear()
+        self.client.connect_async(self.node.host, self.node.mqtt)
+        self.client.loop_start()
+        try:
+            check(self.connected.wait(WITHIN_S), f"{self.name} cannot connect")
+            yield self
+        finally:
+            self.client.disconnect()
+            self.client.loop_stop()
+
+
+class Chat:
+    """Sets the chat up with `magpie`, the binary of the running release."""
+
+    def __init__(self, cluster, magpie):
+        self.nodes, self.magpie = cluster.nodes, magpie
+        self.ids, self.texts, self.at_sink = [], [], []
+        self.stays, self.sleeps = Device("member-online", self.nodes[0]), Device("member-offline", self.nodes[1])
+        self.ends = contextlib.ExitStack()
+
+    def start(self):
+        node = self.nodes[0]
+        url = self.ends.enter_context(webhook.receiving(self._take))
+        # The rule and the sink cover the other clients' load too.
+        for topics in ("chat/#", "t/#"):
+            ctl(self.magpie, node, "history", "set", topics, "--for", "1d")
+        ctl(self.magpie, node, "sink", "add", "archive", "--filter", "chat/#", "--filter", "t/#", "--url", url)
+        ctl(self.magpie, node, "user", "add", "ben", stdin=BEN[3])
+        ctl(self.magpie, node, "membership", "add", "ben", TOPIC)
+        self.ends.enter_context(self.stays.online())
+        with self.sleeps.online():
+            self._publish()
+
+    def stop(self):
+        self.ends.close()
+
+    @contextlib.contextmanager
+    def going_on(self):
+        """Publishes, and lets another user join and leave, until the block ends."""
+        done, failures = threading.Event(), []
+
+        def repeat(action, pause_s):
+            try:
+                while not done.wait(pause_s):
+                    action()
+            except Failure as failure:
+                failures.append(failure)
+
+        threads = [threading.Thread(target=repeat, args=one) for one in ((self._publish, 0.05), (self._join_and_leave, 1))]
+        for thread in threads:
+            thread.start()
+        try:
+            yield
+        finally:
+            done.set()
+            for thread in threads:
+                thread.join()
+        check(not failures, f"{failures}")
+
+    def verify(self):
+        for node in self.nodes:
+            check(self._history(node) == self.ids[1:], f"the history on {node.name} differs from the {len(self.ids)} acknowledged messages")
+        with self.sleeps.online():
+            for device in (self.stays, self.sleeps):
+                self._check_arrival(device.name, device.received, self.texts)
+        self._check_arrival("the sink", self.at_sink, self.texts)
+        with Device("member-replay", self.nodes[2], is_persistent=False).online() as device:
+            device.client.subscribe(f"$from/{self.ids[0]}/{TOPIC}", qos=1)
+            self._check_arrival("the replay", device.received, self.texts[1:])
+        members = api(self.nodes[0], "GET", f"/memberships?filter={QUOTED}")["memberships"]
+        check([member["user"] for member in members] == ["ben"], f"the members are {members}")
+        return f"{len(self.ids)} messages in history, a replay, two devices of a member and a sink"
+
+    def _take(self, body):
+        self.at_sink.extend(re.findall(r"chat message \d+", body.decode()))
+        return 204
+
+    def _request(self, method, path, body=None):
+        """Tries the nodes in turn until one succeeds."""
+        deadline = time.monotonic() + WITHIN_S
+        for node in itertools.islice(itertools.cycle(self.nodes), len(self.ids) % len(self.nodes), None):
+            try:
+                return api(node, method, path, body)
+            except (OSError, HTTPException) as error:
+                check(time.monotonic() < deadline, f"{method} {path} keeps failing: {error}")
+                time.sleep(0.1)
+
+    def _publish(self):
+        text = f"chat message {len(self.ids)}"
+        self.ids.append(self._request("POST", "/publish", {"topic": TOPIC, "payload": text, "qos": 1, "key": text})["id"])
+        self.texts.append(text)
+
+    def _join_and_leave(self):
+        self._request("POST", "/memberships", {"add": [{"user": "cem", "filter": TOPIC}]})
+        self._request("POST", "/memberships", {"remove": [{"user": "cem", "filter": TOPIC}]})
+
+    def _history(self, node):
+        """The ids after the first message."""
+        ids, after = [], self.ids[0]
+        while after:
+            page = api(node, "GET", f"/messages/{QUOTED}?limit=1000&after={after}")
+            check(not page["gap"], f"{node.name} reports a gap after {after}")
+            ids += [message["id"] for message in page["messages"]]
+            after = page["next"]
+        return ids
+
+    @staticmethod
+    def _check_arrival(name, received, expected):
+        """Redeliveries are allowed; the first arrivals are in order."""
+        wait_until(f"{name} has the last message", WITHIN_S, lambda: expected[-1] in received)
+        first = list(dict.fromkeys(list(received)))
+        check(first == expected, f"{name} lacks {set(expected) - set(first)}, has {set(first) - set(expected)} too many, or is out of order")
