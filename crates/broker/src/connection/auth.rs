@@ -344,8 +344,7 @@ impl Driver {
             self.session.handle_close(Eviction::Busy, now);
         } else if !self.subscribing.is_half_done() {
             // A rule may have stopped denying a membership.
-            let memberships = permissions.memberships().cloned();
-            self.start_memberships(memberships.as_deref(), now);
+            self.start_allowed_memberships(now);
         }
     }
 

@@ -13,6 +13,7 @@ use magpie_state::{Position, Record, StoredSubscription, TopicMembershipRecord};
 use super::Driver;
 use crate::auth::memberships::UserMemberships;
 use crate::mailbox::{MailboxEvent, MembershipUpdate};
+use crate::sessions::memberships::start_allowed;
 use crate::task;
 
 /// The most subscriptions in one record. Each may have a position in every partition.
@@ -60,8 +61,34 @@ impl Driver {
         }
     }
 
-    /// Subscribes to the memberships that no rule denies, if the client lacks them or their QoS has changed since `before`.
-    pub(super) fn start_memberships(&mut self, before: Option<&UserMemberships>, now: Instant) {
+    /// Subscribes to the memberships that the client lacks, if no rule denies them any more.
+    pub(super) fn start_allowed_memberships(&mut self, now: Instant) {
+        let (Some(permissions), Some(session)) = (&mut self.permissions, self.session.session())
+        else {
+            return;
+        };
+        let Some(memberships) = permissions.memberships().cloned() else {
+            return;
+        };
+        let cluster = &self.node.cluster;
+        // The attach has watched the filters of a connection that is not accepted yet.
+        if !self.is_accepted || cluster.has_unfiltered_tails() {
+            return self.start_memberships(Some(&memberships), now);
+        }
+        let is_any_allowed = memberships.subscriptions().any(|(filter, qos)| {
+            session.subscription(filter).is_none()
+                && !permissions.is_suspended(filter)
+                && permissions.may_subscribe(&self.node.access, filter, qos)
+        });
+        if let (true, Some(user)) = (is_any_allowed, &permissions.identity().subject.username) {
+            let handle = Arc::clone(&self.handle);
+            task::spawn(start_allowed(cluster.clone(), user.clone(), handle));
+        }
+    }
+
+    /// Subscribes to the memberships that no rule denies, if the client lacks them or their QoS has changed since `before`. The tails must
+    /// already offer their messages.
+    fn start_memberships(&mut self, before: Option<&UserMemberships>, now: Instant) {
         let permissions = self.permissions.as_ref();
         let Some(memberships) = permissions.and_then(|it| it.memberships().cloned()) else {
             return;

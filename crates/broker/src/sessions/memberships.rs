@@ -2,6 +2,8 @@
 //! `connection::memberships` changes the subscriptions.
 //!
 //! Both wait for this node's tails after they have read the memberships. So a new subscription gets no message from before its join.
+//! Both watch the filters first. A tail without a local replica would otherwise skip messages after the subscription's start, which the stored
+//! session would deliver after later ones.
 
 use std::sync::Arc;
 
@@ -10,6 +12,7 @@ use magpie_access::{Action, Policy, Subject};
 use magpie_audit::What;
 use magpie_cluster::{Attach, Attached, Cluster, Error, Watch};
 use magpie_codec::{QoS, RetainHandling, Text, TopicFilter};
+use magpie_session::Eviction;
 use magpie_state::partition::StoredSession;
 use magpie_state::{Basis, PartitionId, Position, StoredSubscription, TopicMembershipRecord};
 use tokio::sync::oneshot;
@@ -26,6 +29,8 @@ use crate::watched_filters::WatchedFilters;
 const CONCURRENT_MAX: usize = 256;
 /// A CONNECT is refused if the user's memberships change this many times while it stores them.
 const ATTEMPTS_MAX: usize = 100;
+/// The most attempts to start the memberships that a rule no longer denies.
+const STARTS_MAX: usize = 3;
 
 /// Whether a membership allows the Will Message, which the ACL alone does not. A refusal is audited.
 pub(super) async fn allows_will(
@@ -224,6 +229,17 @@ pub(crate) async fn update(
     }
 }
 
+/// Makes one connection start the memberships that a rule no longer denies. If that fails, the client's next connection does.
+pub(crate) async fn start_allowed(cluster: Cluster, user: Text, handle: Arc<Handle>) {
+    for _ in 0..STARTS_MAX {
+        let updated = update_user(&cluster, &user, vec![Arc::clone(&handle)]).await;
+        if updated.is_some() || handle.mailbox.is_evicted() {
+            return;
+        }
+    }
+    handle.mailbox.evict(Eviction::Busy);
+}
+
 /// Returns `None` if the update must be repeated. A closing connection causes that too: it may still report progress past messages of a new
 /// membership, which it never received.
 async fn update_user(cluster: &Cluster, user: &Text, handles: Vec<Arc<Handle>>) -> Option<()> {
@@ -232,7 +248,12 @@ async fn update_user(cluster: &Cluster, user: &Text, handles: Vec<Arc<Handle>>) 
         cluster,
         memberships.subscriptions().map(|(filter, _)| filter),
     );
-    passed(cluster, &partitions, Watch::default()).await.ok()?;
+    let mut watches = WatchedFilters::new(cluster);
+    let filters = memberships
+        .subscriptions()
+        .map(|(filter, _)| filter.clone());
+    watches.add(filters);
+    passed(cluster, &partitions, watches.watch).await.ok()?;
     let mut replies = Vec::with_capacity(handles.len());
     for handle in handles {
         let (reply_to, reply) = oneshot::channel();

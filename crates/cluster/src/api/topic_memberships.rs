@@ -19,6 +19,13 @@ impl Cluster {
         *self.inner.membership.uses_topic_memberships().borrow()
     }
 
+    /// Whether this node's tails offer all replicated messages. Otherwise some offer only those of the filters whose
+    /// [`watch`](Self::watch) is in effect.
+    #[must_use]
+    pub fn has_unfiltered_tails(&self) -> bool {
+        self.inner.interest.are_all_local(self.partitions())
+    }
+
     /// Adds, changes and removes topic memberships. When this returns, the changes are in effect on every stored session, and on the
     /// connections of every node that is not down. The outcomes are in the order of the changes.
     ///

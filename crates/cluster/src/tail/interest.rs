@@ -69,6 +69,12 @@ impl Interest {
         let _ = in_force.wait_for(holds).await;
     }
 
+    /// Whether the tails of all `partitions` read local replicas.
+    pub(crate) fn are_all_local(&self, partitions: u16) -> bool {
+        let in_force = self.inner.in_force.borrow();
+        (0..partitions).all(|it| in_force.get(&PartitionId(it)) == Some(&u64::MAX))
+    }
+
     /// Records that a partition's tail reads the local replica. That is unfiltered, so every version is in effect.
     pub(super) fn set_local(&self, partition: PartitionId) {
         self.set_in_force(partition, Some(u64::MAX));
