@@ -35,7 +35,8 @@ pub(crate) async fn answer(cluster: Cluster, handle: Arc<Handle>, question: Ques
                 after: read.after,
                 bytes_max: LogRead::BYTES,
             };
-            let page = or_pause(cluster.fetch(read.partition, &fetch).await)
+            // The inbox reads one lane at a time, so an unavailable partition must not be waited for.
+            let page = or_pause(cluster.try_fetch(read.partition, &fetch).await)
                 .await
                 .map(page);
             let is_behind = |page: &Page| page.upto <= read.after && read.after < read.expected;

@@ -5,20 +5,32 @@ use magpie_state::partition::PartitionState;
 use magpie_state::{LogMessage, PartitionId, Position};
 
 use super::Cluster;
-use crate::backlog::fetch;
+use crate::backlog::fetch::Reader;
 use crate::{Error, Fetch, Fetched};
 
 impl Cluster {
     /// Reads the queued messages of a partition that match `fetch`. Messages that were trimmed and not kept are missing.
     ///
     /// # Errors
-    /// [`Error::NotProposed`] if no local replica has caught up and no leader responds within the publish deadline.
+    /// [`Error::NotProposed`] if no replica responds within the publish deadline.
     pub fn fetch<'a>(
         &'a self,
         partition: PartitionId,
         fetch: &'a Fetch,
     ) -> BoxFuture<'a, Result<Fetched, Error>> {
-        Box::pin(fetch::matching(self.read_context(), partition, fetch))
+        Box::pin(self.reader(partition).matching(fetch))
+    }
+
+    /// Like [`fetch`](Self::fetch), for a caller that has other partitions to read meanwhile.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`], without waiting, if no replica is reachable.
+    pub fn try_fetch<'a>(
+        &'a self,
+        partition: PartitionId,
+        fetch: &'a Fetch,
+    ) -> BoxFuture<'a, Result<Fetched, Error>> {
+        Box::pin(self.reader(partition).matching_once(fetch))
     }
 
     /// Whether the local replica has trimmed its log beyond `after`, so that messages which no session needs may be gone. False without a
@@ -62,6 +74,14 @@ impl Cluster {
         partition: PartitionId,
         positions: &'a [Position],
     ) -> BoxFuture<'a, Result<Fetched, Error>> {
-        fetch::at(self.read_context(), partition, positions)
+        self.reader(partition).at(positions)
+    }
+
+    fn reader(&self, partition: PartitionId) -> Reader<'_> {
+        Reader {
+            context: self.read_context(),
+            membership: &self.inner.membership,
+            partition,
+        }
     }
 }

@@ -1,16 +1,19 @@
-//! Reads queued messages from the local replica, or else from the partition leader.
+//! Reads queued messages from the local replica, or else from the partition's leader or another replica.
 //!
 //! The broker uses this when a session resumes or falls behind. The caller supplies filters and positions; this module knows no session.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_codec::TopicFilter;
-use magpie_state::{LogMessage, PartitionId, Position, Record};
+use magpie_state::{LogMessage, NodeId, PartitionId, Position, Record};
 use tonic::Status;
 
 use crate::Error;
 use crate::index::{self, PartitionIndex, Records};
-use crate::partitions::groups::Groups;
+use crate::membership::Membership;
+use crate::partitions::groups::{Groups, group_of};
 use crate::partitions::query::{ReadContext, here_or_leader, partition_id};
 use crate::proto;
 
@@ -18,6 +21,11 @@ use crate::proto;
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// The most positions in one request.
 const POSITIONS_MAX: usize = 8192;
+/// How often a read checks that the node which it waits for is still reachable.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+const UNAVAILABLE: Error =
+    Error::NotProposed("queued messages cannot be read: no replica of the partition answers");
 
 /// Selects queued messages of a partition.
 #[derive(Debug, Clone)]
@@ -85,39 +93,49 @@ impl Selection<'_> {
     }
 }
 
-/// Reads one page of the queued messages that match.
-pub(crate) async fn matching(
-    context: ReadContext<'_>,
-    partition: PartitionId,
-    fetch: &Fetch,
-) -> Result<Fetched, Error> {
-    fetch_anywhere(context, partition, Selection::Matching(fetch)).await
+/// Reads the queued messages of one partition.
+#[derive(Clone, Copy)]
+pub(crate) struct Reader<'a> {
+    pub(crate) context: ReadContext<'a>,
+    pub(crate) membership: &'a Membership,
+    pub(crate) partition: PartitionId,
 }
 
-/// Reads the messages at a prefix of these ascending positions, about 1 MiB.
-// Boxed, or each crate that awaits a caller of this would compile the read again.
-pub(crate) fn at<'a>(
-    context: ReadContext<'a>,
-    partition: PartitionId,
-    positions: &'a [Position],
-) -> BoxFuture<'a, Result<Fetched, Error>> {
-    let some = &positions[..positions.len().min(POSITIONS_MAX)];
-    Box::pin(fetch_anywhere(context, partition, Selection::At(some)))
-}
+impl<'a> Reader<'a> {
+    /// Reads one page of the queued messages that match, and retries until the deadline.
+    pub(crate) async fn matching(self, fetch: &Fetch) -> Result<Fetched, Error> {
+        self.retrying(Selection::Matching(fetch)).await
+    }
 
-/// Reads from the local replica or the leader, and retries until the deadline.
-async fn fetch_anywhere(
-    context: ReadContext<'_>,
-    partition: PartitionId,
-    wanted: Selection<'_>,
-) -> Result<Fetched, Error> {
-    let ReadContext {
-        asking,
-        stop,
-        deadline,
-    } = context;
-    let here = || async {
-        let index = asking.groups.index(partition)?;
+    /// Like [`matching`](Self::matching), but asks each reachable replica only once.
+    pub(crate) async fn matching_once(self, fetch: &Fetch) -> Result<Fetched, Error> {
+        let wanted = Selection::Matching(fetch);
+        match self.here(wanted).await {
+            Some(fetched) => Ok(fetched),
+            None => self.elsewhere(wanted).await.ok_or(UNAVAILABLE),
+        }
+    }
+
+    /// Reads the messages at a prefix of these ascending positions, about 1 MiB.
+    // Boxed, or each crate that awaits a caller of this would compile the read again.
+    pub(crate) fn at(self, positions: &'a [Position]) -> BoxFuture<'a, Result<Fetched, Error>> {
+        let some = &positions[..positions.len().min(POSITIONS_MAX)];
+        Box::pin(self.retrying(Selection::At(some)))
+    }
+
+    async fn retrying(self, wanted: Selection<'_>) -> Result<Fetched, Error> {
+        let ReadContext {
+            asking,
+            stop,
+            deadline,
+        } = self.context;
+        let (here, elsewhere) = (|| self.here(wanted), || self.elsewhere(wanted));
+        here_or_leader(asking.leaders, stop, deadline, here, elsewhere, UNAVAILABLE).await
+    }
+
+    async fn here(self, wanted: Selection<'_>) -> Option<Fetched> {
+        let partition = self.partition;
+        let index = self.context.asking.groups.index(partition)?;
         match wanted.read(&index).await {
             Ok(fetched) => Some(Fetched::new(partition, &fetched)),
             Err(error) => {
@@ -125,14 +143,35 @@ async fn fetch_anywhere(
                 None
             }
         }
-    };
-    let leader = || async {
-        let question = wanted.request(partition);
-        let reply = asking.leader(partition, question, deadline).await?;
-        Some(Fetched::of_reply(partition, reply))
-    };
-    let late = Error::NotProposed("queued messages cannot be read: the partition has no leader");
-    here_or_leader(asking.leaders, stop, deadline, here, leader, late).await
+    }
+
+    /// Asks the leader, and then the other replicas. A replica serves only committed messages and reports how far it is, so it needs no leader.
+    async fn elsewhere(self, wanted: Selection<'_>) -> Option<Fetched> {
+        let (partition, asking) = (self.partition, self.context.asking);
+        let leader = asking.leaders.leader(group_of(partition));
+        let placed = self
+            .membership
+            .state(|state| state.placement().get(&partition).cloned());
+        let mut nodes = placed.unwrap_or_default();
+        nodes.retain(|node| Some(*node) != leader);
+        for node in leader.into_iter().chain(nodes) {
+            let reply = tokio::select! {
+                biased;
+                () = self.until_unreachable(node) => None,
+                reply = asking.node(node, wanted.request(partition), self.context.deadline) => reply,
+            };
+            if let Some(reply) = reply {
+                return Some(Fetched::of_reply(partition, reply));
+            }
+        }
+        None
+    }
+
+    async fn until_unreachable(self, node: NodeId) {
+        while self.membership.reachable_others().contains(&node) {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
 }
 
 /// Serves the request of a node that has no replica.

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
-use crate::backlog::fetch;
+use crate::backlog::fetch::Reader;
 use crate::membership::Membership;
 use crate::partitions::groups::group_of;
 use crate::partitions::query::ReadContext;
@@ -197,9 +197,13 @@ impl AssignmentTail {
             stop: &self.stop,
             deadline: self.deadline,
         };
+        let reader = Reader {
+            context,
+            membership: &self.membership,
+            partition: self.partition,
+        };
         loop {
-            let fetched = fetch::at(context, self.partition, positions);
-            match fetched.await {
+            match reader.at(positions).await {
                 Ok(fetched) => return fetched.items,
                 Err(error) => {
                     tracing::debug!(partition = %self.partition, %error, "fetching assigned messages failed, retrying");
