@@ -209,6 +209,10 @@ fn describe_sessions() {
         "Clients that were accepted before the will of their previous connection was committed, because the partition of its topic was unavailable.",
     );
     count(
+        "magpie_will_waits_failed_total",
+        "Batches of wills that a node did not confirm, because it was unreachable or slower than cluster.will_wait. The clients' next QoS 0 messages may have overtaken them there.",
+    );
+    count(
         "magpie_routes_refused_total",
         "Topic filters of this node that were refused because the cluster's routing table is full.",
     );

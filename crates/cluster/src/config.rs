@@ -70,6 +70,8 @@ pub struct Config {
     pub down_after: Duration,
     /// The longest wait for a commit. Default 10 s.
     pub publish_deadline: Duration,
+    /// How long a will may take to reach a node before its client's next messages may overtake it there. Default 2 s.
+    pub will_wait: Duration,
     /// Bytes of log that each Raft group keeps for slow readers, beyond what Raft needs. Default 64 MiB.
     pub log_retain_bytes: u64,
     /// How long log entries are kept for slow readers. Default 60 s.
@@ -136,6 +138,9 @@ pub struct RetentionRule {
 /// All memberships of a user must fit into one log entry.
 const USER_MEMBERSHIPS_MAX: u64 = 25_000;
 
+/// The default of [`Config::will_wait`].
+const WILL_WAIT: Duration = Duration::from_secs(2);
+
 /// A smaller outbox could block Will Messages and session ends forever.
 const OUTBOX_BYTES_MIN: u64 = 64 << 10;
 
@@ -181,6 +186,7 @@ impl Default for Config {
             quorum_lost_after: Duration::from_millis(1500),
             down_after: Duration::from_secs(10),
             publish_deadline: Duration::from_secs(10),
+            will_wait: WILL_WAIT,
             log_retain_bytes: 64 << 20,
             log_retain: Duration::from_secs(60),
             message_hold_bytes: 4 << 30,
@@ -328,6 +334,14 @@ impl Config {
         }
         if self.erase_within < Duration::from_secs(1) {
             problem("erase_within", "must be at least 1s");
+        }
+        if !(Duration::from_millis(10)..=Duration::from_secs(60)).contains(&self.will_wait) {
+            problem("will_wait", "must be 10ms to 1m");
+        } else if self.will_wait > WILL_WAIT.max(self.publish_deadline / 2) {
+            problem(
+                "will_wait",
+                "must be at most half of session.publish_deadline, which limits the wait for CONNACK; raise that too",
+            );
         }
         if self.share_window == 0 {
             problem("share_window", "must be at least 1");

@@ -40,6 +40,7 @@ mod zones;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use magpie_access::Policy;
 use magpie_raft::{Observer, Registry};
@@ -282,6 +283,11 @@ impl Membership {
     /// The cluster's settings, once they are known.
     pub(crate) fn settings(&self) -> watch::Receiver<Option<Settings>> {
         self.inner.settings.subscribe()
+    }
+
+    /// The setting `will_wait`.
+    pub(crate) fn will_wait(&self) -> Duration {
+        self.inner.config.will_wait
     }
 
     /// Whether this incarnation of a node answered a recent ping.

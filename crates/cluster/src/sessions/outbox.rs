@@ -22,7 +22,7 @@ use magpie_rpc::Channels;
 use magpie_state::partition::{
     AppendAnswer, OutboxBatch, PartitionAnswer, PartitionCommand, PartitionState,
 };
-use magpie_state::{NodeId, NodeLife, PartitionId, Publish, Record};
+use magpie_state::{Epoch, NodeId, NodeLife, PartitionId, Publish, Record};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -140,6 +140,8 @@ struct Confirmed {
     index: u64,
     /// Whether the committed batches contain messages.
     has_messages: bool,
+    /// Whether one of those is a will, and not an event.
+    has_will: bool,
 }
 
 impl Outbox {
@@ -197,7 +199,7 @@ impl Outbox {
         if confirmed.has_messages {
             self.parts
                 .barrier
-                .passed_everywhere(self.target, confirmed.index)
+                .passed_everywhere(self.target, confirmed.index, confirmed.has_will)
                 .await;
         }
         self.parts
@@ -339,6 +341,7 @@ impl Outbox {
                 confirmed.seq = seq;
                 confirmed.index = index;
                 confirmed.has_messages |= !messages.is_empty();
+                confirmed.has_will |= messages.iter().any(|it| it.epoch != Epoch::default());
                 if let AppendAnswer::Taken(_) = answer {
                     let OutboxParts {
                         forwarder, events, ..

@@ -1,25 +1,29 @@
 //! Waits until the tails of all reachable nodes have passed a log index. The outbox uses this so that a client's next messages do not
 //! overtake its will.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_rpc::{Channels, Purpose};
-use magpie_state::{NodeId, PartitionId};
+use magpie_state::control::MemberState;
+use magpie_state::{NodeId, NodeLife, PartitionId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::membership::Membership;
 use crate::proto;
 
-/// Timeout for a node that stalls; shorter than CONNACK waits for a will. Older releases wait less, or lack the call.
-const PASSED_WITHIN: Duration = Duration::from_secs(2);
-/// Timeout while a node keeps lagging. An outbox sends nothing during the wait, and would fill up.
-const LAGGING_WITHIN: Duration = Duration::from_millis(200);
-/// How long the shorter timeout applies after a wait has timed out.
-const LAGGING_FOR: Duration = Duration::from_secs(10);
+/// A node that keeps lagging gets this fraction of `will_wait`. An outbox sends nothing during the wait, and would fill up.
+const LAGGING_DIVISOR: u32 = 10;
+/// A node counts as lagging for this multiple of `will_wait` after a timeout.
+const LAGGING_FACTOR: u32 = 5;
+/// The timeout of one call. The caller repeats it if its own wait is longer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// The minimum interval between two warnings.
+const WARN_EVERY: Duration = Duration::from_secs(30);
 
 /// Waits for the tails of all nodes to pass an index.
 #[derive(Clone)]
@@ -31,38 +35,98 @@ pub(crate) struct TailBarrier {
     pub(crate) timeout: AdaptiveTimeout,
 }
 
-/// Waits out a brief stall, but not a lasting lag. Cheap to clone.
+/// Waits out a node's brief stall, but not its lasting lag. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct AdaptiveTimeout {
-    last_elapsed: Arc<Mutex<Option<Instant>>>,
+    /// The time of each node's last timeout, if it is recent.
+    elapsed_at: Arc<Mutex<HashMap<NodeId, Instant>>>,
+    warned_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl AdaptiveTimeout {
-    async fn run<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let within = match *self.last_elapsed.lock() {
-            Some(at) if at.elapsed() < LAGGING_FOR => LAGGING_WITHIN,
-            _ => PASSED_WITHIN,
+    async fn run<T>(
+        &self,
+        node: NodeId,
+        will_wait: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let is_recent = |at: &Instant| at.elapsed() < will_wait * LAGGING_FACTOR;
+        let within = match self.elapsed_at.lock().get(&node).is_some_and(is_recent) {
+            true => will_wait / LAGGING_DIVISOR,
+            false => will_wait,
         };
-        let deadline = Instant::now() + within;
-        let result = tokio::time::timeout_at(deadline, work).await;
-        // The work may have ended with the other node's own timeout.
-        if Instant::now() >= deadline {
-            *self.last_elapsed.lock() = Some(Instant::now());
+        let result = tokio::time::timeout(within, work).await;
+        if result.is_err() {
+            let mut elapsed_at = self.elapsed_at.lock();
+            elapsed_at.retain(|_, at| is_recent(at));
+            elapsed_at.insert(node, Instant::now());
         }
         result.ok()
+    }
+
+    /// Counts and logs that `nodes` have not confirmed a will.
+    fn report(&self, partition: PartitionId, nodes: &[String]) {
+        metrics::counter!("magpie_will_waits_failed_total").increment(1);
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(
+                %partition,
+                nodes = nodes.join(","),
+                "nodes did not confirm a will in time, so their subscribers may receive the client's next QoS 0 messages before it; check these \
+                 nodes, or raise cluster.will_wait"
+            );
+        }
     }
 }
 
 impl TailBarrier {
     /// Returns when the messages that `partition` committed up to `index` are in the mailboxes of all reachable nodes, or after a timeout.
-    pub(crate) async fn passed_everywhere(&self, partition: PartitionId, index: u64) {
-        let others = self.membership.reachable_others().into_iter();
-        let others = others.map(|node| self.passed_there(node, partition, index));
-        let passed = futures::future::join(
-            self.passed_here(partition, index),
-            futures::future::join_all(others),
-        );
-        self.timeout.run(passed).await;
+    /// If they include a will, a node that is not down and does not confirm them is reported.
+    pub(crate) async fn passed_everywhere(
+        &self,
+        partition: PartitionId,
+        index: u64,
+        has_will: bool,
+    ) {
+        let members: Vec<_> = self.membership.state(|state| {
+            let up = state.members().values();
+            let up = up.filter(|it| it.state == MemberState::Up);
+            up.map(|it| (it.id, it.incarnation, it.name.clone()))
+                .collect()
+        });
+        let will_wait = self.membership.will_wait();
+        let waits = members.into_iter().map(async |(node, incarnation, name)| {
+            let passed = self.passed_on(node, partition, index);
+            let has_passed = self.membership.is_reachable(NodeLife { node, incarnation })
+                && self.timeout.run(node, will_wait, passed).await == Some(true);
+            (!has_passed).then_some(name)
+        });
+        let late = futures::future::join_all(waits).await;
+        let late: Vec<_> = late.into_iter().flatten().collect();
+        if has_will && !late.is_empty() {
+            self.timeout.report(partition, &late);
+        }
+    }
+
+    /// Returns false if the node cannot be asked.
+    async fn passed_on(&self, node: NodeId, partition: PartitionId, index: u64) -> bool {
+        if node == self.membership.node() {
+            self.passed_here(partition, index).await;
+            return true;
+        }
+        let channel = self.channels.to(node, Purpose::Control);
+        let mut sessions = proto::sessions_client::SessionsClient::new(channel);
+        loop {
+            let request = proto::PassedRequest {
+                partition: u32::from(partition.0),
+                index,
+            };
+            match sessions.passed(request).await {
+                Err(status) if status.code() == Code::DeadlineExceeded => {}
+                result => return result.is_ok(),
+            }
+        }
     }
 
     async fn passed_here(&self, partition: PartitionId, index: u64) {
@@ -72,17 +136,6 @@ impl TailBarrier {
         }
     }
 
-    async fn passed_there(&self, node: NodeId, partition: PartitionId, index: u64) {
-        let channel = self.channels.to(node, Purpose::Control);
-        let mut sessions = proto::sessions_client::SessionsClient::new(channel);
-        let request = proto::PassedRequest {
-            partition: u32::from(partition.0),
-            index,
-        };
-        // The barrier is best effort, so a failure only ends the wait.
-        let _ = sessions.passed(request).await;
-    }
-
     pub(crate) async fn serve_passed(
         &self,
         request: &proto::PassedRequest,
@@ -90,7 +143,7 @@ impl TailBarrier {
         let partition = u16::try_from(request.partition)
             .map_err(|_| Status::invalid_argument("no such partition"))?;
         let passed = self.passed_here(PartitionId(partition), request.index);
-        match tokio::time::timeout(PASSED_WITHIN, passed).await {
+        match tokio::time::timeout(ANSWER_WITHIN, passed).await {
             Ok(()) => Ok(proto::PassedReply {}),
             Err(_) => Err(Status::deadline_exceeded("the tail lags behind that index")),
         }
@@ -104,15 +157,23 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_stall_is_waited_out_unless_a_wait_has_just_timed_out() {
-        let timeout = AdaptiveTimeout::default();
-        let waits_out = async |stall| timeout.run(sleep(stall)).await.is_some();
-        let (brief, long) = (PASSED_WITHIN / 2, PASSED_WITHIN * 2);
-        assert!(waits_out(brief).await);
-        assert!(waits_out(brief).await);
-        assert!(!waits_out(long).await);
-        assert!(!waits_out(brief).await);
-        sleep(LAGGING_FOR).await;
-        assert!(waits_out(brief).await);
+    async fn a_stall_is_waited_out_unless_a_wait_for_that_node_has_just_timed_out() {
+        for will_wait in [2, 20].map(Duration::from_secs) {
+            let timeout = AdaptiveTimeout::default();
+            let waits_out = async |node, stall| {
+                timeout
+                    .run(NodeId(node), will_wait, sleep(stall))
+                    .await
+                    .is_some()
+            };
+            let (brief, long) = (will_wait / 2, will_wait * 2);
+            assert!(waits_out(1, brief).await);
+            assert!(waits_out(1, brief).await);
+            assert!(!waits_out(1, long).await);
+            assert!(!waits_out(1, brief).await);
+            assert!(waits_out(2, brief).await);
+            sleep(will_wait * LAGGING_FACTOR).await;
+            assert!(waits_out(1, brief).await);
+        }
     }
 }

@@ -28,6 +28,11 @@ pub(crate) struct ClusterSettings {
     /// after half of this time.
     #[serde(with = "humantime_serde")]
     pub(crate) down_after: Option<Duration>,
+    /// How long a reconnecting client's CONNACK waits for each node to deliver the will of its earlier connection, so that its next QoS 0 messages
+    /// cannot overtake the will. 10ms to 1m; above 2s, at most half of `session.publish_deadline`. A node that misses it gets a tenth of this time
+    /// until it has kept up for five times this time. `magpie_will_waits_failed_total` counts the timeouts.
+    #[serde(with = "humantime_serde")]
+    pub(crate) will_wait: Duration,
     /// Bytes of log retained per Raft group for slow readers, beyond what replication needs. Older messages that sessions still need are stored
     /// separately.
     pub(crate) log_retain_bytes: ByteSize,
@@ -133,6 +138,7 @@ impl Default for ClusterSettings {
             election_timeout: timing.election_timeout,
             quorum_lost_after: timing.quorum_lost_after,
             down_after: timing.down_after,
+            will_wait: config.will_wait,
             log_retain_bytes: ByteSize::b(config.log_retain_bytes),
             log_retain: config.log_retain,
             message_hold_bytes: ByteSize::b(config.message_hold_bytes),
@@ -168,6 +174,7 @@ impl ClusterSettings {
     /// Copies this section's values into `config`. Returns a warning for each duration that had to be raised.
     pub(crate) fn apply(&self, config: &mut Config) -> Vec<ConfigError> {
         config.log_retain_bytes = self.log_retain_bytes.as_u64();
+        config.will_wait = self.will_wait;
         config.log_retain = self.log_retain;
         config.erase_within = self.erase_within;
         config.message_hold_bytes = self.message_hold_bytes.as_u64();

@@ -19,8 +19,10 @@ use crate::proto;
 use crate::stream::OutboxBatchId;
 use crate::stream::PendingWill;
 
-/// How long a CONNACK waits: longer than it takes to elect a leader.
+/// How long a CONNACK waits at least: longer than it takes to elect a leader.
 const FINISH_WITHIN: Duration = Duration::from_secs(3);
+/// The time that a CONNACK allows for the will's commit, on top of `will_wait`.
+const COMMIT_WITHIN: Duration = Duration::from_secs(1);
 /// After this time the call is retried with the current leader.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// How often held messages are checked against the publish deadline.
@@ -59,7 +61,9 @@ impl Takeover {
             .confirmed_within(group_of(target), FINISH_WITHIN);
         match is_led {
             // The whole attach has a deadline.
-            true => FINISH_WITHIN.min(parts.deadline / 2),
+            true => FINISH_WITHIN
+                .max(parts.membership.will_wait() + COMMIT_WITHIN)
+                .min(parts.deadline / 2),
             false => Duration::ZERO,
         }
     }
