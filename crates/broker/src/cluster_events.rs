@@ -3,9 +3,9 @@
 //! For a direct message, this is the step between the peer link and `delivery::fan_out`. Replicated messages come through `delivery::tail` instead.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use magpie_cluster::{Cluster, Direct, Event, Events};
+use magpie_cluster::{Attach, Cluster, Direct, Event, Events};
 use magpie_router::CacheLimits;
 use magpie_session::Eviction;
 use magpie_state::ClientId;
@@ -14,10 +14,11 @@ use tracing::info;
 
 use crate::delivery::fan_out::{Deliverer, Published};
 use crate::delivery::subscribers::Subscribers;
+use crate::handle::Handle;
 use crate::metrics::Metrics;
 use crate::registry::Registry;
 use crate::sessions::{attach, memberships};
-use crate::task;
+use crate::{clock, task};
 
 /// The cache of subscriber lookups is large, because the direct messages of all nodes pass through it.
 const CACHE: CacheLimits = CacheLimits {
@@ -44,8 +45,12 @@ pub(crate) async fn run(
                 epoch,
                 gone,
             } => registry.supersede(&client, epoch, gone),
-            Event::Leaving { client, left } => {
-                task::spawn(leaving(Arc::clone(&registry), client, left));
+            Event::Leaving {
+                client,
+                waited,
+                left,
+            } => {
+                task::spawn(leaving(Arc::clone(&registry), client, waited, left));
             }
             Event::Direct { messages, taken } => {
                 let deliver = |direct| deliver(&cluster, &mut deliverer, direct);
@@ -75,17 +80,42 @@ pub(crate) async fn run(
     }
 }
 
-/// Signals `left` once no connection of the client is in the middle of closing. The wait is bounded by the caller, which times out soon.
-async fn leaving(registry: Arc<Registry>, client: ClientId, left: oneshot::Sender<()>) {
-    let mut connections = registry.of(&client);
-    // A connection that is not attached yet is itself waiting for this signal.
+/// Answers [`Event::Leaving`]. The wait is bounded by the caller, which times out.
+async fn leaving(
+    registry: Arc<Registry>,
+    client: ClientId,
+    waited: Duration,
+    left: oneshot::Sender<bool>,
+) {
+    let is_newer = |it: &Arc<Handle>| {
+        let age = magpie_failpoint::wall_clock().duration_since(it.accepted_at);
+        !it.mailbox.is_evicted() && age.is_ok_and(|age| age + Attach::GIVES_UP_AFTER <= waited)
+    };
+    let has_newer = registry.of(&client).iter().any(is_newer);
+    if !has_newer {
+        until_closed(&registry, &client, || left.is_closed()).await;
+    }
+    let _ = left.send(has_newer);
+}
+
+/// Waits until no connection of the client is in the middle of closing.
+async fn until_closed(registry: &Registry, client: &ClientId, is_cancelled: impl Fn() -> bool) {
+    // The connection task checks whether its client has given up when it gets the result of a slow attach.
+    let may_be_abandoned = |it: &Arc<Handle>| {
+        let silent_ms = clock::wall_ms_at(Instant::now()).saturating_sub(it.heard_ms());
+        it.is_starting() && Duration::from_millis(silent_ms) >= Attach::GIVES_UP_AFTER
+    };
+    while registry.of(client).iter().any(may_be_abandoned) && !is_cancelled() {
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+    let mut connections = registry.of(client);
+    // A connection that is not attached yet may itself be waiting for this.
     connections.retain(|it| it.epoch().is_some());
     // Their unprocessed packets may include a DISCONNECT.
     attach::finish(connections).await;
-    while registry.is_leaving(&client) && !left.is_closed() {
+    while registry.is_leaving(client) && !is_cancelled() {
         tokio::time::sleep(POLL_EVERY).await;
     }
-    let _ = left.send(());
 }
 
 /// Delivers a message locally. Returns it again for the share groups that must get it on another node.
@@ -124,7 +154,6 @@ mod tests {
 
     use super::*;
     use crate::MailboxConfig;
-    use crate::handle::Handle;
     use crate::mailbox::{MailboxEvent, Taken};
     use magpie_transport::Peer;
 
@@ -141,7 +170,7 @@ mod tests {
         });
         assert!(registry.attached(&client, &older, Epoch(10)));
         let (tell, mut left) = oneshot::channel();
-        tokio::spawn(leaving(registry, client, tell));
+        tokio::spawn(leaving(registry, client, Duration::ZERO, tell));
 
         let mut taken = Taken::default();
         let asked = poll_fn(|cx| older.mailbox.poll_events(cx, &mut taken));
@@ -153,6 +182,23 @@ mod tests {
         let asked = newer.mailbox.poll_events(&cx, &mut Taken::default());
         assert!(asked.is_pending(), "it waits for its attach");
         taken.events.clear();
-        left.await.unwrap();
+        assert!(!left.await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_was_opened_during_a_slow_attach_is_newer() {
+        let registry = Arc::new(Registry::new());
+        let client = ClientId(Text::from_static("phone"));
+        let peer = Peer::tcp(([127, 0, 0, 1], 1).into());
+        let handle = Arc::new(Handle::new(1, peer, &MailboxConfig::default()));
+        registry.enter(&client, &handle);
+        for (waited, is_newer) in [
+            (Attach::GIVES_UP_AFTER / 2, false),
+            (Attach::GIVES_UP_AFTER * 600, true),
+        ] {
+            let (tell, left) = oneshot::channel();
+            leaving(Arc::clone(&registry), client.clone(), waited, tell).await;
+            assert_eq!(left.await, Ok(is_newer));
+        }
     }
 }

@@ -34,6 +34,8 @@ pub(crate) struct Handle {
     identity: ArcSwapOption<Identity>,
     /// Set during the attach if the cluster uses topic memberships, and replaced when they change.
     memberships: ArcSwapOption<UserMemberships>,
+    /// The cluster has attached the connection, whether or not its task knows yet.
+    is_committed: AtomicBool,
     /// 0 until attached.
     epoch: AtomicU64,
     /// Set at attach, if the session is persistent.
@@ -114,6 +116,7 @@ impl Handle {
             connect: OnceLock::new(),
             identity: ArcSwapOption::empty(),
             memberships: ArcSwapOption::empty(),
+            is_committed: AtomicBool::new(false),
             epoch: AtomicU64::new(0),
             share_session: OnceLock::new(),
             is_paused: AtomicBool::new(false),
@@ -203,6 +206,16 @@ impl Handle {
     /// When data was last read from the client, in Unix milliseconds.
     pub(crate) fn heard_ms(&self) -> u64 {
         self.heard_ms.load(Ordering::Relaxed)
+    }
+
+    /// Records that the cluster has attached the connection.
+    pub(crate) fn set_committed(&self) {
+        self.is_committed.store(true, Ordering::Release);
+    }
+
+    /// Whether the cluster has attached the connection, and its task has not received the result yet.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.is_committed.load(Ordering::Acquire) && self.epoch().is_none()
     }
 
     /// `None` until attached.

@@ -39,6 +39,7 @@ use crate::mailbox::{Mailbox, MailboxEvent};
 use batch::PartitionBatch;
 pub(crate) use http_api::publish as publish_by_api;
 pub use http_api::{NewMessage, NotPublished};
+pub(crate) use packet_ids::InheritedIds;
 use retained::DeferredRetained;
 
 /// The user property that carries the publisher's idempotency key.
@@ -66,8 +67,8 @@ pub(crate) struct Publisher {
     retained_partitions: Vec<PartitionId>,
     /// A persistent session's QoS 2 packet ids that await PUBREL, each with the partition that holds it.
     unreleased: Vec<(PacketId, PartitionId)>,
-    /// The packet ids that earlier connections left unreleased. They are loaded at the first PUBREL.
-    inherited_unreleased: Option<Vec<(PacketId, PartitionId)>>,
+    /// The packet ids that earlier connections left unreleased. Present from a resumed session's first PUBREL on.
+    inherited: Option<InheritedIds>,
     /// Retained direct messages at QoS 1 and 2, which need two confirmations: the commit, and the other nodes' receipt. The flag is set when the
     /// first has arrived.
     awaiting_both: Vec<(Ticket, bool)>,
@@ -140,7 +141,7 @@ impl Publisher {
             retained_qos0: Vec::new(),
             retained_partitions: Vec::new(),
             unreleased: Vec::new(),
-            inherited_unreleased: (session == Some(epoch)).then(Vec::new),
+            inherited: None,
             awaiting_both: Vec::new(),
             user: None,
             allows_keys: false,

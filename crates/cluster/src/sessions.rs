@@ -2,7 +2,8 @@
 //!
 //! [`takeover`] attaches a connection to its session and closes the previous one. [`outbox`] sends wills, events and session ends to other
 //! partitions. [`queued_events`] finds the sessions for which a message was queued, and [`push`] publishes push events.
-//! [`topic_memberships`] subscribes users to groups, and [`denied`] suspends the subscriptions of offline sessions.
+//! [`topic_memberships`] subscribes users to groups, and [`denied`] suspends the subscriptions of offline sessions. [`unreleased`] finds a
+//! client's QoS 2 Packet Identifiers.
 
 pub(crate) mod denied;
 pub(crate) mod outbox;
@@ -10,3 +11,4 @@ pub(crate) mod push;
 pub(crate) mod queued_events;
 pub(crate) mod takeover;
 pub(crate) mod topic_memberships;
+pub(crate) mod unreleased;

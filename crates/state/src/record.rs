@@ -79,6 +79,9 @@ pub enum Record {
         /// User name that the client has shown to be its own, if it has one. A Session belongs to the one that began it: an attach by another
         /// changes nothing, and is named in [`Outcome::foreign`](crate::partition::Outcome::foreign).
         owner: Option<Text>,
+        /// The epoch of the only connection that this attach may take over; epoch 0 stands for none. If the client has another one, the attach
+        /// changes nothing and is named in [`Outcome::conflicting`](crate::partition::Outcome::conflicting). `None` takes over any. Since version 5.
+        replaces: Option<Epoch>,
     },
     /// A connection is gone.
     Detach {
@@ -379,6 +382,9 @@ impl Record {
             {
                 Version::FOURTH
             }
+            Self::Attach {
+                replaces: Some(_), ..
+            } => Version::FIFTH,
             Self::Replay(_) => Version::FOURTH,
             Self::SubscribeAway { .. } => Version::THIRD,
             Self::JoinShare { in_order: true, .. } => Version::THIRD,

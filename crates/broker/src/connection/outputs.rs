@@ -18,7 +18,7 @@ use super::{Driver, End};
 use crate::metrics::DropCause;
 use crate::packet_trace::{From, Head};
 use crate::publish::Outgoing;
-use crate::sessions::persistent::PersistentSession;
+use crate::sessions::persistent::{Holders, PersistentSession};
 use crate::subscribe::SubscribeContext;
 use crate::task;
 
@@ -243,16 +243,16 @@ impl Driver {
         let (Some(publisher), Some(persistent)) = (&mut self.publisher, &self.persistent) else {
             return self.session.handle_answer(ticket, Answer::Released, now);
         };
-        match publisher.take_unreleased(packet_id) {
-            // The message was of the direct class, so no partition holds its packet id.
-            None if known => self.session.handle_answer(ticket, Answer::Released, now),
-            partition => {
-                let (cluster, handle) = (&self.node.cluster, &self.handle);
-                let partition =
-                    partition.filter(|it| !publisher.is_held_elsewhere(cluster, packet_id, *it));
-                task::spawn(persistent.release(cluster, handle, ticket, packet_id, partition));
-            }
-        }
+        let holders = match (publisher.take_unreleased(packet_id), known) {
+            (None, false) => Holders::Any,
+            (own, _) => match (own, publisher.inherited(packet_id)) {
+                // The message was of the direct class, so no partition holds its packet id.
+                (None, None) => return self.session.handle_answer(ticket, Answer::Released, now),
+                (own, inherited) => Holders::Known { own, inherited },
+            },
+        };
+        let (cluster, handle) = (&self.node.cluster, &self.handle);
+        task::spawn(persistent.release(cluster, handle, ticket, packet_id, holders));
     }
 
     pub(super) fn finish_delivery(&mut self, token: Token) {

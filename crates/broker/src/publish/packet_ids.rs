@@ -2,11 +2,74 @@
 //!
 //! Until then, the partition uses the id to drop a persistent session's retry. `sessions::persistent` commits the release.
 
-use magpie_cluster::Cluster;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use magpie_cluster::{Cluster, Error};
 use magpie_codec::PacketId;
-use magpie_state::PartitionId;
+use magpie_state::{ClientId, PartitionId};
+use tokio::sync::Mutex;
 
 use super::Publisher;
+
+/// An incomplete list of inherited packet ids is read again after this time.
+const INCOMPLETE_FOR: Duration = Duration::from_secs(10);
+
+/// The packet ids that a session's earlier connections left unreleased. If the client reuses one, its PUBREL must release it in the abandoned
+/// message's partition too. That partition would otherwise drop a later message with the same content as a duplicate.
+///
+/// They are read at the first PUBREL. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct InheritedIds(Arc<Mutex<Option<Lookup>>>);
+
+#[derive(Debug)]
+struct Lookup {
+    /// From [`Cluster::unreleased`]. An error closes the connection, so the read is not repeated.
+    result: Result<Vec<(Option<PacketId>, PartitionId)>, Error>,
+    at: Instant,
+}
+
+impl InheritedIds {
+    /// Forgets `packet_id`, and returns the partitions that may hold it.
+    pub(crate) async fn take(
+        &self,
+        cluster: &Cluster,
+        client: &ClientId,
+        packet_id: PacketId,
+    ) -> Result<Vec<PartitionId>, Error> {
+        let mut known = self.0.lock().await;
+        known.take_if(|lookup| {
+            let is_incomplete =
+                matches!(&lookup.result, Ok(it) if it.iter().any(|(id, _)| id.is_none()));
+            is_incomplete && lookup.at.elapsed() >= INCOMPLETE_FOR
+        });
+        let lookup = match &mut *known {
+            Some(lookup) => lookup,
+            unread => unread.insert(Lookup {
+                result: cluster.unreleased(client).await,
+                at: Instant::now(),
+            }),
+        };
+        let held = lookup.result.as_mut().map_err(|it| it.clone())?;
+        let holders = held
+            .iter()
+            .filter(|(id, _)| id.is_none_or(|id| id == packet_id));
+        let holders = holders.map(|(_, partition)| *partition).collect();
+        held.retain(|(id, _)| *id != Some(packet_id));
+        Ok(holders)
+    }
+
+    /// Whether `packet_id` is known not to be among them.
+    fn lack(&self, packet_id: PacketId) -> bool {
+        self.0.try_lock().is_ok_and(|known| {
+            let unreleased = known.as_ref().and_then(|it| it.result.as_ref().ok());
+            unreleased.is_some_and(|it| {
+                it.iter()
+                    .all(|(id, _)| id.is_some_and(|id| id != packet_id))
+            })
+        })
+    }
+}
 
 impl Publisher {
     /// Handles a PUBREL: forgets the packet id, and returns the partition that holds it.
@@ -18,18 +81,11 @@ impl Publisher {
         Some(self.unreleased.swap_remove(at).1)
     }
 
-    /// Whether an earlier connection left `packet_id` unreleased in a partition other than `partition`. That one must release it too, or it
-    /// would drop a later message with the same content as a duplicate.
-    pub(crate) fn is_held_elsewhere(
-        &mut self,
-        cluster: &Cluster,
-        packet_id: PacketId,
-        partition: PartitionId,
-    ) -> bool {
-        let inherited_unreleased = self
-            .inherited_unreleased
-            .get_or_insert_with(|| cluster.unreleased_known(&self.client));
-        let holders = inherited_unreleased.extract_if(.., |(id, _)| *id == packet_id);
-        holders.filter(|(_, holder)| *holder != partition).count() > 0
+    /// The packet ids of earlier connections, if `packet_id` may be one of them.
+    pub(crate) fn inherited(&mut self, packet_id: PacketId) -> Option<InheritedIds> {
+        // A session that this connection created has had no other.
+        self.session.filter(|it| *it != self.epoch)?;
+        let inherited = self.inherited.get_or_insert_default();
+        (!inherited.lack(packet_id)).then(|| inherited.clone())
     }
 }

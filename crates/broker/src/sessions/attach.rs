@@ -107,6 +107,7 @@ async fn begin(
         node.registry.index_by_user(handle);
     }
     let mut attached = cluster.attach(attach).await?;
+    handle.set_committed();
     let epoch = attached.epoch;
     if let Err(error) = memberships::on_attach(node, handle, &mut attached, &mut watches).await {
         cluster.detach(attached.undo(client));

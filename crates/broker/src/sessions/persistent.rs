@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures::future::try_join_all;
 use magpie_cluster::{Cluster, Error, Submitted};
 use magpie_codec::PacketId;
 use magpie_session::{Answer, Eviction, Ticket};
@@ -14,6 +15,7 @@ use magpie_state::{Binding, ClientId, Epoch, PartitionId, Record};
 
 use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, Stored};
+use crate::publish::InheritedIds;
 use crate::task;
 
 /// Pause before a Session Expiry Interval that was not committed is sent again.
@@ -40,6 +42,18 @@ pub(crate) struct PendingQos2 {
     binds: Vec<Ticket>,
     receipts: Vec<PacketId>,
     receives: Vec<Ticket>,
+}
+
+/// The partitions that may hold the packet id of an inbound QoS 2 message.
+pub(crate) enum Holders {
+    /// An earlier connection received the message.
+    Any,
+    Known {
+        /// The message's partition, unless it is of the direct class.
+        own: Option<PartitionId>,
+        /// Present if an earlier connection may have abandoned another message under this id.
+        inherited: Option<InheritedIds>,
+    },
 }
 
 impl PersistentSession {
@@ -133,21 +147,33 @@ impl PersistentSession {
         })
     }
 
-    /// Releases the packet id of an inbound QoS 2 message in `partition`, or in all partitions if that is `None`.
+    /// Releases the packet id of an inbound QoS 2 message.
     pub(crate) fn release(
         &self,
         cluster: &Cluster,
         handle: &Arc<Handle>,
         ticket: Ticket,
         packet_id: PacketId,
-        partition: Option<PartitionId>,
+        holders: Holders,
     ) -> impl Future<Output = ()> + Send + use<> {
         let (cluster, handle) = (cluster.clone(), Arc::clone(handle));
         let (client, session) = (self.client.clone(), self.incarnation);
         async move {
-            let released = cluster
-                .release(&client, session, Some(packet_id), partition)
-                .await;
+            let release = |partition| cluster.release(&client, session, Some(packet_id), partition);
+            let released = match holders {
+                Holders::Any => release(None).await,
+                Holders::Known { own, inherited } => {
+                    let releasing = async {
+                        let mut all = match inherited {
+                            Some(it) => it.take(&cluster, &client, packet_id).await?,
+                            None => Vec::new(),
+                        };
+                        all.extend(own.filter(|it| !all.contains(it)));
+                        try_join_all(all.into_iter().map(Some).map(release)).await
+                    };
+                    releasing.await.map(drop)
+                }
+            };
             let _ = handle.mailbox.post(MailboxEvent::Released {
                 ticket,
                 is_released: released.is_ok(),

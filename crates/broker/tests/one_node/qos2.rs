@@ -210,3 +210,20 @@ async fn a_reused_id_is_released_in_the_partition_of_the_abandoned_message_too()
         assert_eq!(text(&reader.next().await), payload);
     }
 }
+
+#[tokio::test]
+async fn an_id_that_is_reused_in_the_direct_class_is_released_for_the_abandoned_message() {
+    let node = TestNode::start().await;
+    let mut reader = TestClient::connect(node.address, "reader").await;
+    reader.subscribe("a", QOS2).await;
+    let mut phone = TestClient::begin(node.address, "phone").await;
+    let id = phone.send_publish("a", QOS2, "on").await.unwrap();
+    assert_eq!(phone.receive().await, Packet::PubRec(ack(id)));
+    for (topic, payload) in [("direct/a", "x"), ("a", "on"), ("a", "last")] {
+        phone = again(&node, phone).await;
+        phone.publish(topic, QOS2, payload).await;
+    }
+    for payload in ["on", "on", "last"] {
+        assert_eq!(text(&reader.next().await), payload);
+    }
+}

@@ -10,8 +10,13 @@ use magpie_failpoint::wall_ms;
 use magpie_state::{ClientId, Epoch, PartitionId, Position, Record, StoredSubscription};
 
 use crate::api::Cluster;
+use crate::sessions::unreleased;
 use crate::stream::{Done, Records, answer_with};
 use crate::{Attach, Attached, Detach, Error, Submitted};
+
+/// A Packet Identifier, and a partition that holds it. `None` stands for any identifier: the partition's leader runs a release that cannot
+/// list them.
+type HeldId = (Option<PacketId>, PartitionId);
 
 /// Approximate size of each part of a record that has to be split.
 const PART_BYTES: usize = 4 << 20;
@@ -170,17 +175,19 @@ impl Cluster {
         })
     }
 
-    /// The Packet Identifiers of the client's unreleased QoS 2 publishes, as far as the local replicas know them.
-    #[must_use]
-    pub fn unreleased_known(&self, client: &ClientId) -> Vec<(PacketId, PartitionId)> {
-        let known = (0..self.partitions())
-            .map(PartitionId)
-            .filter_map(|partition| {
-                let group = self.inner.groups.partition(partition)?;
-                let ids = group.with_state(|state| state.unreleased(client));
-                Some(ids.into_iter().map(move |id| (id, partition)))
-            });
-        known.flatten().collect()
+    /// The Packet Identifiers of the client's unreleased QoS 2 publishes, including all that were committed before the call.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if a partition has no leader; [`Error::Stopping`].
+    pub fn unreleased<'a>(
+        &'a self,
+        client: &'a ClientId,
+    ) -> BoxFuture<'a, Result<Vec<HeldId>, Error>> {
+        Box::pin(unreleased::read(
+            self.read_context(),
+            &self.parts().read_indexes,
+            client,
+        ))
     }
 
     /// Releases the Packet Identifier of a QoS 2 publish for reuse; `None` releases all those of `session` and older sessions. The release

@@ -1,5 +1,7 @@
 //! Requests and results for attaching a connection to a client's session, and for detaching it.
 
+use std::time::Duration;
+
 use magpie_codec::Text;
 use magpie_state::partition::StoredSession;
 use magpie_state::{ClientId, Departure, Epoch, Record, SessionProgress, StoredWill};
@@ -57,6 +59,11 @@ pub struct Handover {
     pub epoch: Epoch,
     /// The session's progress when that connection ended.
     pub progress: Box<SessionProgress>,
+}
+
+impl Attach {
+    /// No client gives up on a CONNECT sooner than this.
+    pub const GIVES_UP_AFTER: Duration = Duration::from_secs(1);
 }
 
 impl Attached {

@@ -1,5 +1,7 @@
 //! Requests from the cluster to the local broker, which owns the client connections.
 
+use std::time::Duration;
+
 use magpie_codec::Text;
 use magpie_state::{ClientId, Epoch};
 use tokio::sync::{mpsc, oneshot};
@@ -25,8 +27,11 @@ pub enum Event {
     Leaving {
         /// Client Identifier of the connections to wait for.
         client: ClientId,
-        /// Send at that point, or immediately if no connection is closing.
-        left: oneshot::Sender<()>,
+        /// How long ago the attach that asks began.
+        waited: Duration,
+        /// Send at that point, or immediately if no connection is closing. The value is whether the client has a connection that it opened
+        /// at least [`GIVES_UP_AFTER`](crate::Attach::GIVES_UP_AFTER) after that attach began.
+        left: oneshot::Sender<bool>,
     },
     /// Deliver messages of the direct class to local subscribers. The cluster acknowledges them to the sending node when `taken` is sent,
     /// without waiting for the clients.

@@ -77,6 +77,13 @@ impl proto::partitions_server::Partitions for PartitionService {
         self.answer(request).await
     }
 
+    async fn unreleased(
+        &self,
+        request: Request<proto::UnreleasedRequest>,
+    ) -> Result<Response<proto::UnreleasedReply>, Status> {
+        self.answer(request).await
+    }
+
     async fn needed(
         &self,
         request: Request<proto::NeededRequest>,

@@ -12,7 +12,7 @@
 //! ```text
 //!   new node                    partition of the client            previous node
 //!     │── is it closing? (disconnect.rs) ───────────────────────────────►│
-//!     │── Attach (stream) ────────────►│                                 │
+//!     │── Attach (commit.rs) ─────────►│                                 │
 //!     │◄──── epoch, superseded ────────│                                 │
 //!     │── Supersede ────────────────────────────────────────────────────►│ closes it, waits for its appends
 //!     │◄──── gone, the session's progress ───────────────────────────────│
@@ -26,6 +26,7 @@
 //! An attachment outlives its connection until nothing that the connection submitted can still commit ([`detaching`]). Otherwise a newer
 //! connection would find no predecessor, and would neither ask its node nor raise a fence.
 
+mod commit;
 mod detaching;
 mod disconnect;
 mod handover;
@@ -44,6 +45,7 @@ use magpie_state::partition::Superseded;
 use magpie_state::{ClientId, Departure, Epoch, NodeLife, PartitionId, Record, SessionProgress};
 use magpie_task::OpaqueArc;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
@@ -51,7 +53,7 @@ use crate::membership::Membership;
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
 use crate::sessions::outbox::OutboxProgress;
-use crate::stream::{Done, PendingWill, Stream};
+use crate::stream::{Done, Stream};
 use crate::{Attach, Attached, Detach, Error, Event, Handover, proto};
 use detaching::Detaching;
 use pending::{Attaching, Pending};
@@ -154,6 +156,7 @@ impl Takeover {
         attach: Attach,
         note: Option<Record>,
     ) -> Result<Attached, Error> {
+        let began = Instant::now();
         let (client, owner) = (attach.client.clone(), attach.owner.clone());
         let usual = self.inner.parts.user_sessions_max;
         let max = attach.user_sessions_max.map_or(usual, u64::from);
@@ -170,11 +173,8 @@ impl Takeover {
                 "an older connection of the client is still being fenced",
             ));
         }
-        let attaching = self.inner.pending.begin(&client);
-        self.wait_for_closing(&client).await;
-        let (answer, last_words) = self.commit_attach(attach, note).await?;
+        let (attaching, answer, last_words) = self.commit_attach(attach, note, began).await?;
         let epoch = answer.epoch;
-        attaching.set_epoch(epoch);
         if let Some(owner) = owner
             && answer.owned > 0
             && self.is_over_quota(&owner, &client, answer.owned, max).await
@@ -218,57 +218,6 @@ impl Takeover {
                 Err(error)
             }
         }
-    }
-
-    async fn commit_attach(
-        &self,
-        attach: Attach,
-        note: Option<Record>,
-    ) -> Result<(magpie_state::partition::Attached, Vec<PendingWill>), Error> {
-        let Attach {
-            client,
-            clean_start,
-            session_expiry_s,
-            will,
-            owner,
-            user_sessions_max: _,
-        } = attach;
-        let stream = self.stream_of(&client);
-        let record = Record::Attach {
-            client,
-            clean_start,
-            session_expiry_s,
-            will,
-            owner,
-        };
-        let records: Vec<_> = std::iter::once(record).chain(note).collect();
-        let done = stream
-            .commit_for_certain(&records)
-            .await
-            .map_err(|_| Error::Stopping)?;
-        let answer = match done {
-            Done::Taken {
-                attached,
-                committed,
-                foreign,
-                last_words,
-                ..
-            } => {
-                if !foreign.is_empty() {
-                    return Err(Error::Foreign);
-                }
-                if attached.is_empty() && !committed.is_whole() {
-                    metrics::counter!("magpie_sessions_refused_total").increment(1);
-                    return Err(Error::Full("sessions_max, or outbox_bytes_max"));
-                }
-                attached.first().map(|attached| (*attached, last_words))
-            }
-            Done::NotProposed => {
-                return Err(Error::NotProposed("the client's partition has no leader"));
-            }
-            Done::Unknown => return Err(Error::Unknown("the client's partition did not answer")),
-        };
-        answer.ok_or(Error::Unknown("the partition returned no attach result"))
     }
 
     /// Ends the previous connection, then loads the session and adds the progress that was handed over.

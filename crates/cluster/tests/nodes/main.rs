@@ -10,6 +10,7 @@ mod history;
 mod node;
 #[path = "../../../../tests/ports.rs"]
 mod ports;
+mod reconnect;
 mod sessions;
 mod shares;
 mod sinks;

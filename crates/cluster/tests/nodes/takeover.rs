@@ -418,7 +418,7 @@ async fn a_packet_id_that_commits_after_a_clean_start_is_released() {
         ..head(&phone, first.epoch)
     };
     let released = async || {
-        while !cluster.unreleased_known(&phone).is_empty() {
+        while !cluster.unreleased(&phone).await.unwrap().is_empty() {
             sleep(Duration::from_millis(5)).await;
         }
     };

@@ -171,7 +171,16 @@ impl PartitionState {
                 clean_start,
                 will,
                 owner,
+                replaces,
             } => {
+                if let Some(expected) = replaces
+                    && self
+                        .sessions
+                        .attached(&client)
+                        .is_some_and(|(epoch, _)| epoch != expected)
+                {
+                    return outcome.conflicting.push(ordinal);
+                }
                 let epoch = Epoch::at(index, ordinal);
                 let new = NewConnection {
                     client: &client,

@@ -232,6 +232,7 @@ impl Replica {
             session_expiry_s: 0,
             will: None,
             owner: None,
+            replaces: None,
         };
         match self.append(stream, seq, &[record]) {
             AppendAnswer::Taken(outcome) | AppendAnswer::Repeat { outcome, .. } => {
@@ -279,6 +280,7 @@ impl Replica {
             session_expiry_s,
             will: will.map(Box::new),
             owner: owner.map(Text::from_static),
+            replaces: None,
         };
         let outcome = self.send(stream, &[record]);
         let is_refused = outcome.refused == [0] || outcome.foreign == [0];

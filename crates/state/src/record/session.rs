@@ -23,13 +23,15 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
             session_expiry_s,
             will,
             owner,
+            replaces,
         } => {
             out.put_u8(kind::ATTACH);
             put_text(out, &client.0);
             out.put_u8(
                 u8::from(*clean_start)
                     | u8::from(will.is_some()) << 1
-                    | u8::from(owner.is_some()) << 2,
+                    | u8::from(owner.is_some()) << 2
+                    | u8::from(replaces.is_some()) << 3,
             );
             out.put_u32_le(*session_expiry_s);
             if let Some(will) = will {
@@ -37,6 +39,9 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
             }
             if let Some(owner) = owner {
                 put_text(out, owner);
+            }
+            if let Some(epoch) = replaces {
+                out.put_u64_le(epoch.0);
             }
         }
         Record::Detach {
@@ -319,7 +324,7 @@ fn decode_of(
 
 fn decode_attach(buf: &mut Bytes) -> Result<Record, DecodeError> {
     let client = read_client(buf)?;
-    let flags = read_flags(buf, "attach flags", 1 | 2 | 4)?;
+    let flags = read_flags(buf, "attach flags", 1 | 2 | 4 | 8)?;
     Ok(Record::Attach {
         client,
         clean_start: flags & 1 != 0,
@@ -331,6 +336,10 @@ fn decode_attach(buf: &mut Bytes) -> Result<Record, DecodeError> {
         owner: match flags & 4 {
             0 => None,
             _ => Some(read_text(buf, "owner")?),
+        },
+        replaces: match flags & 8 {
+            0 => None,
+            _ => Some(read_epoch(buf)?),
         },
     })
 }

@@ -138,10 +138,15 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
         session_expiry_s: 3600,
         will,
         owner: None,
+        replaces: None,
     };
     round_trip(&attach(None));
     let mut owned = attach(None);
-    if let Record::Attach { owner, .. } = &mut owned {
+    if let Record::Attach {
+        owner, replaces, ..
+    } = &mut owned
+    {
+        *replaces = Some(Epoch(7));
         *owner = Some(Text::from_static("ann"));
     }
     round_trip(&owned);

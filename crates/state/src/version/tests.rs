@@ -22,6 +22,7 @@ use crate::{
     StoredWill, Version,
 };
 
+mod attach;
 mod fourth;
 mod history;
 mod order;
@@ -129,6 +130,7 @@ fn records() -> Vec<Record> {
         session_expiry_s: 3600,
         will: is_rich.then(|| Box::new(will.clone())),
         owner: is_rich.then(|| Text::from_static("ann")),
+        replaces: None,
     };
     let detach = |departure, is_rich: bool| Record::Detach {
         client: phone(),

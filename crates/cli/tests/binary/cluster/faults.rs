@@ -165,7 +165,7 @@ async fn a_subscribe_gives_up_on_a_frozen_node_and_that_is_counted() {
     assert!(!has_none_failed().await);
 }
 
-/// The attach commits after the client has stopped waiting for CONNACK.
+/// The attach commits after the client has stopped waiting for CONNACK: first alone, then right before the client's next attempt.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abandoned_connect_leaves_no_will() {
     let cluster = Cluster::start_with(PATIENT).await;
@@ -185,7 +185,7 @@ async fn an_abandoned_connect_leaves_no_will() {
     });
 
     others.iter().for_each(Node::freeze);
-    let abandoned = timeout(Duration::from_secs(2), Client::connect(with_will)).await;
+    let abandoned = timeout(Duration::from_secs(2), Client::connect(with_will.clone())).await;
     assert!(abandoned.is_err());
     others.iter().for_each(Node::thaw);
     let closing = async {
@@ -197,11 +197,27 @@ async fn an_abandoned_connect_leaves_no_will() {
     timeout(PATIENCE, closing).await.unwrap();
 
     // A will would precede this message.
-    let phone = Client::connect(options).await.unwrap();
+    let phone = Client::connect(options.clone()).await.unwrap();
     let online = phone.publish("status", "online", QoS::AtLeastOnce, false, None);
     online.await.unwrap();
     let first = timeout(PATIENCE, reader.next()).await.unwrap().unwrap();
     assert_eq!(first.payload, "online");
+
+    with_will.client_id = Text::from_static("tablet");
+    options.client_id = Text::from_static("tablet");
+    others.iter().for_each(Node::freeze);
+    let abandoned = timeout(Duration::from_millis(1500), Client::connect(with_will)).await;
+    assert!(abandoned.is_err());
+    let thawing = async {
+        sleep(Duration::from_millis(1500)).await;
+        others.iter().for_each(Node::thaw);
+    };
+    let (tablet, ()) = tokio::join!(Client::connect(options), thawing);
+    let tablet = tablet.unwrap();
+    let online = tablet.publish("status", "online", QoS::AtLeastOnce, false, None);
+    online.await.unwrap();
+    let second = timeout(PATIENCE, reader.next()).await.unwrap().unwrap();
+    assert_eq!(second.payload, "online");
 }
 
 /// Without a quorum, the recorded state of the dead nodes stays `up`.

@@ -17,7 +17,7 @@ const HASTY: &[(&str, &str)] = &[
 ];
 
 /// A counter, over all nodes and labels.
-async fn total(cluster: &Cluster, counter: &str) -> u64 {
+pub(super) async fn total(cluster: &Cluster, counter: &str) -> u64 {
     let mut total = 0;
     for node in &cluster.nodes {
         let metrics = node.http("GET /metrics", "").await;

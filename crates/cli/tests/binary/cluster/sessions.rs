@@ -6,12 +6,23 @@ use std::slice;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use magpie_client::{Client, Error, Options};
-use magpie_codec::{ProtocolVersion, QoS, ReasonCode, Text, TopicFilter, TopicName, Will};
+use magpie_client::{Client, Connection, Error, Options};
+use magpie_codec::{
+    Ack, Connect, Packet, PacketId, ProtocolVersion, Publish, QoS, ReasonCode, Text, TopicFilter,
+    TopicName, Will,
+};
 use tokio::time::{sleep, timeout};
 
+use super::losses::total;
 use super::nodes::{Cluster, Node, PATIENCE};
 use super::probes::{next, reached};
+
+/// Every node lacks a replica of some partitions.
+pub(super) const ONE_REPLICA: &[(&str, &str)] = &[
+    ("MAGPIE_CLUSTER__HEARTBEAT", "1s"),
+    ("MAGPIE_PARTITIONS", "3"),
+    ("MAGPIE_REPLICATION_FACTOR", "1"),
+];
 
 /// After so long, a CONNACK waits no more for the other nodes to know of the session's subscriptions.
 const ROUTES_WITHIN: Duration = Duration::from_millis(200);
@@ -139,6 +150,110 @@ async fn a_node_that_stalls_briefly_delivers_the_will_before_a_qos0_message() {
         let is_first = seen.insert(got.topic.as_str().to_owned());
         let expected = if is_first { "offline" } else { "online" };
         assert_eq!(got.payload, expected, "{}", got.topic.as_str());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_will_that_a_stalled_node_does_not_confirm_is_counted_and_logged() {
+    let settings = &[
+        ("MAGPIE_CLUSTER__HEARTBEAT", "1s"),
+        ("MAGPIE_PARTITIONS", "4"),
+        ("MAGPIE_CLUSTER__WILL_WAIT", "100ms"),
+    ];
+    let cluster = Cluster::start_with(settings).await;
+    let (node, stalled) = (&cluster.nodes[0], &cluster.nodes[2]);
+    let ids: Vec<_> = (0..12).map(|number| format!("device-{number}")).collect();
+    let connect = async |id: &String| {
+        let options = device(node, id, QoS::AtMostOnce);
+        Client::connect(options).await.unwrap()
+    };
+    let _half_dead = join_all(ids.iter().map(connect)).await;
+
+    stalled.freeze();
+    let warnings = || {
+        let logs = ["node1.log", "node2.log"].map(|it| node.home().join(it));
+        let logs = logs.map(|it| std::fs::read_to_string(it).unwrap());
+        logs.map(|it| it.matches("did not confirm a will").count())
+    };
+    let thawing = async {
+        let started = Instant::now();
+        while warnings() == [0, 0] {
+            assert!(started.elapsed() < PATIENCE, "no node warns");
+            sleep(Duration::from_millis(50)).await;
+        }
+        stalled.thaw();
+    };
+    let _back = tokio::join!(join_all(ids.iter().map(connect)), thawing);
+    assert!(total(&cluster, "magpie_will_waits_failed_total").await > 0);
+}
+
+/// Publishes at QoS 2 under packet id 1 on a new connection of one session, as a client that has lost its state does.
+async fn publish_after_crash(node: &Node, topic: &str, payload: &'static str, completes: bool) {
+    let version = ProtocolVersion::V3_1_1;
+    let address = ("127.0.0.1", node.options(version).port);
+    let mut connection = Connection::open(address, version).await.unwrap();
+    let mut exchange = async |packet| {
+        connection.send(&packet).await.unwrap();
+        let answer = timeout(PATIENCE, connection.recv()).await;
+        answer.unwrap().unwrap().unwrap()
+    };
+    let connect = Connect {
+        version,
+        is_bridge: false,
+        client_id: Text::from_static("sensor"),
+        clean_start: false,
+        keep_alive_s: 0,
+        username: None,
+        password: None,
+        will: None,
+        properties: None,
+    };
+    let connack = exchange(Packet::Connect(Box::new(connect))).await;
+    assert!(matches!(connack, Packet::ConnAck(it) if it.reason == ReasonCode::Success));
+    let publish = Publish {
+        dup: false,
+        qos: QoS::ExactlyOnce,
+        retain: false,
+        packet_id: Some(PacketId::MIN),
+        topic: Some(TopicName::try_from(topic).unwrap()),
+        topic_alias: None,
+        subscription_ids: Default::default(),
+        properties: None,
+        payload: payload.into(),
+    };
+    let ack = || Ack::new(PacketId::MIN, ReasonCode::Success);
+    assert_eq!(
+        exchange(Packet::Publish(publish)).await,
+        Packet::PubRec(ack())
+    );
+    if completes {
+        assert_eq!(
+            exchange(Packet::PubRel(ack())).await,
+            Packet::PubComp(ack())
+        );
+    }
+}
+
+/// [MQTT-4.3.3-12]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reused_packet_id_is_released_in_partitions_without_a_local_replica() {
+    let cluster = Cluster::start_with(ONE_REPLICA).await;
+    let node = &cluster.nodes[0];
+    let mut reader = node.client(ProtocolVersion::V5).await;
+    reader
+        .subscribe("switch/+", QoS::ExactlyOnce)
+        .await
+        .unwrap();
+    // The topics are spread over all partitions.
+    for topic in (0..8).map(|number| format!("switch/{number}")) {
+        publish_after_crash(node, &topic, "on", false).await;
+        publish_after_crash(node, "other", "x", true).await;
+        publish_after_crash(node, &topic, "on", true).await;
+        publish_after_crash(node, &topic, "off", true).await;
+        for expected in ["on", "on", "off"] {
+            let got = timeout(PATIENCE, reader.next()).await.unwrap().unwrap();
+            assert_eq!(got.payload, expected, "{topic}");
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use magpie_state::{ClientId, Epoch};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// The attaches in progress, by client. Cheap to clone.
 #[derive(Clone, Default)]
@@ -32,6 +33,7 @@ struct Attaches {
 
 struct Entry {
     number: u64,
+    began: Instant,
     /// `None` until the partition has answered.
     epoch: Option<Epoch>,
     /// The highest epoch of any Supersede for this client since the attach began.
@@ -50,13 +52,14 @@ pub(super) struct Attaching {
 }
 
 impl Pending {
-    pub(super) fn begin(&self, client: &ClientId) -> Attaching {
+    pub(super) fn begin(&self, client: &ClientId, began: Instant) -> Attaching {
         let mut attaches = self.table.attaches.lock();
         attaches.last += 1;
         let number = attaches.last;
         let entries = attaches.by_client.entry(client.clone()).or_default();
         entries.push(Entry {
             number,
+            began,
             epoch: None,
             superseded_by: Epoch::default(),
             is_fencing: false,
@@ -85,17 +88,27 @@ impl Pending {
         epoch: Epoch,
         within: Duration,
     ) -> bool {
-        let is_older = |entry: &Entry| entry.epoch.is_none_or(|it| it < epoch);
+        let is_older = |entry: &Entry| !entry.is_through && entry.epoch.is_none_or(|it| it < epoch);
         self.wait_for_all(client, is_older, within).await
     }
 
     /// Waits until no attach of `client` is fencing; false if that takes longer than `within`.
     pub(super) async fn wait_while_fencing(&self, client: &ClientId, within: Duration) -> bool {
-        self.wait_for_all(client, |entry| entry.is_fencing, within)
-            .await
+        self.wait_for_all(
+            client,
+            |entry| !entry.is_through && entry.is_fencing,
+            within,
+        )
+        .await
     }
 
-    /// Waits until every attach of `client` for which `which` holds is through; false if that takes longer than `within`.
+    /// Waits, for at most `within`, until no proposed attach of `client` has been in progress for `age`.
+    pub(super) async fn wait_for_slow(&self, client: &ClientId, age: Duration, within: Duration) {
+        self.wait_for_all(client, |entry| entry.began.elapsed() >= age, within)
+            .await;
+    }
+
+    /// Waits until `which` holds for no attach of `client`; false if that takes longer than `within`.
     async fn wait_for_all(
         &self,
         client: &ClientId,
@@ -105,7 +118,7 @@ impl Pending {
         let is_any = || {
             let attaches = self.table.attaches.lock();
             let mut entries = attaches.by_client.get(client).into_iter().flatten();
-            entries.any(|entry| !entry.is_through && which(entry))
+            entries.any(&which)
         };
         let waiting = async {
             loop {
@@ -180,7 +193,10 @@ mod tests {
         let client = ClientId("phone".try_into().unwrap());
         let soon = Duration::from_millis(100);
         let pending = Pending::default();
-        let (older, newer) = (pending.begin(&client), pending.begin(&client));
+        let (older, newer) = (
+            pending.begin(&client, Instant::now()),
+            pending.begin(&client, Instant::now()),
+        );
         newer.set_epoch(Epoch(7));
         assert!(
             !pending.wait_until_through(&client, Epoch(7), soon).await,

@@ -32,6 +32,8 @@ pub(crate) struct Node {
     pub(crate) dealt: mpsc::Receiver<(PartitionId, AssignedMessage)>,
     pub(crate) direct: mpsc::Receiver<String>,
     pub(crate) superseded: mpsc::Receiver<(ClientId, Epoch, oneshot::Sender<Option<Handover>>)>,
+    /// The answer to whether a client has a newer connection here. Holding it delays the answer, as a closing connection does.
+    pub(crate) has_newer: Arc<tokio::sync::Mutex<bool>>,
     _dir: tempfile::TempDir,
     /// Its own, so that a restart leaves nothing of the old life behind.
     pub(crate) runtime: Option<tokio::runtime::Runtime>,
@@ -51,6 +53,18 @@ impl Node {
             .await
             .expect("frozen in time")
             .unwrap();
+    }
+
+    /// Like [`freeze`](Self::freeze), until the result is dropped.
+    pub(crate) async fn stall(&self) -> std::sync::mpsc::SyncSender<()> {
+        let (begin, begun) = oneshot::channel();
+        let (thaw, thawed) = std::sync::mpsc::sync_channel(1);
+        self.runtime.as_ref().unwrap().spawn(async move {
+            let _ = begin.send(());
+            let _ = thawed.recv();
+        });
+        timeout(PATIENCE, begun).await.unwrap().unwrap();
+        thaw
     }
 
     /// Whether this node leads the partition.
@@ -181,6 +195,8 @@ async fn run_broker(
     }
     let (direct_in, direct) = mpsc::channel(100_000);
     let (supersede, superseded) = mpsc::channel(16);
+    let has_newer = Arc::new(tokio::sync::Mutex::new(false));
+    let answer = Arc::clone(&has_newer);
     tokio::spawn(async move {
         while let Some(event) = events.recv().await {
             match event {
@@ -198,7 +214,10 @@ async fn run_broker(
                 } => {
                     let _ = supersede.send((client, epoch, gone)).await;
                 }
-                Event::Leaving { left, .. } => drop(left.send(())),
+                Event::Leaving { left, .. } => {
+                    let answer = Arc::clone(&answer);
+                    tokio::spawn(async move { left.send(*answer.lock().await) });
+                }
                 Event::MembershipsChanged { updated, .. } => drop(updated.send(())),
                 Event::CloseAll { .. } => {}
             }
@@ -211,6 +230,7 @@ async fn run_broker(
         dealt,
         direct,
         superseded,
+        has_newer,
         _dir: dir,
         config,
         runtime: None,

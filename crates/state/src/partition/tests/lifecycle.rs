@@ -142,6 +142,7 @@ fn many_sessions_end_over_several_ticks_all_in_the_end() {
             session_expiry_s: 1,
             will: None,
             owner: None,
+            replaces: None,
         };
         attach.encode(&mut records);
     }

@@ -263,3 +263,39 @@ fn it_is_known_whose_wills_are_on_their_way() {
     let expected = (Vec::new(), Vec::new(), false);
     assert_eq!(on_their_way(&replica), [expected.clone(), expected]);
 }
+
+#[test]
+fn an_attach_that_expects_another_connection_changes_nothing() {
+    let mut replica = Replica::configured();
+    let first = replica.connect(A1, "phone", true, 60, Some(will(b"old", 0)));
+    let replacing = |epoch| Record::Attach {
+        client: client("phone"),
+        clean_start: true,
+        session_expiry_s: 60,
+        will: Some(Box::new(will(b"new", 0))),
+        owner: None,
+        replaces: Some(epoch),
+    };
+    for stale in [Epoch::default(), Epoch(first.epoch.0 - 1)] {
+        let outcome = replica.send(B1, &[replacing(stale)]);
+        assert_eq!(
+            (outcome.conflicting, outcome.attached),
+            (vec![0], Vec::new())
+        );
+    }
+    assert_eq!(replica.state.version(), Version::FIFTH);
+    assert_eq!(
+        replica.state.attachment(&client("phone")),
+        Some((first.epoch, A1))
+    );
+    assert!(fired(&replica).is_empty());
+
+    let second = replica.send(B1, &[replacing(first.epoch)]).attached[0];
+    assert_eq!(fired(&replica), ["old"]);
+    // The connection that it expects may have closed meanwhile.
+    replica.send(B1, &[detach("phone", second.epoch, true)]);
+    assert_eq!(
+        replica.send(A1, &[replacing(second.epoch)]).attached.len(),
+        1
+    );
+}

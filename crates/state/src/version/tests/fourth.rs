@@ -143,6 +143,7 @@ fn state() -> PartitionState {
             session_expiry_s: 60,
             will: None,
             owner: None,
+            replaces: None,
         },
         subscribe(QoS::AtLeastOnce, 1),
         subscribe(QoS::AtMostOnce, 2),

@@ -1,0 +1,98 @@
+//! Finds the Packet Identifiers of a client's QoS 2 publishes that await PUBREL. Each is stored in the partition of its message's topic, so
+//! all partitions are read.
+
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use magpie_codec::{PacketId, Text};
+use magpie_rpc::PeerChannel;
+use magpie_state::{ClientId, PartitionId};
+use tonic::{Code, Request, Response, Status};
+
+use crate::partitions::groups::Groups;
+use crate::partitions::query::{Query, ReadContext, here_or_leader, partition_id};
+use crate::partitions::read_index::ReadIndexes;
+use crate::{Error, proto};
+
+/// How long the local replica gets to catch up before the leader is asked.
+const LOCAL_WITHIN: Duration = Duration::from_millis(200);
+
+/// Reads all partitions linearizably. `read_indexes` is indexed by partition.
+pub(crate) async fn read(
+    context: ReadContext<'_>,
+    read_indexes: &[ReadIndexes],
+    client: &ClientId,
+) -> Result<Vec<(Option<PacketId>, PartitionId)>, Error> {
+    let partitions = (0..).map(PartitionId).zip(read_indexes);
+    let reads =
+        partitions.map(|(partition, indexes)| read_one(context, partition, indexes, client));
+    let reads: Vec<_> = reads.collect();
+    let mut unreleased = Vec::new();
+    for (partition, reply) in (0..).map(PartitionId).zip(try_join_all(reads).await?) {
+        let numbers = reply.packet_ids.into_iter();
+        let ids = numbers.filter_map(|it| PacketId::new(u16::try_from(it).ok()?));
+        unreleased.extend(ids.map(|id| (Some(id), partition)));
+        unreleased.extend((!reply.is_listed).then_some((None, partition)));
+    }
+    Ok(unreleased)
+}
+
+async fn read_one(
+    context: ReadContext<'_>,
+    partition: PartitionId,
+    indexes: &ReadIndexes,
+    client: &ClientId,
+) -> Result<proto::UnreleasedReply, Error> {
+    let ReadContext {
+        asking,
+        stop,
+        deadline,
+    } = context;
+    let too_late = Error::NotProposed("a partition has no leader with a quorum");
+    let Some(at_least) = indexes.ask().await else {
+        return Err(too_late);
+    };
+    let request = proto::UnreleasedRequest {
+        partition: u32::from(partition.0),
+        at_least,
+        client: client.to_string(),
+    };
+    let here = || asking.node(asking.node, request.clone(), LOCAL_WITHIN);
+    let leader = || asking.leader(partition, request.clone(), deadline);
+    here_or_leader(asking.leaders, stop, deadline, here, leader, too_late).await
+}
+
+impl Query for proto::UnreleasedRequest {
+    type Answer = proto::UnreleasedReply;
+
+    async fn send(
+        request: Request<Self>,
+        to: PeerChannel,
+    ) -> Result<Response<Self::Answer>, Status> {
+        let mut partitions = proto::partitions_client::PartitionsClient::new(to);
+        match partitions.unreleased(request).await {
+            // Release 0.3.0 lacks the call.
+            Err(status) if status.code() == Code::Unimplemented => {
+                Ok(Response::new(proto::UnreleasedReply::default()))
+            }
+            result => result,
+        }
+    }
+
+    /// The caller bounds the wait.
+    async fn answer(self, groups: &Groups) -> Result<Self::Answer, Status> {
+        let client =
+            Text::try_from(self.client).map_err(|_| Status::invalid_argument("not a client id"))?;
+        let group = groups.partition(partition_id(self.partition)?);
+        let group = group.ok_or_else(|| {
+            Status::failed_precondition("this node has no replica of that partition")
+        })?;
+        let applied = group.wait_applied(self.at_least).await;
+        applied.map_err(|error| Status::unavailable(error.to_string()))?;
+        let ids = group.with_state(|state| state.unreleased(&ClientId(client)));
+        Ok(proto::UnreleasedReply {
+            packet_ids: ids.iter().map(|id| u32::from(id.number())).collect(),
+            is_listed: true,
+        })
+    }
+}
