@@ -188,8 +188,10 @@ impl Membership {
             .iter()
             .map(|(address, channel)| hello(address, channel, Some(&here)));
         for said in futures::future::join_all(questions).await {
+            // A separate copy of this cluster has its id and a member's id, but does not know this node.
             if let Ok(said) = said
                 && said.cluster == self.inner.file.cluster()
+                && !said.is_caller_unknown
             {
                 self.learn_from(&said);
             }

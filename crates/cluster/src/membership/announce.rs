@@ -76,6 +76,14 @@ impl Membership {
             .filter(|(node, _)| *node != self.node())
             .map(|(node, _)| (node, self.inner.channels.to(node, Purpose::Control)))
             .collect();
+        if others.is_empty() {
+            // The cluster may have grown since a copy was made, and then only the seeds know.
+            let seeds = self.seeds();
+            let requests = seeds
+                .iter()
+                .map(|seed| self.is_cleared_at(self.inner.channels.stranger(seed)));
+            futures::future::join_all(requests).await;
+        }
         let started = Instant::now();
         while !others.is_empty() && !self.inner.fatal.is_tripped() {
             if self.is_cleared_by(&others, started).await {
@@ -98,31 +106,11 @@ impl Membership {
         others: &BTreeMap<NodeId, PeerChannel>,
         started: Instant,
     ) -> bool {
-        let request = self.announcement();
         let calls = others.iter().map(async |(node, channel)| {
-            let mut client = FormationClient::new(channel.clone());
-            let call = client.judge(request.clone());
-            let reply = tokio::time::timeout(JUDGE_WITHIN, call).await.ok()?.ok()?;
-            let answer: ControlAnswer = serde_json::from_slice(&reply.into_inner().answer).ok()?;
-            Some((*node, answer))
+            self.is_cleared_at(channel.clone()).await.then_some(*node)
         });
         let answers = futures::future::join_all(calls).await.into_iter().flatten();
-        let mut clearing = BTreeSet::from([self.node()]);
-        for (node, answer) in answers {
-            match answer {
-                ControlAnswer::Fenced { newest } => self.fenced(newest),
-                ControlAnswer::Left => self.left(),
-                // These responses are no evidence of a stale copy.
-                ControlAnswer::Done
-                | ControlAnswer::Down
-                | ControlAnswer::Refused(_)
-                | ControlAnswer::RoutesRefused { .. }
-                | ControlAnswer::Access(_)
-                | ControlAnswer::Unreadable(_) => {
-                    clearing.insert(node);
-                }
-            }
-        }
+        let clearing: BTreeSet<NodeId> = answers.chain([self.node()]).collect();
         if self.inner.fatal.is_tripped() {
             return false;
         }
@@ -140,6 +128,30 @@ impl Membership {
         let is_majority = voters.intersection(&clearing).count() * 2 > voters.len();
         let is_complete = clearing.len() > others.len();
         is_majority && (is_complete || started.elapsed() > self.inner.config.election_timeout / 2)
+    }
+
+    /// Whether the node at `channel` responds, and has no objection to this incarnation. An objection fences this node.
+    async fn is_cleared_at(&self, channel: PeerChannel) -> bool {
+        let mut client = FormationClient::new(channel);
+        let call = tokio::time::timeout(JUDGE_WITHIN, client.judge(self.announcement()));
+        let Ok(Ok(reply)) = call.await else {
+            return false;
+        };
+        match serde_json::from_slice(&reply.into_inner().answer) {
+            Ok(ControlAnswer::Fenced { newest }) => self.fenced(newest),
+            Ok(ControlAnswer::Left) => self.left(),
+            // These responses are no evidence of a stale copy.
+            Ok(
+                ControlAnswer::Done
+                | ControlAnswer::Down
+                | ControlAnswer::Refused(_)
+                | ControlAnswer::RoutesRefused { .. }
+                | ControlAnswer::Access(_)
+                | ControlAnswer::Unreadable(_),
+            ) => return true,
+            Err(_) => {}
+        }
+        false
     }
 
     fn announcement(&self) -> proto::AnnounceRequest {

@@ -60,6 +60,8 @@ pub(super) struct NodeInfo {
     pub(super) places: Vec<proto::Place>,
     /// Whether it accepts clients; `None` before release 0.4.0.
     pub(super) is_ready: Option<bool>,
+    /// Whether its cluster has a quorum, and does not list this node.
+    pub(super) is_caller_unknown: bool,
     /// Its setting `cluster_id`.
     required_cluster: Option<ClusterId>,
 }
@@ -471,6 +473,7 @@ pub(super) async fn hello(
         newest: Version(reply.newest).max(Version::FIRST),
         places: reply.places,
         is_ready: reply.is_ready,
+        is_caller_unknown: reply.is_caller_unknown,
         required_cluster: cluster_of(&reply.required_cluster),
     })
 }

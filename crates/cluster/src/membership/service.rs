@@ -59,6 +59,10 @@ impl Membership {
         request: Request<proto::AnnounceRequest>,
     ) -> Result<(Member, Incarnation), Status> {
         let peer = self.same_cluster(&request)?;
+        // Two copies of one directory may each lead a cluster, and neither may fence or supersede the other.
+        if peer.node == self.node() && peer.incarnation != self.life().incarnation {
+            return Err(Status::failed_precondition("this node has the caller's id"));
+        }
         let version = self.state(|state| state.version());
         if peer.newest < version {
             return Err(Status::failed_precondition(version.refuses(peer.newest)));
@@ -137,7 +141,8 @@ impl Formation for Membership {
         request: Request<proto::HelloRequest>,
     ) -> Result<Response<proto::HelloReply>, Status> {
         let cluster = self.inner.file.cluster();
-        self.handle_caller(&Peer::of(&request)?);
+        let peer = Peer::of(&request)?;
+        self.handle_caller(&peer);
         let is_member = self.same_cluster(&request).is_ok();
         if is_member && !request.get_ref().member.is_empty() {
             self.meet(&self.caller_member(&request, &request.get_ref().member)?);
@@ -161,6 +166,8 @@ impl Formation for Membership {
             },
             is_ready: Some(*self.inner.readiness.borrow() == Readiness::Ready),
             required_cluster: self.inner.config.cluster_id.clone().unwrap_or_default(),
+            is_caller_unknown: self.has_control()
+                && self.state(|state| !state.members().contains_key(&peer.node)),
         }))
     }
 

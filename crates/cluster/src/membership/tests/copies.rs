@@ -1,6 +1,7 @@
 //! Copies of the data directory of a single node, such as a restore makes. They have the same cluster id and the same node id.
 
 use super::harness::{Nodes, eventually};
+use crate::Fatal;
 
 /// Gives the nodes `numbers` copies of the directory of node 1. None of them runs.
 fn copies(numbers: &[u64]) -> Nodes {
@@ -71,4 +72,37 @@ fn every_node_reports_the_seeds_of_a_copy_that_others_have_joined() {
     nodes.start(3);
     reports(&nodes, 3, &["node-2", "node-4"]);
     nodes.all_ready();
+}
+
+#[test]
+fn a_copy_is_not_taken_for_a_member_that_has_moved() {
+    let mut nodes = copies(&[2]);
+    // The copy gets a newer incarnation than the member.
+    nodes.start(2);
+    nodes.kill(2);
+    nodes.start(2);
+    nodes.start(1);
+    nodes.set_seeds(&[1]);
+    nodes.start(3);
+    nodes.all_ready();
+    nodes.set_seeds(&[1, 2]);
+    nodes.kill(3);
+    nodes.start(3);
+    nodes.all_ready();
+    let member = nodes.node(1).id();
+    nodes.kill(1);
+    let (node, membership) = (nodes.node(3), &nodes.node(3).membership);
+    nodes.not_ready(3, "nor did node-1");
+    assert_eq!(node.block_on(membership.find(member)), None);
+}
+
+#[test]
+fn a_copy_from_before_the_cluster_grew_is_fenced() {
+    let mut nodes = copies(&[2]);
+    nodes.start(1);
+    nodes.set_seeds(&[1, 3]);
+    nodes.start(3);
+    nodes.all_ready();
+    nodes.start(2);
+    assert!(matches!(nodes.node(2).fatal(), Fatal::Fenced(_)));
 }
