@@ -10,14 +10,13 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use magpie_access::{PasswordHash, Policy, Subject, User};
 use magpie_codec::Text;
+use magpie_config::Problem;
 
 use crate::http::Hook;
 use crate::jwt::Jwt;
 use crate::passwords::Passwords;
 use crate::web::Web;
-use crate::{
-    AuthConfig, CertificateNames, Error, Extras, Kind, NameSource, PasswordCache, Refusal,
-};
+use crate::{AuthConfig, AuthFile, CertificateNames, Error, Extras, Kind, PasswordCache, Refusal};
 pub use admission::{AnonymousAccess, Login};
 
 /// A client's credentials, from its CONNECT and its TLS handshake. `Debug` does not show the password.
@@ -85,8 +84,8 @@ pub(crate) enum Decision {
 /// The chain of this node.
 #[derive(Debug)]
 pub struct Authenticator {
-    order: Vec<Kind>,
-    certificate_name: Option<NameSource>,
+    config: AuthConfig,
+    web: Option<Web>,
     jwt: Option<Jwt>,
     hook: Option<Hook>,
     passwords: Passwords,
@@ -100,8 +99,8 @@ impl Authenticator {
     /// # Errors
     /// A file cannot be read, or holds no usable key.
     pub fn new(config: &AuthConfig) -> Result<Self, Error> {
-        let needs_web = config.http_url.is_some() || config.has_jwt();
-        let web = needs_web
+        let web = config
+            .needs_web()
             .then(|| Web::new(config.ca_file.as_deref()))
             .transpose()?;
         let (mut jwt, mut hook) = (None, None);
@@ -110,13 +109,44 @@ impl Authenticator {
             hook = Hook::new(config, web)?;
         }
         Ok(Self {
-            order: config.order.clone(),
-            certificate_name: config.certificate_name,
+            config: config.clone(),
+            web,
             jwt,
             hook,
             passwords: Passwords::new(config),
             has_others: config.has_authenticators(),
         })
+    }
+
+    /// Reads a file again, for new logins, and returns warnings. It blocks on file I/O.
+    ///
+    /// # Errors
+    /// The file is unusable. Its previous content stays in use.
+    pub fn reload(&self, file: AuthFile) -> Result<Vec<Problem>, Error> {
+        let (config, jwt) = (&self.config, self.jwt.as_ref());
+        let warnings = match file {
+            AuthFile::JwtSecrets => jwt.map(|jwt| jwt.keys.reload_secrets(config)),
+            AuthFile::JwtPublicKey => {
+                jwt.map(|jwt| jwt.keys.reload_public_key(config).map(|()| Vec::new()))
+            }
+            AuthFile::HttpToken => self.hook.as_ref().map(|hook| hook.reload_token(config)),
+            AuthFile::CaCertificates => self
+                .web
+                .as_ref()
+                .map(|web| web.reload(config.ca_file.as_deref()).map(|()| Vec::new())),
+        };
+        Ok(warnings.transpose()?.unwrap_or_default())
+    }
+
+    /// Loads the key set now, if there is one.
+    ///
+    /// # Errors
+    /// It cannot be loaded. The previous keys stay in use.
+    pub async fn reload_key_set(&self) -> Result<(), Error> {
+        match &self.jwt {
+            Some(jwt) => jwt.keys.reload_set().await,
+            None => Ok(()),
+        }
     }
 
     /// The result, if it follows from the policy alone, without any authenticator.
@@ -128,13 +158,13 @@ impl Authenticator {
     /// Whether the cluster's users can authenticate, by password or by SCRAM.
     #[must_use]
     pub fn asks_users(&self, policy: &Policy) -> bool {
-        policy.has_users() && self.order.contains(&Kind::Users)
+        policy.has_users() && self.config.order.contains(&Kind::Users)
     }
 
     /// Whether tokens are accepted, and so the method [`JWT_METHOD`](crate::JWT_METHOD).
     #[must_use]
     pub fn takes_tokens(&self) -> bool {
-        self.jwt.is_some() && self.order.contains(&Kind::Jwt)
+        self.jwt.is_some() && self.config.order.contains(&Kind::Jwt)
     }
 
     /// Authenticates by the token in place of the password, and by nothing else. Await it like
@@ -166,7 +196,7 @@ impl Authenticator {
         policy: &Policy,
         request: &Request,
     ) -> Result<Identity, Refusal> {
-        for kind in &self.order {
+        for kind in &self.config.order {
             let decision = match kind {
                 Kind::Certificate => self.by_certificate(request),
                 Kind::Jwt => match &self.jwt {
@@ -205,7 +235,11 @@ impl Authenticator {
     }
 
     fn by_certificate(&self, request: &Request) -> Decision {
-        let Some((source, names)) = self.certificate_name.zip(request.certificate.as_ref()) else {
+        let Some((source, names)) = self
+            .config
+            .certificate_name
+            .zip(request.certificate.as_ref())
+        else {
             return Decision::Ignore;
         };
         match source.username(names).map(Text::try_from) {
@@ -247,7 +281,14 @@ impl Authenticator {
         let access = self.anonymous_access(policy, request.allow_anonymous, request.is_loopback);
         // Credentials are ignored while nothing can check them, because clients set up for other brokers send some.
         if access == AnonymousAccess::Refused || (has_credentials && self.is_set_up(policy)) {
+            let password = request
+                .password
+                .as_deref()
+                .map(str::from_utf8)
+                .and_then(Result::ok);
+            let is_padded = password.and_then(magpie_config::padded_secret).is_some();
             return Err(match request.username {
+                Some(_) if is_padded && self.is_set_up(policy) => Refusal::PaddedPassword,
                 Some(_) => Refusal::BadCredentials,
                 None => Refusal::NotAuthorized,
             });

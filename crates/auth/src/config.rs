@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use magpie_config::{Problem, list};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::NameSource;
 
@@ -32,16 +32,20 @@ pub struct AuthConfig {
     /// Which name in a client certificate (mTLS) is the user name: `cn`, `dns`, `uri` or `email`; the first of its kind. It replaces the user name
     /// in CONNECT, and no password is required. Default off.
     pub certificate_name: Option<NameSource>,
-    /// File with the shared secret of HS256 tokens, at least 32 bytes. Default off.
+    /// File with the shared secret of HS256 tokens, at least 32 bytes. Reloaded by `magpie ctl reload` or SIGHUP. Default off.
     pub jwt_secret_file: Option<PathBuf>,
+    /// File with a second HS256 secret that is also accepted, for a rotation without downtime. If the file is absent or empty, there is no second
+    /// secret. Reloaded by `magpie ctl reload` or SIGHUP. Default off.
+    pub second_jwt_secret_file: Option<PathBuf>,
     /// PEM file with the public key or certificate that verifies tokens: RSA of at least 2048 bits (RS256 to RS512, PS256 to PS512), P-256 (ES256),
-    /// P-384 (ES384) or Ed25519 (EdDSA). Default off.
+    /// P-384 (ES384) or Ed25519 (EdDSA). Reloaded when it changes. Default off.
     pub jwt_public_key_file: Option<PathBuf>,
     /// File or URL (`https://...`) of the public keys that verify tokens: a JSON Web Key Set (JWKS), or a map of certificates as Firebase publishes
-    /// it. A map of certificates requires `jwt_issuer` and `jwt_audience`. Default off.
+    /// it. A map of certificates requires `jwt_issuer` and `jwt_audience`. A file is reloaded when it changes, a URL every 10 minutes. Default off.
     pub jwks: Option<String>,
-    /// The required issuer (`iss`) of tokens. Default any.
-    pub jwt_issuer: Option<String>,
+    /// The accepted issuer (`iss`) of tokens, or a list of them. In an environment variable, separate URLs with commas. Default any.
+    #[serde(deserialize_with = "issuers")]
+    pub jwt_issuer: Vec<String>,
     /// The accepted audiences (`aud`) of tokens; for Amazon Cognito, the app client ids. Without it, tokens that were issued for other services are
     /// accepted too. Default any.
     #[serde(deserialize_with = "list")]
@@ -65,7 +69,7 @@ pub struct AuthConfig {
     pub jwt_leeway: Duration,
     /// URL (`http://` or `https://`) of the HTTP authenticator, which decides about each client. Default off.
     pub http_url: Option<String>,
-    /// File with a bearer token that is sent to the HTTP authenticator in the `Authorization` header. Default off.
+    /// File with a bearer token that is sent to the HTTP authenticator in the `Authorization` header. Reloaded by `magpie ctl reload` or SIGHUP. Default off.
     pub http_token_file: Option<PathBuf>,
     /// The timeout of a request to the HTTP authenticator; after it the client is refused (0x88). Default 3s.
     #[serde(with = "humantime_serde")]
@@ -79,7 +83,7 @@ pub struct AuthConfig {
     /// Default 10s.
     #[serde(with = "humantime_serde")]
     pub http_cache: Duration,
-    /// PEM file with the CA certificates that verify the HTTP authenticator and the URL of the key set. Default the system's CA certificates.
+    /// PEM file with the CA certificates that verify the HTTP authenticator and the URL of the key set. Reloaded when it changes. Default the system's CA certificates.
     pub ca_file: Option<PathBuf>,
 }
 
@@ -119,9 +123,10 @@ impl Default for AuthConfig {
             password_sharing: PasswordSharing::Tls,
             certificate_name: None,
             jwt_secret_file: None,
+            second_jwt_secret_file: None,
             jwt_public_key_file: None,
             jwks: None,
-            jwt_issuer: None,
+            jwt_issuer: Vec::new(),
             jwt_audience: Vec::new(),
             jwt_username_claim: "sub".to_owned(),
             jwt_client_id_claim: None,
@@ -165,6 +170,12 @@ impl AuthConfig {
             if is_set && !self.order.contains(&kind) {
                 wrong(key, "is set, but auth.order leaves it out");
             }
+        }
+        if self.second_jwt_secret_file.is_some() && self.jwt_secret_file.is_none() {
+            wrong(
+                "auth.second_jwt_secret_file",
+                "needs a first secret: set auth.jwt_secret_file",
+            );
         }
         if self.jwt_username_claim.is_empty() {
             wrong("auth.jwt_username_claim", "must name a claim");
@@ -221,7 +232,11 @@ impl AuthConfig {
     }
 
     pub(crate) const fn checks_issuer_and_audience(&self) -> bool {
-        self.jwt_issuer.is_some() && !self.jwt_audience.is_empty()
+        !self.jwt_issuer.is_empty() && !self.jwt_audience.is_empty()
+    }
+
+    pub(crate) const fn needs_web(&self) -> bool {
+        self.http_url.is_some() || self.has_jwt()
     }
 
     pub(crate) const fn has_jwt(&self) -> bool {
@@ -233,6 +248,26 @@ impl AuthConfig {
     pub const fn has_authenticators(&self) -> bool {
         self.has_jwt() || self.http_url.is_some() || self.certificate_name.is_some()
     }
+}
+
+/// Deserializes an array, or a string. An issuer may be any text, such as `CN=id,O=example`, so a string is split at its commas only if every
+/// part is a URL. An empty string stays an issuer: it must not switch the check off.
+fn issuers<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "a string, or a list of strings")]
+    enum Issuers {
+        List(Vec<String>),
+        Text(String),
+    }
+    Ok(match Issuers::deserialize(from)? {
+        Issuers::List(list) => list,
+        Issuers::Text(text) => {
+            let parts = text.split(',').map(str::trim).filter(|it| !it.is_empty());
+            let parts: Vec<_> = parts.map(str::to_owned).collect();
+            let are_urls = parts.len() > 1 && parts.iter().all(|it| crate::web::is_url(it));
+            if are_urls { parts } else { vec![text] }
+        }
+    })
 }
 
 #[cfg(test)]
@@ -264,7 +299,7 @@ mod tests {
             ..AuthConfig::default()
         };
         assert!(config.problems()[0].what.contains("auth.jwt_issuer"));
-        config.jwt_issuer = Some("https://securetoken.example/ours".to_owned());
+        config.jwt_issuer = vec!["https://securetoken.example/ours".to_owned()];
         assert_eq!(config.problems(), []);
     }
 

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
 use magpie_access::Subject;
+use magpie_config::Problem;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -37,7 +38,7 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 pub(crate) struct Hook {
     web: Web,
     url: String,
-    authorization: Option<HeaderValue>,
+    token: Mutex<Token>,
     timeout: Duration,
     places: Semaphore,
     turns: Turns,
@@ -46,6 +47,14 @@ pub(crate) struct Hook {
     /// When the last warning about an invalid ACL was logged.
     warned_at: Mutex<Option<Instant>>,
     answers: Proven<Decision>,
+}
+
+/// The content of `auth.http_token_file`.
+#[derive(Debug, Default)]
+pub(crate) struct Token {
+    authorization: Option<HeaderValue>,
+    is_empty: bool,
+    pub(crate) warnings: Vec<Problem>,
 }
 
 /// Why a request has no result.
@@ -90,36 +99,14 @@ impl Hook {
         let Some(url) = config.http_url.clone() else {
             return Ok(None);
         };
-        let mut authorization = None;
-        if let Some(path) = &config.http_token_file {
-            let token = magpie_config::read_text(path).map_err(|error| Error::File {
-                key: "http_token_file",
-                path: path.display().to_string(),
-                error,
-            })?;
-            let token = token.trim_end();
-            let odd = odd_character(token);
-            if let Some(odd) = &odd {
-                warn!(
-                    character = odd,
-                    "the token in auth.http_token_file has a character that is not ASCII: remove or replace it if the HTTP authenticator refuses the token"
-                );
-            }
-            let mut value =
-                HeaderValue::from_str(&format!("Bearer {token}")).map_err(|_| Error::Value {
-                    key: "http_token_file",
-                    what: format!(
-                        "contains the character {}, which is not allowed in an HTTP header",
-                        odd.unwrap_or_default()
-                    ),
-                })?;
-            value.set_sensitive(true);
-            authorization = Some(value);
+        let token = read_token(config)?;
+        for warning in &token.warnings {
+            warn!("{warning}");
         }
         Ok(Some(Self {
             web: web.clone(),
             url,
-            authorization,
+            token: Mutex::new(token),
             timeout: config.http_timeout,
             places: Semaphore::new(config.http_concurrency.min(Semaphore::MAX_PERMITS)),
             turns: Turns::new(config.http_queue.saturating_add(config.http_concurrency)),
@@ -127,6 +114,18 @@ impl Hook {
             warned_at: Mutex::default(),
             answers: Proven::new(config.http_cache, CACHE_ENTRIES),
         }))
+    }
+
+    /// Reads the token again, and returns warnings.
+    pub(crate) fn reload_token(&self, config: &AuthConfig) -> Result<Vec<Problem>, Error> {
+        let token = read_token(config)?;
+        let mut current = self.token.lock();
+        if token.is_empty && !current.is_empty {
+            let (key, what) = ("http_token_file", "the file is empty".to_owned());
+            return Err(Error::Value { key, what });
+        }
+        *current = token;
+        Ok(current.warnings.clone())
     }
 
     pub(crate) async fn decide(&self, request: &Request) -> Decision {
@@ -193,7 +192,7 @@ impl Hook {
 
     async fn ask(&self, request: &Request) -> Result<Decision, Failure> {
         let document = serde_json::to_vec(&document(request)).map_err(|error| error.to_string())?;
-        let authorization = self.authorization.clone();
+        let authorization = self.token.lock().authorization.clone();
         let asked = self
             .web
             .post(&self.url, authorization, Bytes::from(document));
@@ -251,6 +250,36 @@ impl From<String> for Failure {
     fn from(what: String) -> Self {
         Self::Service(what)
     }
+}
+
+pub(crate) fn read_token(config: &AuthConfig) -> Result<Token, Error> {
+    let key = "http_token_file";
+    let Some(path) = &config.http_token_file else {
+        return Ok(Token::default());
+    };
+    let token = magpie_config::read_text(path).map_err(|error| Error::File {
+        key,
+        path: path.display().to_string(),
+        error,
+    })?;
+    let token = token.trim_end();
+    let odd = odd_character(token);
+    let mut value = HeaderValue::from_str(&format!("Bearer {token}")).map_err(|_| {
+        let odd = odd.as_deref().unwrap_or_default();
+        let what = format!("contains the character {odd}, which is not allowed in an HTTP header");
+        Error::Value { key, what }
+    })?;
+    value.set_sensitive(true);
+    let warning = magpie_config::padded_secret(token).or_else(|| {
+        odd.map(|odd| format!("has the character {odd}, which is not ASCII: remove or replace it if the HTTP authenticator refuses the token"))
+    });
+    let warning =
+        warning.map(|what| Problem::new("auth.http_token_file", format!("the token {what}")));
+    Ok(Token {
+        authorization: Some(value),
+        is_empty: token.is_empty(),
+        warnings: Vec::from_iter(warning),
+    })
 }
 
 /// The first character that is not printable ASCII. Word processors insert some that look like ASCII.

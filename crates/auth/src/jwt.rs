@@ -3,6 +3,7 @@
 //! A token is verified only by keys that are meant for its algorithm. The algorithm `none` is never accepted.
 
 mod key;
+mod key_files;
 mod keys;
 mod signature;
 
@@ -23,6 +24,7 @@ use crate::pool::Pool;
 use crate::web::Web;
 use crate::{AuthConfig, By, Error, Extras, Identity, Refusal, Request, own_rules};
 use key::Key;
+pub(crate) use key_files::{read_key_set, read_public_key, read_secrets};
 use keys::Keys;
 
 /// The enhanced authentication method that sends a token in one step. A connection can renew the token (section 4.12.1 of MQTT 5.0).
@@ -31,10 +33,10 @@ pub const METHOD: &str = "JWT";
 /// Authenticates clients by the signature and claims of their token.
 #[derive(Debug)]
 pub(crate) struct Jwt {
-    keys: Arc<Keys>,
+    pub(crate) keys: Arc<Keys>,
     /// Bounds the CPU that unauthenticated clients can take: a token without a key id is tried with every key that fits.
     pool: Pool,
-    issuer: Option<String>,
+    issuers: Vec<String>,
     audience: Vec<String>,
     leeway: Duration,
     must_expire: bool,
@@ -56,7 +58,7 @@ impl Jwt {
         Ok(Some(Self {
             keys: Keys::new(config, web)?,
             pool: Pool::new(config),
-            issuer: config.jwt_issuer.clone(),
+            issuers: config.jwt_issuer.clone(),
             audience: config.jwt_audience.clone(),
             leeway: config.jwt_leeway,
             must_expire: config.jwt_require_expiry,
@@ -135,8 +137,8 @@ impl Jwt {
         if self.must_expire {
             required.push("exp");
         }
-        if let Some(issuer) = &self.issuer {
-            validation.set_issuer(&[issuer]);
+        if !self.issuers.is_empty() {
+            validation.set_issuer(&self.issuers);
             required.push("iss");
         }
         validation.validate_aud = !self.audience.is_empty();
@@ -290,6 +292,8 @@ fn token(password: &[u8]) -> Option<&str> {
 
 #[cfg(test)]
 mod provider_tests;
+#[cfg(test)]
+mod reload_tests;
 #[cfg(test)]
 mod test_signer;
 #[cfg(test)]

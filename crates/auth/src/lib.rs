@@ -8,6 +8,7 @@ mod certificate;
 mod chain;
 mod config;
 mod extras;
+mod files;
 mod http;
 mod jwt;
 mod own_rules;
@@ -24,6 +25,7 @@ pub use certificate::NameSource;
 pub use chain::{AnonymousAccess, Authenticator, By, Identity, Login, Request};
 pub use config::{AuthConfig, Kind, PasswordSharing};
 pub use extras::{Extras, FirstSubscription};
+pub use files::AuthFile;
 pub use jwt::METHOD as JWT_METHOD;
 pub use magpie_tls::CertificateNames;
 pub use password_cache::PasswordCache;
@@ -51,4 +53,14 @@ pub enum Error {
         /// The problem, and how to correct it.
         what: String,
     },
+}
+
+impl From<Error> for magpie_config::Problem {
+    fn from(error: Error) -> Self {
+        let (key, what) = match error {
+            Error::File { key, path, error } => (key, format!("cannot read {path}: {error}")),
+            Error::Value { key, what } => (key, what),
+        };
+        Self::new(format!("auth.{key}"), what)
+    }
 }

@@ -5,6 +5,8 @@
 pub enum Refusal {
     /// The user name or password is wrong or unknown (MQTT 5: 0x86).
     BadCredentials,
+    /// The same, and the password begins or ends with whitespace, which is the likely cause (0x86).
+    PaddedPassword,
     /// A token is invalid, for this reason (0x86).
     BadToken(&'static str),
     /// Credentials are missing, or a SCRAM proof is wrong (0x87).

@@ -4,6 +4,7 @@
 //! connection; all our requests are idempotent.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use magpie_dial::Names;
+use parking_lot::RwLock;
 use tracing::debug;
 
 use crate::Error;
@@ -33,18 +35,22 @@ const USER_AGENT: HeaderValue =
 
 type Connections = Client<HttpsConnector<HttpConnector<Names>>, Full<Bytes>>;
 
-/// An HTTP client. Cheap to clone.
+/// An HTTP client. Clones share their connections and CA certificates.
 #[derive(Debug, Clone)]
 pub(crate) struct Web {
     names: Names,
+    clients: Arc<RwLock<Arc<Clients>>>,
+}
+
+#[derive(Debug)]
+struct Clients {
     kept: Connections,
     /// One connection for each request.
     new: Connections,
 }
 
-impl Web {
-    /// `ca_file` replaces the system's CA certificates.
-    pub(crate) fn new(ca_file: Option<&Path>) -> Result<Self, Error> {
+impl Clients {
+    fn new(names: &Names, ca_file: Option<&Path>) -> Result<Self, Error> {
         let wrong = |what: String| Error::Value {
             key: "ca_file",
             what,
@@ -65,7 +71,6 @@ impl Web {
                     ))
                 })?,
         };
-        let names = Names::default();
         let mut http = names.connector(CONNECT_WITHIN);
         http.enforce_http(false);
         let connector = builder.https_or_http().enable_http1().wrap_connector(http);
@@ -74,10 +79,25 @@ impl Web {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT);
         Ok(Self {
-            names,
             kept: builder.build(connector.clone()),
             new: builder.pool_max_idle_per_host(0).build(connector),
         })
+    }
+}
+
+impl Web {
+    /// `ca_file` replaces the system's CA certificates.
+    pub(crate) fn new(ca_file: Option<&Path>) -> Result<Self, Error> {
+        let names = Names::default();
+        let clients = Arc::new(RwLock::new(Arc::new(Clients::new(&names, ca_file)?)));
+        Ok(Self { names, clients })
+    }
+
+    /// Reads the CA certificates again. Later requests use new connections.
+    pub(crate) fn reload(&self, ca_file: Option<&Path>) -> Result<(), Error> {
+        let clients = Arc::new(Clients::new(&self.names, ca_file)?);
+        *self.clients.write() = clients;
+        Ok(())
     }
 
     /// Waits until the URL's host has been resolved once, so that DNS does not count towards a request's timeout.
@@ -135,10 +155,11 @@ impl Web {
         let request = request
             .body(Full::new(document))
             .map_err(|error| error.to_string())?;
-        let answer = match self.kept.request(request.clone()).await {
+        let clients = Arc::clone(&self.clients.read());
+        let answer = match clients.kept.request(request.clone()).await {
             Err(error) if !error.is_connect() => {
                 debug!(error = explain(&error), "retrying on a new connection");
-                self.new.request(request).await
+                clients.new.request(request).await
             }
             answer => answer,
         };

@@ -11,7 +11,7 @@ mod server_url;
 mod subscribe;
 mod tls_args;
 
-pub(crate) use connect_args::{parse_qos, parse_version};
+pub(crate) use connect_args::{parse_qos, parse_version, password_hint};
 pub(crate) use properties::mark_values;
 pub(crate) use publish::PubArgs;
 pub(crate) use request::RrArgs;

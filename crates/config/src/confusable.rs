@@ -21,7 +21,7 @@ pub fn find_invisible(text: &str) -> Option<String> {
         .find_map(|character| Some(describe(character, invisible(character)?)))
 }
 
-const fn invisible(character: char) -> Option<&'static str> {
+pub(crate) const fn invisible(character: char) -> Option<&'static str> {
     match character {
         '\u{a0}' | '\u{2007}' | '\u{202f}' => Some("a non-breaking space; write a plain one"),
         '\u{200b}' | '\u{2060}' | '\u{feff}' => Some("an invisible character; remove it"),

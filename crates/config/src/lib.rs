@@ -11,5 +11,5 @@ mod text_file;
 
 pub use list::list;
 pub use problem::Problem;
-pub use secret::{read_second_secret, read_secret, short_secret};
+pub use secret::{padded_secret, read_second_secret, read_secret, short_secret};
 pub use text_file::{read_bounded, read_file, read_text, text, trim_secret, unmarked};

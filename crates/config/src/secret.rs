@@ -1,9 +1,9 @@
-//! Reads the files of the cluster secret and the API token, and decides which secrets are too short.
+//! Reads the files of the cluster secret and the API token, and finds secrets that are too short or have whitespace around them.
 
 use std::io;
 use std::path::Path;
 
-use crate::{read_text, trim_secret};
+use crate::{confusable, read_text, trim_secret};
 
 /// Random Base64 text of this length has 96 bits.
 const SECRET_CHARACTERS_MIN: usize = 16;
@@ -38,6 +38,33 @@ pub fn short_secret(secret: &str) -> Option<String> {
     })
 }
 
+/// A warning if `secret` begins or ends with whitespace or an invisible character. It follows the name of the secret, as in "the password ends with
+/// a space", and does not quote it.
+///
+/// Such a character is rarely intended. It is not stripped, because that would change secrets that are in use.
+#[must_use]
+pub fn padded_secret(secret: &str) -> Option<String> {
+    let name = |character: char| match character {
+        ' ' => Some("a space".to_owned()),
+        '\t' => Some("a tab".to_owned()),
+        '\r' | '\n' => Some("a line break".to_owned()),
+        _ => (character.is_whitespace() || confusable::invisible(character).is_some())
+            .then(|| format!("the invisible character U+{:04X}", u32::from(character))),
+    };
+    let place = match (
+        name(secret.chars().next()?),
+        name(secret.chars().next_back()?),
+    ) {
+        (Some(first), Some(last)) => format!("begins with {first} and ends with {last}"),
+        (Some(first), None) => format!("begins with {first}"),
+        (None, Some(last)) => format!("ends with {last}"),
+        (None, None) => return None,
+    };
+    Some(format!(
+        "{place}, which counts as part of it: remove the whitespace, unless the other side has it too"
+    ))
+}
+
 fn read(path: &Path) -> io::Result<Option<String>> {
     let text = read_text(path)?;
     let secret = trim_secret(&text);
@@ -51,6 +78,26 @@ fn unreadable(path: &Path, error: &io::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn whitespace_around_a_secret_is_named() {
+        for (secret, expected) in [
+            ("abc ", "ends with a space,"),
+            ("\tabc", "begins with a tab,"),
+            ("\nabc ", "begins with a line break and ends with a space,"),
+            ("abc\u{a0}", "ends with the invisible character U+00A0,"),
+            ("abc\u{200b}", "ends with the invisible character U+200B,"),
+        ] {
+            let warning = padded_secret(secret).unwrap_or_default();
+            assert!(
+                warning.starts_with(expected) && !warning.contains("abc"),
+                "{warning}"
+            );
+        }
+        for secret in ["", "two words", "two\nlines"] {
+            assert_eq!(padded_secret(secret), None);
+        }
+    }
 
     #[test]
     fn a_secret_needs_sixteen_characters() {

@@ -104,6 +104,14 @@ async fn a_rule_or_a_user_closes_it() {
 }
 
 #[tokio::test]
+async fn a_wrong_password_with_whitespace_around_it_has_its_own_reason() {
+    for user in ["ann", "unknown"] {
+        let refused = by(&with_ann(), request(Some(user), Some(b"secret\n"))).await;
+        assert_eq!(refused, Err(Refusal::PaddedPassword));
+    }
+}
+
+#[tokio::test]
 async fn users_come_with_their_password() {
     let policy = with_ann();
     assert_eq!(
@@ -134,7 +142,7 @@ async fn users_come_with_their_password() {
 #[tokio::test]
 async fn a_certificate_names_the_user() {
     let config = AuthConfig {
-        certificate_name: Some(NameSource::Cn),
+        certificate_name: Some(crate::NameSource::Cn),
         ..AuthConfig::default()
     };
     let authenticator = Authenticator::new(&config).unwrap();

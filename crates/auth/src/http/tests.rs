@@ -174,6 +174,26 @@ async fn an_odd_character_of_the_token_is_named() {
 }
 
 #[tokio::test]
+async fn the_token_is_reloaded_unless_its_file_is_empty() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "old\n").unwrap();
+    let config = AuthConfig {
+        http_token_file: Some(file.path().to_owned()),
+        ..config(service("200 OK", "{}", AT_ONCE).await.0)
+    };
+    let hook = hook(config.clone());
+    for (content, warnings, expected) in [
+        ("", None, "Bearer old"),
+        ("new \n", Some(0), "Bearer new"),
+        (" new", Some(1), "Bearer  new"),
+    ] {
+        std::fs::write(file.path(), content).unwrap();
+        assert_eq!(hook.reload_token(&config).ok().map(|it| it.len()), warnings);
+        assert_eq!(hook.token.lock().authorization.as_ref().unwrap(), expected);
+    }
+}
+
+#[tokio::test]
 async fn rules_of_no_use_are_told_from_a_service_that_is_down() {
     let answer = r#"{"result":"allow","acl":[{"access":"deny","topic":"s"}]}"#;
     let (url, _) = service("200 OK", answer, AT_ONCE).await;

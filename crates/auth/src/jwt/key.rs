@@ -35,7 +35,7 @@ const TOO_MANY: &str = "the signing key is not among the first 64 of the key set
 const SHARED: &str = "a map of certificates may be shared by all of a provider's customers, so auth.jwt_issuer and auth.jwt_audience must be set";
 
 /// A key that verifies signatures.
-pub(super) struct Key {
+pub(crate) struct Key {
     id: Option<String>,
     algorithms: &'static [Algorithm],
     pub(super) key: DecodingKey,
@@ -43,7 +43,7 @@ pub(super) struct Key {
 
 /// The content of a key set.
 #[derive(Debug, Default)]
-pub(super) struct Published {
+pub(crate) struct Published {
     pub(super) keys: Vec<Arc<Key>>,
     /// The entries that are not usable: their key id and the reason.
     pub(super) ignored: Vec<(Option<String>, &'static str)>,

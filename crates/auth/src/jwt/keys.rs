@@ -1,4 +1,4 @@
-//! The keys that verify tokens: fixed ones from files, and a key set that is reloaded.
+//! The keys that verify tokens: secrets and a public key from files, and a key set that is reloaded periodically.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,18 +6,20 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use jsonwebtoken::{Algorithm, Header};
+use magpie_config::Problem;
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
 use super::key::{Key, Published};
+use super::key_files::{Secrets, read_key_set, read_public_key, read_secrets};
 use crate::web::{Web, is_url};
 use crate::{AuthConfig, Error, Refusal};
 
 /// How often the key set is reloaded, besides when a token names an unknown key.
 const REFRESH_EVERY: Duration = Duration::from_secs(600);
-/// The shortest secret: the size of the hash (RFC 7518, section 3.2).
-const SECRET_BYTES_MIN: usize = 32;
+/// How often it is reloaded while that fails.
+const RETRY_EVERY: Duration = Duration::from_secs(60);
 /// The timeout for loading the key set. A dead DNS server takes five seconds of it before the system tries the next.
 const READ_WITHIN: Duration = Duration::from_secs(8);
 /// The shortest time between two loads of the key set, which any client can trigger with an unknown key id.
@@ -25,9 +27,9 @@ const READ_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
 /// All keys of the node.
 #[derive(Debug)]
-pub(super) struct Keys {
-    /// Keys from files that are read once, at startup.
-    fixed: Vec<Arc<Key>>,
+pub(crate) struct Keys {
+    secrets: RwLock<Secrets>,
+    public_key: RwLock<Option<Arc<Key>>>,
     set: Option<KeySet>,
 }
 
@@ -52,30 +54,11 @@ enum Source {
 
 impl Keys {
     pub(super) fn new(config: &AuthConfig, web: &Web) -> Result<Arc<Self>, Error> {
-        let mut fixed = Vec::new();
-        if let Some(path) = &config.jwt_secret_file {
-            let secrets = secrets(&read("jwt_secret_file", path)?);
-            if secrets.is_empty() {
-                return Err(Error::Value {
-                    key: "jwt_secret_file",
-                    what: format!("the secret must have at least {SECRET_BYTES_MIN} bytes"),
-                });
-            }
-            fixed.extend(
-                secrets
-                    .iter()
-                    .filter_map(|it| Key::from_secret(it))
-                    .map(Arc::new),
-            );
+        let secrets = read_secrets(config)?;
+        for warning in &secrets.warnings {
+            warn!("{warning}");
         }
-        if let Some(path) = &config.jwt_public_key_file {
-            let pem = magpie_config::unmarked(read("jwt_public_key_file", path)?);
-            let key = Key::from_pem(&pem).map_err(|why| Error::Value {
-                key: "jwt_public_key_file",
-                what: format!("{} holds no usable PEM key: {why}", path.display()),
-            })?;
-            fixed.push(Arc::new(key));
-        }
+        let (public_key, published) = (read_public_key(config)?, read_key_set(config)?);
         let set = config.jwks.as_ref().map(|jwks| KeySet {
             source: match is_url(jwks) {
                 true => Source::Url(jwks.clone()),
@@ -83,40 +66,53 @@ impl Keys {
             },
             web: web.clone(),
             checks_issuer_and_audience: config.checks_issuer_and_audience(),
-            published: RwLock::default(),
+            published: RwLock::new(published),
             is_out_of_reach: AtomicBool::default(),
             read_at: Mutex::default(),
         });
-        if let Some(set) = &set
-            && let Source::File(path) = &set.source
-        {
-            let wrong = |what| Error::Value { key: "jwks", what };
-            let published = Published::parse(read("jwks", path)?, set.checks_issuer_and_audience);
-            let published = published.map_err(wrong)?;
-            if published.keys.is_empty() {
-                let why = published
-                    .ignored
-                    .first()
-                    .map_or("it is empty", |(_, why)| why);
-                return Err(wrong(format!(
-                    "{} holds no usable key: {why}",
-                    path.display()
-                )));
-            }
-            *set.published.write() = published;
-        }
-        let keys = Arc::new(Self { fixed, set });
+        let keys = Arc::new(Self {
+            secrets: RwLock::new(secrets),
+            public_key: RwLock::new(public_key),
+            set,
+        });
         if keys.set.is_some() {
-            tokio::spawn(refresh(Arc::downgrade(&keys), REFRESH_EVERY));
+            tokio::spawn(refresh(Arc::downgrade(&keys)));
         }
         Ok(keys)
     }
 
+    /// Reads both secrets again, and returns warnings.
+    pub(crate) fn reload_secrets(&self, config: &AuthConfig) -> Result<Vec<Problem>, Error> {
+        let secrets = read_secrets(config)?;
+        let warnings = secrets.warnings.clone();
+        *self.secrets.write() = secrets;
+        Ok(warnings)
+    }
+
+    pub(crate) fn reload_public_key(&self, config: &AuthConfig) -> Result<(), Error> {
+        let key = read_public_key(config)?;
+        *self.public_key.write() = key;
+        Ok(())
+    }
+
+    /// Loads the key set for the operator, even if that has just been done.
+    pub(crate) async fn reload_set(&self) -> Result<(), Error> {
+        let Some(set) = &self.set else {
+            return Ok(());
+        };
+        let mut read_at = set.read_at.lock().await;
+        let read = set.read().await;
+        *read_at = Some(Instant::now());
+        read.map_err(|what| Error::Value { key: "jwks", what })
+    }
+
     /// The loaded keys that may have signed the token.
     pub(super) fn known(&self, header: &Header) -> Vec<Arc<Key>> {
-        let fixed = self.fixed.iter().filter(|it| it.fits(header)).cloned();
+        let (secrets, public_key) = (self.secrets.read(), self.public_key.read());
+        let of_files = secrets.keys.iter().chain(&*public_key);
+        let of_files = of_files.filter(|it| it.fits(header)).cloned();
         let of_set = self.set.iter().flat_map(|set| set.fitting(header));
-        fixed.chain(of_set).collect()
+        of_files.chain(of_set).collect()
     }
 
     /// Reloads the key set after none of `tried` verified the token, and returns the new keys that may have signed it. Tokens with a known
@@ -163,7 +159,11 @@ impl Keys {
                 _ => return "the key set has no key with the token's key id (kid)",
             }
         }
+        let is_padded = header.alg == Algorithm::HS256 && !self.secrets.read().warnings.is_empty();
         match fits {
+            true if is_padded => {
+                "no known key has signed the token; this node's JWT secret begins or ends with whitespace"
+            }
             true => "no known key has signed the token",
             false => "the token's algorithm (alg) does not match the key",
         }
@@ -205,11 +205,12 @@ impl KeySet {
         if read_at.is_some_and(|at| at.elapsed() < READ_AGAIN_AFTER) {
             return;
         }
-        self.read().await;
+        // A failure has been logged and counted.
+        let _ = self.read().await;
         *read_at = Some(Instant::now());
     }
 
-    async fn read(&self) {
+    async fn read(&self) -> Result<(), String> {
         let read = async {
             match &self.source {
                 Source::Url(url) => self.web.get(url).await.map(Vec::from),
@@ -227,6 +228,8 @@ impl KeySet {
             read.and_then(|bytes| Published::parse(bytes, self.checks_issuer_and_audience));
         self.is_out_of_reach
             .store(parsed.is_err(), Ordering::Relaxed);
+        metrics::gauge!("magpie_reload_failed", "setting" => "auth.jwks")
+            .set(u8::from(parsed.is_err()));
         match parsed {
             Ok(published) => {
                 let Published { keys, ignored } = &published;
@@ -236,44 +239,31 @@ impl KeySet {
                     info!(keys = keys.len(), ?ignored, "key set loaded");
                 }
                 *self.published.write() = published;
+                Ok(())
             }
             Err(what) => {
                 metrics::counter!("magpie_auth_jwks_errors_total").increment(1);
                 warn!(%what, source = ?self.source, "cannot load the key set; the previous keys stay in use");
+                Err(what)
             }
         }
     }
 }
 
-async fn refresh(keys: Weak<Keys>, every: Duration) {
+async fn refresh(keys: Weak<Keys>) {
+    let mut loaded_at: Option<tokio::time::Instant> = None;
     loop {
         if let Some(keys) = keys.upgrade()
             && let Some(set) = &keys.set
         {
-            set.read_again().await;
+            let is_due = loaded_at.is_none_or(|at| at.elapsed() >= REFRESH_EVERY);
+            if is_due || set.is_out_of_reach.load(Ordering::Relaxed) {
+                set.read_again().await;
+                loaded_at = Some(tokio::time::Instant::now());
+            }
         } else {
             return;
         }
-        tokio::time::sleep(every).await;
+        tokio::time::sleep(RETRY_EVERY).await;
     }
-}
-
-/// The secrets that a file may stand for, if long enough: its bytes without a final line feed, as other programs read them, and its text
-/// without the byte order mark and line ends that an editor adds.
-fn secrets(file: &[u8]) -> Vec<Vec<u8>> {
-    let bytes = file.strip_suffix(b"\n").unwrap_or(file).to_vec();
-    let text = magpie_config::text(file.to_vec()).ok();
-    let text = text.map(|text| text.trim_end_matches(['\r', '\n']).as_bytes().to_vec());
-    let text = text.filter(|text| *text != bytes);
-    let mut secrets: Vec<_> = std::iter::once(bytes).chain(text).collect();
-    secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
-    secrets
-}
-
-fn read(key: &'static str, path: &std::path::Path) -> Result<Vec<u8>, Error> {
-    magpie_config::read_file(path).map_err(|error| Error::File {
-        key,
-        path: path.display().to_string(),
-        error,
-    })
 }

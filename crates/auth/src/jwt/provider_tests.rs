@@ -128,7 +128,7 @@ async fn a_refusal_names_its_reason() {
     let mut rsa = openssl("rsa")["jwk"].clone();
     rsa["alg"] = json!("RS256");
     let jwt = jwt(&AuthConfig {
-        jwt_issuer: Some("us".to_owned()),
+        jwt_issuer: vec!["us".to_owned()],
         jwt_audience: vec!["mqtt".to_owned()],
         ..with_set(&dir, &json!({"keys": [rsa]}))
     });
@@ -173,7 +173,7 @@ async fn a_cognito_access_token_names_its_audience_in_client_id() {
     let dir = tempfile::tempdir().unwrap();
     let issuer = "https://cognito-idp.example/pool";
     let jwt = jwt(&AuthConfig {
-        jwt_issuer: Some(issuer.to_owned()),
+        jwt_issuer: vec![issuer.to_owned()],
         jwt_audience: vec!["app".to_owned()],
         ..with_set(&dir, &json!({"keys": [openssl("rsa")["jwk"]]}))
     });
@@ -214,7 +214,7 @@ async fn firebase_certificates_accept_only_the_configured_project() {
         token_of(Algorithm::RS256, Some("rsa"), &rsa_key(), &claims)
     };
     let config = AuthConfig {
-        jwt_issuer: Some(issuer("ours")),
+        jwt_issuer: vec![issuer("ours")],
         jwt_audience: vec!["ours".to_owned()],
         ..with_set(&dir, &certificates)
     };
@@ -223,7 +223,7 @@ async fn firebase_certificates_accept_only_the_configured_project() {
     assert_refused(&show(&ours, &token("theirs", "ours")).await, "(iss)");
     assert_refused(&show(&ours, &token("ours", "theirs")).await, "(aud)");
     let (mut any_issuer, mut any_audience) = (config.clone(), config);
-    any_issuer.jwt_issuer = None;
+    any_issuer.jwt_issuer.clear();
     any_audience.jwt_audience.clear();
     for config in [any_issuer, any_audience] {
         assert!(startup_error(&config).contains("auth.jwt_issuer and auth.jwt_audience"));

@@ -160,7 +160,7 @@ async fn no_token_chooses_its_algorithm() {
 async fn claims_are_held_to() {
     let dir = tempfile::tempdir().unwrap();
     let jwt = jwt(&AuthConfig {
-        jwt_issuer: Some("us".to_owned()),
+        jwt_issuer: vec!["us".to_owned()],
         jwt_audience: vec!["mqtt".to_owned(), "chat".to_owned()],
         jwt_client_id_claim: Some("client".to_owned()),
         jwt_superuser_claim: Some("root".to_owned()),

@@ -47,6 +47,10 @@ pub(crate) const fn reason(refusal: Refusal) -> (ReasonCode, &'static str) {
             ReasonCode::BadUserNameOrPassword,
             "wrong user name or password",
         ),
+        Refusal::PaddedPassword => (
+            ReasonCode::BadUserNameOrPassword,
+            "wrong user name or password; the password begins or ends with whitespace",
+        ),
         Refusal::BadToken(why) => (ReasonCode::BadUserNameOrPassword, why),
         Refusal::NotAuthorized => (
             ReasonCode::NotAuthorized,

@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
 use super::load::show_progress;
-use crate::clients::parse_version;
+use crate::clients::{parse_version, password_hint};
 
 /// Which servers, and as whom.
 #[derive(Args, Clone, Debug)]
@@ -234,7 +234,11 @@ impl Target {
         stream.write_all(&out).await?;
         match receive(&mut stream, self.version, &mut read).await? {
             Packet::ConnAck(connack) if connack.reason.is_error() => {
-                bail!("{}", reason_in_words(connack.reason))
+                let words = reason_in_words(connack.reason);
+                match password_hint(connack.reason, self.password.as_deref().map(str::as_bytes)) {
+                    Some(hint) => bail!("{words}; {hint}"),
+                    None => bail!("{words}"),
+                }
             }
             Packet::ConnAck(connack) => {
                 let receive_maximum = connack

@@ -276,6 +276,11 @@ impl ConnectArgs {
     /// Reports an error, and returns its exit code.
     pub(crate) fn fail(&self, command: &str, error: &Error, connector: &Connector) -> ExitCode {
         self.report(command, error);
+        if let Error::Refused { reason, .. } = error
+            && let Some(hint) = password_hint(*reason, connector.options.password.as_deref())
+        {
+            self.report(command, &hint);
+        }
         ExitCode::from(exit_code(error, connector.exit_code_version))
     }
 }
@@ -307,6 +312,16 @@ impl Connector {
         }
         disconnect
     }
+}
+
+/// The likely cause of a refused login, if the password has whitespace around it.
+pub(crate) fn password_hint(reason: ReasonCode, password: Option<&[u8]>) -> Option<String> {
+    let is_login = matches!(
+        reason,
+        ReasonCode::BadUserNameOrPassword | ReasonCode::NotAuthorized
+    );
+    let password = str::from_utf8(password.filter(|_| is_login)?).ok()?;
+    magpie_config::padded_secret(password).map(|what| format!("the password {what}"))
 }
 
 /// Whether an error suggests that the server does not support MQTT 5. Such a server should refuse with a CONNACK [MQTT-3.1.2-2 v3.1.1], which does

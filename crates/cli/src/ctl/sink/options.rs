@@ -71,6 +71,17 @@ impl Options {
         let url = self.url_file.as_deref().map(read_secret).transpose()?;
         let secrets = self.secret_file.as_deref().map(read_secret).transpose()?;
         let secrets = secrets.as_deref().map(lines);
+        let sasl_password = self
+            .sasl_password_file
+            .as_deref()
+            .map(read_secret)
+            .transpose()?;
+        if let Some(what) = sasl_password
+            .as_deref()
+            .and_then(magpie_config::padded_secret)
+        {
+            eprintln!("magpie: warning: the SASL password {what}");
+        }
         let mut body = json!({
             "url": url.as_deref().map(str::trim).or(self.url.as_deref()),
             "secrets": secrets.map(|lines| lines.map(|(_, line)| line).collect::<Vec<_>>()),
@@ -82,7 +93,7 @@ impl Options {
             "tls": self.tls.then_some(true),
             "sasl_mechanism": self.sasl,
             "sasl_username": self.sasl_user,
-            "sasl_password": self.sasl_password_file.as_deref().map(read_secret).transpose()?,
+            "sasl_password": sasl_password,
         });
         let is_empty = |body: &Value| {
             body.as_object()

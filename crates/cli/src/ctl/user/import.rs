@@ -72,6 +72,7 @@ impl ImportArgs {
                 existing.len()
             );
         }
+        warn_of_padded_passwords(&entries);
         let note = self.hashing.assumption(&entries);
         match (json, self.dry_run) {
             (true, true) => println!("{:#}", json_report(&entries, note)),
@@ -122,6 +123,16 @@ impl Entry {
             name: String::new(),
             superuser: false,
             secret: Err(why.to_owned()),
+        }
+    }
+}
+
+fn warn_of_padded_passwords(entries: &[Entry]) {
+    for entry in entries {
+        if let Ok(Secret::Password(password)) = &entry.secret
+            && let Some(what) = magpie_config::padded_secret(password)
+        {
+            eprintln!("magpie: warning: {}: the password {what}", entry.place);
         }
     }
 }

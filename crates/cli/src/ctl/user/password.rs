@@ -36,6 +36,9 @@ pub(super) fn read(file: Option<&Path>) -> anyhow::Result<String> {
     if password.len() > PASSWORD_BYTES_MAX {
         bail!(PasswordError::TooLong);
     }
+    if let Some(what) = magpie_config::padded_secret(&password) {
+        eprintln!("magpie: warning: the password {what}");
+    }
     Ok(password)
 }
 

@@ -128,6 +128,27 @@ fn every_list_is_taken_as_a_text_with_commas() {
 }
 
 #[test]
+fn the_issuer_is_one_text_or_several() {
+    for (text, expected) in [
+        ("https://a/", &["https://a/"][..]),
+        ("https://a/x, https://b/x", &["https://a/x", "https://b/x"]),
+        ("CN=id,O=example", &["CN=id,O=example"]),
+        ("17", &["17"]),
+        ("", &[""]),
+    ] {
+        let from_file = good(&format!("[auth]\njwt_issuer = {text:?}"), &[], &[]);
+        let from_variable = good("", &[("MAGPIE_AUTH__JWT_ISSUER", text)], &[]);
+        assert_eq!(from_file.auth.jwt_issuer, expected);
+        assert_eq!(from_variable.auth.jwt_issuer, expected);
+    }
+    let list = r#"["a,b", "c"]"#;
+    let from_file = good(&format!("[auth]\njwt_issuer = {list}"), &[], &[]);
+    let from_variable = good("", &[("MAGPIE_AUTH__JWT_ISSUER", list)], &[]);
+    assert_eq!(from_file.auth.jwt_issuer, ["a,b", "c"]);
+    assert_eq!(from_variable.auth.jwt_issuer, ["a,b", "c"]);
+}
+
+#[test]
 fn all_mistakes_are_reported_at_once_with_their_origins() {
     let file = "partitons = 4\nmqtt_listen = \"localhost\"\n\n[session]\nreceive_maximum = 70000\nmax_packet_size = \"big\"\n[colour]\nred = 1\n";
     let variables = [
