@@ -8,7 +8,8 @@
 # After the start, add users and ACL rules on any node:
 #   docker-compose exec node1 magpie ctl user add anna
 #   docker-compose exec node1 magpie ctl acl add allow all 'home/#' --user anna
-# Reload a renewed certificate like this. `docker-compose kill -s HUP` would keep the containers from starting after a reboot.
+# Nodes notice a renewed certificate within a minute. To reload it at once, run the line below.
+# `docker-compose kill -s HUP` would keep the containers from starting after a reboot.
 #   for node in node1 node2 node3; do docker-compose exec -T $node sh -c 'kill -HUP 1'; done
 
 x-secure: &secure

@@ -143,6 +143,12 @@ pub(crate) fn of_node(
             raise(rising.severity, format!("{more} {}", rising.text));
         }
     }
+    for setting in &now.failed_reloads {
+        let what = format!(
+            "could not reload {setting}, and still uses its previous value: its log has the cause. Correct the file or URL, then run magpie ctl reload on this node"
+        );
+        raise(Severity::Warning, what);
+    }
     if now.history_stalled_s > HISTORY_STALLED_S_MAX {
         let what = "lacks a part of the history and cannot copy it from another replica: start the nodes that are down, and check that this node has free \
                     disk space";
@@ -172,7 +178,7 @@ pub(crate) fn of_node(
         let Some(expires_s) = now.value(at).filter(|expires_s| *expires_s > 0) else {
             continue;
         };
-        let remedy = format!("renew the file of {key}, then send SIGHUP");
+        let remedy = format!("renew the file of {key}");
         match expires_s.checked_sub(now_s) {
             None => {
                 let what = format!("{name} has expired, and {others} refuse it: {remedy}");
@@ -434,6 +440,17 @@ mod tests {
             "magpie_messages_lost_total{limit=\"age\"} 9\n",
             &[],
         );
+    }
+
+    #[test]
+    fn a_failed_reload_is_an_alarm_for_as_long_as_it_lasts() {
+        let metrics = "magpie_reload_failed{setting=\"auth.jwks\"} 1\nmagpie_reload_failed{setting=\"tls_key\"} 0\n";
+        let watched = Watched::default();
+        for _ in 0..MINUTES {
+            watched.record(Counts::of(metrics, &[]));
+        }
+        let expected = [(Severity::Warning, "node1", "could not reload auth.jwks")];
+        check(&status(), &watched, metrics, &expected);
     }
 
     #[test]

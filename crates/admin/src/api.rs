@@ -25,6 +25,7 @@ pub(crate) mod online;
 mod page;
 mod publish;
 pub mod receivers;
+pub mod reload;
 pub(crate) mod resources;
 pub mod retained;
 pub mod sessions;
@@ -62,6 +63,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 nodes::routes,
                 resources::routes,
                 drain::routes,
+                reload::routes,
                 upgrade::routes,
                 backup::routes,
                 own_routes,

@@ -22,6 +22,7 @@ mod history;
 mod metrics;
 mod peer_query;
 mod peer_service;
+mod reload;
 mod route;
 mod server;
 mod state;

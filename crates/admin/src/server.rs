@@ -24,6 +24,7 @@ use magpie_cluster::Cluster;
 use magpie_transport::Https;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 use tracing::{debug, warn};
@@ -33,6 +34,7 @@ use crate::api;
 use crate::audit::Caller;
 use crate::connections::{self, Connection, Connections};
 use crate::error::ApiError;
+use crate::reload::ReloadRequest;
 use crate::state::{SharedState, State};
 use crate::{Config, Metrics, background, dashboard, health, peer_service};
 
@@ -44,6 +46,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Erasing a user takes as long as there are sessions and retained messages, and an erasure may wait for the disks.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A reload may wait for the URL of the key set, and for an earlier reload.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Why the server does not start.
 #[derive(Debug, thiserror::Error)]
@@ -123,6 +128,12 @@ impl Server {
     /// Sets the reason why the node cannot start yet, in one line.
     pub fn set_waiting(&self, why: String) {
         self.state.set_waiting(why);
+    }
+
+    /// Passes requests for a reload on to the node.
+    pub fn attach_reloads(&self, requests: mpsc::Sender<ReloadRequest>) {
+        // A server has one node.
+        let _ = self.state.reloads.set(requests);
     }
 
     /// Starts to report the state of the cluster, formed or not.
@@ -222,6 +233,7 @@ fn time_for(request: &Request, usual: Duration) -> Duration {
             ["", "api", "v1", "users", _, "data"] | ["", "api", "v1", "messages", ..],
         )
         | (&Method::POST, ["", "api", "v1", "erasures", "flush"]) => usual.max(ERASE_TIMEOUT),
+        (&Method::POST, ["", "api", "v1", "reload"]) => usual.max(RELOAD_TIMEOUT),
         _ => usual,
     }
 }
@@ -319,7 +331,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_erasing_may_take_long() {
+    fn only_erasing_and_reloading_may_take_long() {
         let usual = Duration::from_secs(15);
         for (method, path, expected) in [
             ("DELETE", "/api/v1/users/a%2Fb/data", ERASE_TIMEOUT),
@@ -327,6 +339,7 @@ mod tests {
             ("DELETE", "/api/v1/users/data", usual),
             ("DELETE", "/api/v1/messages/a/1?wait=true", ERASE_TIMEOUT),
             ("POST", "/api/v1/erasures/flush", ERASE_TIMEOUT),
+            ("POST", "/api/v1/reload", RELOAD_TIMEOUT),
             ("GET", "/api/v1/messages/a", usual),
             ("GET", "/api/v1/users/ann/data", usual),
         ] {

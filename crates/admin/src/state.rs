@@ -7,7 +7,7 @@ use magpie_access::{Change, Changed, Policy};
 use magpie_broker::Node;
 use magpie_cluster::{Cluster, Readiness};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 
 use crate::alarms::Watched;
 use crate::drain::Drain;
@@ -15,6 +15,7 @@ use crate::error::ApiError;
 use crate::history::History;
 use crate::metrics::Metrics;
 use crate::metrics::resources::Resources;
+use crate::reload::ReloadRequest;
 
 /// Passwords that are hashed at the same time: each takes 19 MiB.
 const HASHING_MAX: usize = 2;
@@ -35,6 +36,7 @@ pub(crate) struct State {
     waiting: Mutex<String>,
     cluster: OnceLock<Cluster>,
     node: OnceLock<Node>,
+    pub(crate) reloads: OnceLock<mpsc::Sender<ReloadRequest>>,
     pub(crate) drain: Drain,
     /// Limits how many passwords are hashed at once.
     pub(crate) hashing: Semaphore,
@@ -56,6 +58,7 @@ impl State {
             waiting: Mutex::default(),
             cluster: OnceLock::new(),
             node: OnceLock::new(),
+            reloads: OnceLock::new(),
             drain: Drain::default(),
             hashing: Semaphore::new(HASHING_MAX),
             history: History::of_day(),

@@ -105,6 +105,15 @@ impl Audit {
         }
     }
 
+    /// Checks that [`reopen`](Self::reopen), which does not wait for its result, can open the file. It blocks on file I/O.
+    ///
+    /// # Errors
+    /// [`Error::Open`].
+    pub fn check_file(path: &Path) -> Result<(), Error> {
+        let opened = writer::append_to(path).map(drop);
+        opened.map_err(|error| Error::Open(path.display().to_string(), error))
+    }
+
     /// Reopens the file after log rotation.
     pub fn reopen(&self) {
         self.inner.signals.is_moved.store(true, Ordering::Release);

@@ -105,7 +105,7 @@ impl AuditFile {
     }
 }
 
-fn append_to(path: &Path) -> io::Result<File> {
+pub(crate) fn append_to(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .create(true)
         .append(true)

@@ -11,6 +11,7 @@ use magpie_audit::Audit;
 use magpie_auth::{AnonymousAccess, Authenticator, Login};
 use magpie_cluster::{Cluster, Events, Load, OpaqueArc};
 use magpie_codec::{MessageId, TopicName};
+use magpie_config::Problem;
 use magpie_inbox::{QueueLock, Weight};
 use magpie_session::{Eviction, SubscriptionChange};
 use magpie_state::{ClientId, PartitionId};
@@ -154,21 +155,14 @@ impl Node {
         Ok(listening)
     }
 
-    /// Reloads the listeners' TLS files. Existing connections are unaffected. On an error, it logs the problems and keeps the previous certificate.
-    /// It blocks on file I/O, so do not call it on a worker thread.
-    pub fn reload_tls(&self) {
-        let Some(tls) = self.context.tls() else {
-            return;
-        };
+    /// Reloads the listeners' TLS files. Existing connections are unaffected. It blocks on file I/O, so do not call it on a worker thread.
+    ///
+    /// # Errors
+    /// The problems of the files, which it has logged. The previous certificate stays in use.
+    pub fn reload_tls(&self) -> Result<(), Vec<Problem>> {
         let metrics = &self.context.metrics;
-        match magpie_transport::load_tls(&self.context.config.listener) {
-            Ok(loaded) => {
-                self.context.note_certificate(&loaded);
-                tls.replace(loaded);
-                metrics.tls_reloads.increment(1);
-                info!("the certificate was read again");
-            }
-            Err(problems) => {
+        let loaded =
+            magpie_transport::load_tls(&self.context.config.listener).inspect_err(|problems| {
                 metrics.failed_tls_reloads.increment(1);
                 for problem in problems {
                     error!(
@@ -176,8 +170,21 @@ impl Node {
                         "{}; the certificate from before stays", problem.what
                     );
                 }
-            }
+            })?;
+        self.context.note_certificate(&loaded);
+        match self.context.tls() {
+            Some(tls) => tls.replace(loaded),
+            None => self.context.set_tls(Tls::new(loaded)),
         }
+        metrics.tls_reloads.increment(1);
+        info!("the certificate was read again");
+        Ok(())
+    }
+
+    /// The authenticators, whose files can be reloaded.
+    #[must_use]
+    pub fn authenticator(&self) -> &Authenticator {
+        &self.context.access.authenticator
     }
 
     /// Warns if a public listener is open but no client could authenticate.

@@ -19,7 +19,7 @@ pub(crate) struct CheckConfigArgs {
 impl CheckConfigArgs {
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
         let layers = self.config.layers();
-        Ok(match NodeConfig::load(&layers) {
+        Ok(match NodeConfig::check(&layers) {
             Ok(config) => {
                 let warnings = config.outdated.iter().chain(&config.warnings);
                 for warning in warnings.chain(&config.adjusted) {

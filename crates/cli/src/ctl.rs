@@ -21,6 +21,7 @@ mod paged;
 mod preview;
 pub(crate) mod question;
 mod receivers;
+mod reload;
 mod retained;
 mod secrets;
 mod sessions;
@@ -70,6 +71,10 @@ enum Command {
     Drain(drain::DrainArgs),
     /// End a drain: the node accepts clients and leaderships again
     Undrain(drain::UndrainArgs),
+    /// Reload the node's certificates and secrets, and report what failed
+    ///
+    /// Only this node reloads. It also reopens its audit log. If a file is unusable, its previous value stays in use, and the exit code is 1.
+    Reload(reload::ReloadArgs),
     /// Upgrade to the newest data format that all nodes support; afterwards, older releases cannot start
     Upgrade(upgrade::UpgradeArgs),
     /// Write a backup of the running cluster: settings, users, ACLs, sessions and messages
@@ -117,6 +122,10 @@ impl CtlArgs {
                 eprintln!("magpie: warning: in {argument:?}, {unseen}");
             }
         }
+        // With --pid, an unusable token file must not prevent the reload.
+        if let Command::Reload(args) = &self.command {
+            return args.run(&self.http, self.json).map(|()| ExitCode::SUCCESS);
+        }
         let node = self.http.node()?;
         match self.command {
             Command::Status => status::status(&node, self.json),
@@ -126,6 +135,7 @@ impl CtlArgs {
             Command::Remove(args) => args.run(&node, self.json),
             Command::Drain(args) => args.run(&node, self.json),
             Command::Undrain(args) => args.run(&node, self.json),
+            Command::Reload(_) => unreachable!("handled above"),
             Command::Upgrade(args) => args.run(&node, self.json),
             Command::Backup(args) => args.run(&node, self.json),
             Command::Clients(args) => args.run(&node, self.json),

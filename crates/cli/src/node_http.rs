@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use magpie_admin::api::ErrorBody;
+use magpie_admin::api::reload::Reloaded;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use ureq::http::Response;
@@ -187,6 +188,41 @@ impl NodeHttp {
     /// # Errors
     /// As [`get`](Self::get).
     pub(crate) fn download(&self, path: &str) -> anyhow::Result<impl Read> {
+        Ok(self
+            .accepted(self.post_if_supported(path)?)?
+            .into_body()
+            .into_reader())
+    }
+
+    /// Has the node reload its files. The result may list failures.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    pub(crate) fn reload(&self) -> anyhow::Result<Reloaded> {
+        let mut response = match self.post_if_supported("/reload")? {
+            Ok(response) if response.status() == 409 => response,
+            Ok(response) if response.status() == 401 && self.token.is_some() && !self.has_key() => {
+                bail!(
+                    "{}: the API token is wrong. The node accepts a new token only after the reload: use the previous one, an API key, or --pid",
+                    self.address
+                )
+            }
+            answer => self.accepted(answer)?,
+        };
+        let result = response.body_mut().read_json();
+        result.with_context(|| {
+            format!(
+                "{} sent a response of an incompatible version",
+                self.address
+            )
+        })
+    }
+
+    /// Sends a `POST` without a body to a route that older releases lack.
+    fn post_if_supported(
+        &self,
+        path: &str,
+    ) -> anyhow::Result<Result<Response<ureq::Body>, ureq::Error>> {
         let request = self.agent.post(self.url(&format!("/api/v1{path}")));
         let answer = self.authorized(request).send_empty();
         if matches!(&answer, Ok(response) if response.status() == 404) {
@@ -195,7 +231,7 @@ impl NodeHttp {
                 self.address
             );
         }
-        Ok(self.accepted(answer)?.into_body().into_reader())
+        Ok(answer)
     }
 
     /// Deletes a resource; false if there is none.

@@ -9,6 +9,7 @@ mod file_limit;
 mod free_memory;
 mod log_targets;
 mod logging;
+pub(crate) mod reload_socket;
 mod restart;
 mod service_manager;
 mod signals;
@@ -78,6 +79,7 @@ async fn run_node(config: NodeConfig, metrics: Metrics, with_stdin: bool) -> Res
     let signals = Signals::install(with_stdin).map_err(|error| Error::Start(error.to_string()))?;
     let (node, handle) = Node::bind(config, metrics).await?;
     tokio::spawn(signals.forward(handle.clone(), manager.clone()));
+    tokio::spawn(reload_socket::serve(handle.clone()));
     tokio::spawn(manager.report(handle));
     node.run().await
 }

@@ -4,17 +4,20 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use magpie_admin::api::reload::{ReloadRequest, Reloaded};
 use magpie_broker::Listening;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// Each request skips one stage of the shutdown, and there are fewer stages than this.
 const STOP_REQUESTS_MAX: usize = 4;
+/// Requests that wait for a reload. One reload answers them all, and further callers wait for capacity.
+const RELOAD_REQUESTS_MAX: usize = 16;
 
 /// Observes and controls a [`Node`](crate::Node). Cheap to clone. Dropping it does not stop the node.
 #[derive(Debug, Clone)]
 pub struct Handle {
     stops: mpsc::Sender<Stop>,
-    reloads: watch::Sender<()>,
+    pub(crate) reloads: mpsc::Sender<ReloadRequest>,
     status: watch::Receiver<Status>,
     addresses: watch::Receiver<Option<Addresses>>,
 }
@@ -58,9 +61,15 @@ impl Handle {
         let _ = self.stops.try_send(how);
     }
 
-    /// Reloads the TLS certificates and the secrets, and reopens the audit log. A part that has not started yet reloads as soon as it has. Failures are logged.
+    /// Reloads the TLS certificates and the secrets, and reopens the audit log. A part that has not started yet reloads as soon as it has. A failure raises an alarm.
     pub fn reload(&self) {
-        self.reloads.send_replace(());
+        // Fails only if the node has stopped, or a reload is about to begin anyway.
+        let _ = self.reloads.try_send(oneshot::channel().0);
+    }
+
+    /// Does the same as [`reload`](Self::reload), and waits for the result. `None` if the node has stopped.
+    pub async fn reload_and_report(&self) -> Option<Reloaded> {
+        Reloaded::request(&self.reloads).await
     }
 
     /// The current status and its changes. The channel closes when the node has stopped.
@@ -90,22 +99,19 @@ impl fmt::Display for Status {
 /// The node's ends of the channels of a [`Handle`].
 pub(crate) struct Channels {
     pub(crate) stops: StopRequests,
-    /// Never marked as seen, so that each clone also sees the requests made before it was taken.
-    pub(crate) reloads: watch::Receiver<()>,
     pub(crate) status: watch::Sender<Status>,
     pub(crate) addresses: watch::Sender<Option<Addresses>>,
 }
 
 impl Channels {
-    pub(crate) fn new() -> (Self, Handle) {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<ReloadRequest>, Handle) {
         let (stop_sender, receiver) = mpsc::channel(STOP_REQUESTS_MAX);
-        let (reload_sender, reloads) = watch::channel(());
+        let (reload_sender, reloads) = mpsc::channel(RELOAD_REQUESTS_MAX);
         let channels = Self {
             stops: StopRequests {
                 receiver,
                 was_requested: false,
             },
-            reloads,
             status: watch::Sender::new(Status::Starting),
             addresses: watch::Sender::new(None),
         };
@@ -115,7 +121,7 @@ impl Channels {
             status: channels.status.subscribe(),
             addresses: channels.addresses.subscribe(),
         };
-        (channels, handle)
+        (channels, reloads, handle)
     }
 }
 

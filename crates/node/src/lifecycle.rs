@@ -19,6 +19,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::config::NodeConfig;
 use crate::handle::Channels;
+use crate::reload::{Reloader, Started};
 use crate::{Addresses, Error, Handle, Status, Stop, reload};
 
 /// Time for transferring leaderships. Together with [`CLIENTS_DEADLINE`] and the clients' last packets, it stays below the ten seconds after which
@@ -45,7 +46,8 @@ const LISTEN_PAUSE: Duration = Duration::from_secs(1);
 pub struct Node {
     config: NodeConfig,
     server: Server,
-    https: Option<Https>,
+    /// Gives the reloader the cluster and the broker.
+    started: watch::Sender<Started>,
     audit: Audit,
     channels: Channels,
     /// Aborted when the node is dropped.
@@ -62,19 +64,23 @@ impl Node {
         let audit = audit.map_err(Error::start)?;
         let https = Https::load(&config.broker.listener)
             .map_err(|problems| Error::Start(reload::in_one_line(&problems)))?;
-        let server = Server::bind(config.http.clone(), https.clone(), metrics, audit.clone()).await;
+        let reloader = Reloader::new(&config, &audit, https.as_ref()).await;
+        let server = Server::bind(config.http.clone(), https, metrics, audit.clone()).await;
         let server = server.map_err(Error::start)?;
         let listeners = config.broker.listener.addresses().into_iter();
         let mut listeners = listeners.filter_map(|(_, address)| address);
         listeners.try_for_each(check_can_bind)?;
-        let (channels, handle) = Channels::new();
+        let (channels, reloads, handle) = Channels::new();
+        server.attach_reloads(handle.reloads.clone());
+        let (started, mut tasks) = (watch::Sender::default(), JoinSet::new());
+        tasks.spawn(reloader.run(reloads, started.subscribe()));
         let node = Self {
             config,
             server,
-            https,
+            started,
             audit,
             channels,
-            tasks: JoinSet::new(),
+            tasks,
         };
         Ok((node, handle))
     }
@@ -84,16 +90,6 @@ impl Node {
     /// # Errors
     /// Why the node could not start or continue.
     pub async fn run(mut self) -> Result<(), Error> {
-        let audit = self.audit.clone();
-        self.on_reload(move || audit.reopen());
-        let (sources, tokens) = (
-            self.config.api_token.clone(),
-            self.config.http.tokens.clone(),
-        );
-        self.on_reload(move || reload::api_tokens(&sources, &tokens));
-        if let Some(https) = self.https.clone() {
-            self.on_reload(move || reload::https(&https));
-        }
         let result = Box::pin(self.run_cluster()).await;
         // An error that asks for a restart gives way to a request to stop.
         let stops = &mut self.channels.stops;
@@ -121,10 +117,8 @@ impl Node {
             .measure_resources(self.config.cluster.data_dir.clone());
         self.log_start(&cluster);
         self.server.attach_cluster(cluster.clone());
-        let reloaded = cluster.clone();
-        self.on_reload(move || reload::cluster_tls(&reloaded));
-        let (reloaded, sources) = (cluster.clone(), self.config.cluster_secret.clone());
-        self.on_reload(move || reload::cluster_secrets(&sources, &reloaded));
+        self.started
+            .send_modify(|it| it.cluster = Some(cluster.clone()));
         let status = self.channels.status.clone();
         self.tasks
             .spawn(report_readiness(cluster.readiness(), status));
@@ -152,8 +146,8 @@ impl Node {
         let (config, audit) = (self.config.broker.clone(), self.audit.clone());
         let broker = Broker::start(config, cluster.clone(), events, audit).map_err(Error::start)?;
         self.server.attach_node(broker.clone());
-        let reloaded = broker.clone();
-        self.on_reload(move || reloaded.reload_tls());
+        self.started
+            .send_modify(|it| it.broker = Some(broker.clone()));
 
         let (server, channels) = (&self.server, &mut self.channels);
         let result = tokio::select! {
@@ -177,11 +171,6 @@ impl Node {
         result
     }
 
-    fn on_reload(&mut self, reload: impl FnOnce() + Clone + Send + 'static) {
-        let requests = self.channels.reloads.clone();
-        self.tasks.spawn(reload::on_request(requests, reload));
-    }
-
     fn log_start(&self, cluster: &Cluster) {
         let config = &self.config.cluster;
         info!(
@@ -196,7 +185,7 @@ impl Node {
             data_dir = config.data_dir.display().to_string(),
             "magpie starts"
         );
-        for (key, what) in &self.config.short_secrets {
+        for (key, what) in &self.config.secret_warnings {
             warn!("{key}: {what}");
         }
         if config.seeds.len() == 2 {

@@ -27,6 +27,9 @@ pub enum Error {
         /// The cause.
         error: pem::Error,
     },
+    /// The file ends in the first line of a PEM section.
+    #[error("{} is incomplete: it ends within a BEGIN line", .0.display())]
+    Incomplete(PathBuf),
     /// The file has no certificate.
     #[error("{} has no certificate (a PEM file with BEGIN CERTIFICATE)", .0.display())]
     NoCertificate(PathBuf),
@@ -49,9 +52,18 @@ pub enum Error {
 /// All certificates of a file in their order, at least one.
 ///
 /// # Errors
-/// [`Error::Unreadable`], [`Error::NotPem`], [`Error::NoCertificate`].
+/// [`Error::Unreadable`], [`Error::NotPem`], [`Error::Incomplete`], [`Error::NoCertificate`].
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content(path)?).collect();
+    let content = content(path)?;
+    // The parser would skip such a line as a comment, and return a part of the chain.
+    let last_line = content
+        .rsplit(|byte| *byte == b'\n')
+        .next()
+        .unwrap_or_default();
+    if !last_line.is_empty() && b"-----BEGIN ".starts_with(last_line) {
+        return Err(Error::Incomplete(path.to_owned()));
+    }
+    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content).collect();
     let certificates = read.map_err(|error| not_pem(path, error))?;
     match certificates.is_empty() {
         true => Err(Error::NoCertificate(path.to_owned())),
@@ -130,6 +142,17 @@ mod tests {
             fs::write(&path, bytes).unwrap();
             assert_eq!(certificates(&path).unwrap(), [made.cert.der().clone()]);
             private_key(&path).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_chain_that_is_cut_off_within_a_certificate_is_refused() {
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let pem = made.cert.pem();
+        let (_directory, path) = file("");
+        for length in 1..pem.trim_end().len() {
+            fs::write(&path, pem.clone() + &pem[..length]).unwrap();
+            assert!(certificates(&path).is_err(), "{}", &pem[..length]);
         }
     }
 

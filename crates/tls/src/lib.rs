@@ -3,6 +3,7 @@
 //! Listeners, connections between nodes, the command-line clients and HTTP authenticators each add their own rules: which side presents a
 //! certificate, and which CAs are trusted. This crate knows no socket, no handshake and no setting.
 
+mod chain;
 mod files;
 mod names;
 mod validity;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 
+pub use chain::has_lost_intermediates;
 pub use files::{Error, authorities, certificates, private_key};
 pub use names::{CertificateNames, names};
 pub use validity::Validity;

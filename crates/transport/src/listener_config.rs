@@ -41,11 +41,11 @@ pub struct ListenerConfig {
     /// Address and port for the dashboard, the HTTP API, metrics and health checks over HTTPS, usually port 9443. Requires `tls_cert` and `tls_key`.
     /// `tls_client_ca` and `proxy_protocol` do not apply to it.
     pub https_listen: Option<SocketAddr>,
-    /// PEM file with the server certificate, followed by any intermediate CA certificates. Reloaded on SIGHUP.
+    /// PEM file with the server certificate, followed by any intermediate CA certificates. Reloaded when it changes.
     pub tls_cert: Option<PathBuf>,
-    /// PEM file with the private key for `tls_cert`, without a passphrase. Reloaded on SIGHUP.
+    /// PEM file with the private key for `tls_cert`, without a passphrase. Reloaded when it changes.
     pub tls_key: Option<PathBuf>,
-    /// PEM file with the CAs that sign client certificates. Setting it enables mutual TLS (mTLS). Reloaded on SIGHUP.
+    /// PEM file with the CAs that sign client certificates. Setting it enables mutual TLS (mTLS). Reloaded when it changes.
     pub tls_client_ca: Option<PathBuf>,
     /// Whether a client certificate is `required` or `optional`. Applies only with `tls_client_ca`.
     pub tls_client_cert: ClientCertificate,

@@ -103,6 +103,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "broker",
             "cluster",
             "config",
+            "tls",
             "transport",
         ],
     ),

@@ -1,6 +1,6 @@
 //! The counters that raise an alarm when they rise. They are read from the text of `/metrics`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use magpie_cluster::GroupStatus;
 
@@ -30,7 +30,7 @@ const fn rising(
     }
 }
 
-pub(super) const RISING: [Rising; 18] = [
+pub(super) const RISING: [Rising; 16] = [
     rising(
         Critical,
         "magpie_messages_lost_total",
@@ -117,18 +117,6 @@ pub(super) const RISING: [Rising; 18] = [
     ),
     rising(
         Warning,
-        "magpie_auth_jwks_errors_total",
-        "",
-        "reloads of the JWKS failed, and the old keys stay in use: check auth.jwks",
-    ),
-    rising(
-        Warning,
-        "magpie_tls_reloads_total",
-        "outcome=\"failed\"",
-        "reloads of the TLS certificate failed, and the old one stays in use: the log says what is wrong with the files",
-    ),
-    rising(
-        Warning,
         "magpie_audit_lost_total",
         "",
         "lines are missing from the audit log: check its disk",
@@ -158,6 +146,8 @@ pub(crate) struct Counts {
     not_retained: BTreeMap<String, u64>,
     /// The longest time for which a replica has failed to copy its missing history.
     pub(super) history_stalled_s: u64,
+    /// The settings whose last reload has failed.
+    pub(super) failed_reloads: BTreeSet<String>,
 }
 
 impl Counts {
@@ -165,6 +155,7 @@ impl Counts {
     pub(crate) fn of(text: &str, groups: &[GroupStatus]) -> Self {
         let mut values = vec![0_u64; RISING.len() + CERTIFICATES.len()];
         let mut history_stalled_s = 0;
+        let mut failed_reloads = BTreeSet::new();
         for line in text.lines().filter(|line| line.starts_with("magpie_")) {
             let Some((what, value)) = line.rsplit_once(' ') else {
                 continue;
@@ -182,6 +173,9 @@ impl Counts {
             if metric == "magpie_history_repair_stalled_seconds" {
                 history_stalled_s = value.max(history_stalled_s);
             }
+            if metric == "magpie_reload_failed" && value > 0 {
+                failed_reloads.extend(labels.split('"').nth(1).map(str::to_owned));
+            }
             if let Some(at) = CERTIFICATES.iter().position(|it| *it == metric) {
                 values[CERTIFICATE + at] = value;
             }
@@ -194,6 +188,7 @@ impl Counts {
             values,
             not_retained: holding.collect(),
             history_stalled_s,
+            failed_reloads,
         }
     }
 

@@ -4,6 +4,7 @@ mod history_rules;
 mod https;
 mod node;
 mod proxy;
+mod reload;
 mod revocation;
 mod rotation;
 mod scopes;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use magpie_auth::AuthConfig;
 use magpie_cluster::ConfigError;
 
 use super::cluster_settings::ClusterSettings;
@@ -24,8 +25,10 @@ pub struct NodeConfig {
     /// The HTTP server.
     pub http: magpie_admin::Config,
     pub(crate) api_token: Sources,
-    /// Warnings about short secrets, which the node logs at its start.
-    pub(crate) short_secrets: Vec<Finding>,
+    /// Whether secrets are reloaded when their files change.
+    pub(crate) watch_secrets: bool,
+    /// Warnings about the cluster secrets and the API tokens, which the node logs at its start.
+    pub(crate) secret_warnings: Vec<Finding>,
     /// The file of the audit log, if there is one.
     pub audit_log: Option<PathBuf>,
     /// For the caller, which installs the log subscriber.
@@ -46,6 +49,22 @@ impl NodeConfig {
     /// # Errors
     /// All problems at once: first unknown keys and malformed values, then invalid combinations.
     pub fn load(layers: &Layers) -> Result<Self, Problems> {
+        Self::load_with(layers, |_| Default::default())
+    }
+
+    /// As [`load`](Self::load), and also reads the files of `[auth]`, which a node reads only when its cluster has formed.
+    ///
+    /// # Errors
+    /// As [`load`](Self::load).
+    pub fn check(layers: &Layers) -> Result<Self, Problems> {
+        Self::load_with(layers, AuthConfig::check_files)
+    }
+
+    /// `check_auth` returns problems and warnings.
+    fn load_with(
+        layers: &Layers,
+        check_auth: fn(&AuthConfig) -> (Vec<magpie_config::Problem>, Vec<magpie_config::Problem>),
+    ) -> Result<Self, Problems> {
         let (merged, mut problems) = layers::merge(layers);
         if problems.iter().any(Problem::concerns_whole_file) {
             // Without the file's values, further problems would be misleading.
@@ -76,14 +95,20 @@ impl NodeConfig {
         // An unreadable secret has been reported above, with its cause.
         found.retain(|problem| !(secret_failed && problem.key == "cluster_secret_file"));
         problems.extend(found);
+        let (of_auth, auth_warnings) = check_auth(&settings.auth);
+        problems.extend(
+            of_auth
+                .into_iter()
+                .map(|it| merged.locate(&it.key, it.what)),
+        );
         if problems.is_empty() {
-            let broker = config.broker.warnings().into_iter();
+            let broker = config.broker.warnings().into_iter().chain(auth_warnings);
             let broker = broker.map(|it| merged.locate(&it.key, it.what));
             let cluster = config.cluster.warnings().into_iter();
             let cluster = cluster.map(|it| merged.locate(it.key, it.problem));
-            let short = config.short_secrets.iter();
-            let short = short.map(|(key, what)| merged.locate(key, what));
-            config.warnings = broker.chain(cluster).chain(short).collect();
+            let secrets = config.secret_warnings.iter();
+            let secrets = secrets.map(|(key, what)| merged.locate(key, what));
+            config.warnings = broker.chain(cluster).chain(secrets).collect();
             config.adjusted = adjusted
                 .into_iter()
                 .map(|time| merged.locate(&format!("cluster.{}", time.key), time.problem))
@@ -159,7 +184,8 @@ impl NodeConfig {
                 limits: settings.http.clone(),
             },
             api_token,
-            short_secrets: [secrets.warnings, tokens.warnings].concat(),
+            watch_secrets: settings.watch_secrets,
+            secret_warnings: [secrets.warnings, tokens.warnings].concat(),
             audit_log: settings.audit_log.clone(),
             log_format: settings.log_format,
             log_level: log_level::filter(&settings.log_level).unwrap_or_default(),

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use magpie_config::{read_second_secret, short_secret};
+use magpie_config::{padded_secret, read_second_secret, short_secret};
 
 use super::{Settings, secrets};
 
@@ -18,6 +18,8 @@ pub(crate) struct Sources {
     files: [Option<PathBuf>; 2],
     variable: &'static str,
     variable_text: Option<String>,
+    /// Whether ASCII whitespace around a value is ignored, as in an HTTP header.
+    is_trimmed: bool,
 }
 
 /// The values of one secret, as they were read.
@@ -25,7 +27,7 @@ pub(crate) struct Sources {
 pub(crate) struct Values {
     pub(crate) first: Option<String>,
     pub(crate) second: Option<String>,
-    /// One for each value that is too short.
+    /// About values that are too short, or have whitespace around them.
     pub(crate) warnings: Vec<Finding>,
 }
 
@@ -42,7 +44,10 @@ impl Sources {
     pub(super) fn api_token(settings: &Settings, variables: &[(String, String)]) -> Self {
         let keys = ["api_token_file", "second_api_token_file"];
         let files = [&settings.api_token_file, &settings.second_api_token_file];
-        Self::new(keys, files, "MAGPIE_API_TOKEN", variables)
+        Self {
+            is_trimmed: true,
+            ..Self::new(keys, files, "MAGPIE_API_TOKEN", variables)
+        }
     }
 
     fn new(
@@ -57,12 +62,14 @@ impl Sources {
             files: files.map(Clone::clone),
             variable,
             variable_text: set.map(|(_, text)| text.clone()),
+            is_trimmed: false,
         }
     }
 
-    /// Whether a reload has anything to read.
-    pub(crate) fn has_files(&self) -> bool {
-        self.files.iter().any(Option::is_some)
+    /// The files that a reload reads, with their settings.
+    pub(crate) fn files(&self) -> Vec<(&'static str, PathBuf)> {
+        let files = self.keys.into_iter().zip(self.files.clone());
+        files.filter_map(|(key, path)| Some((key, path?))).collect()
     }
 
     /// Reads both values, or neither if a file is unusable. It blocks on file I/O.
@@ -84,7 +91,19 @@ impl Sources {
         };
         let place = if file.is_some() { key } else { self.variable };
         let values = [(place, &first), (second_key, &second)].into_iter();
-        let warnings = values.filter_map(|(key, it)| Some((key, short_secret(it.as_ref()?)?)));
+        let values = values.filter_map(|(key, value)| Some((key, value.as_deref()?)));
+        let warnings = values.flat_map(|(key, value)| {
+            let value = if self.is_trimmed {
+                value.trim_ascii()
+            } else {
+                value
+            };
+            let padded = padded_secret(value).map(|what| format!("the secret {what}"));
+            short_secret(value)
+                .into_iter()
+                .chain(padded)
+                .map(move |what| (key, what))
+        });
         Ok(Values {
             warnings: warnings.collect(),
             first,

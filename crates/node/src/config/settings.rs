@@ -35,18 +35,18 @@ pub(crate) struct Settings {
     /// `magpie restore` prints the new one. An empty value means no id.
     pub(crate) cluster_id: Option<String>,
     /// File with the secret that all nodes of the cluster share. Alternatively, set the environment variable `MAGPIE_CLUSTER_SECRET`. Required with
-    /// `seeds`. The file is reloaded on SIGHUP.
+    /// `seeds`. The file is reloaded by `magpie ctl reload` or SIGHUP.
     pub(crate) cluster_secret_file: Option<PathBuf>,
     /// File with a second cluster secret, for a rotation without downtime. Two nodes trust each other if they have one secret in common. If the file
-    /// is absent or empty, there is no second secret. Reloaded on SIGHUP.
+    /// is absent or empty, there is no second secret. Reloaded by `magpie ctl reload` or SIGHUP.
     pub(crate) second_cluster_secret_file: Option<PathBuf>,
     /// PEM file with this node's certificate for mutual TLS (mTLS) between nodes. It must be valid for the host in `cluster_advertise`, and for both
-    /// server and client authentication. Reloaded on SIGHUP.
+    /// server and client authentication. Reloaded when it changes.
     pub(crate) cluster_tls_cert: Option<PathBuf>,
-    /// PEM file with the private key for `cluster_tls_cert`. Reloaded on SIGHUP.
+    /// PEM file with the private key for `cluster_tls_cert`. Reloaded when it changes.
     pub(crate) cluster_tls_key: Option<PathBuf>,
     /// PEM file with the CA that signed the certificates of all nodes. A node without such a certificate is refused. The cluster secret is still
-    /// required. Reloaded on SIGHUP.
+    /// required. Reloaded when it changes.
     pub(crate) cluster_tls_ca: Option<PathBuf>,
     /// Whether TLS between nodes is `required` or `optional`, once `cluster_tls_cert` is set. With `optional`, the node uses plain text with nodes
     /// that have no TLS yet, so that a cluster can enable TLS in rolling restarts.
@@ -54,11 +54,14 @@ pub(crate) struct Settings {
     /// Address and port for the dashboard, the HTTP API, metrics and health checks.
     pub(crate) http_listen: SocketAddr,
     /// File with the bearer token for the HTTP API and the dashboard. Alternatively, set the environment variable `MAGPIE_API_TOKEN`. Without a
-    /// token, they are served on loopback, and elsewhere only with an API key. The file is reloaded on SIGHUP.
+    /// token, they are served on loopback, and elsewhere only with an API key. The file is reloaded by `magpie ctl reload` or SIGHUP.
     pub(crate) api_token_file: Option<PathBuf>,
     /// File with a second API token that is also accepted, for a rotation without downtime. If the file is absent or empty, there is no second token.
-    /// Reloaded on SIGHUP.
+    /// Reloaded by `magpie ctl reload` or SIGHUP.
     pub(crate) second_api_token_file: Option<PathBuf>,
+    /// Whether the files of secrets and tokens are reloaded when they change, as certificates are. Enable it only if they are replaced atomically, as
+    /// in Kubernetes: a half-written secret looks valid.
+    pub(crate) watch_secrets: bool,
     /// Topic filters whose QoS 1 and 2 messages bypass replication. Such a message is acknowledged when every node with a subscriber has received it,
     /// and is not queued for offline clients. Fixed when the cluster forms.
     #[serde(deserialize_with = "magpie_config::list")]
@@ -67,7 +70,7 @@ pub(crate) struct Settings {
     pub(crate) partitions: u16,
     /// Number of replicas of each partition, 1 to 7. A smaller cluster uses all of its nodes. Fixed when the cluster forms.
     pub(crate) replication_factor: u8,
-    /// File for the audit log. Changes by operators and refused access are appended as lines of JSON. Reopened on SIGHUP. Without a file, these
+    /// File for the audit log. Changes by operators and refused access are appended as lines of JSON. Reopened by `magpie ctl reload` or SIGHUP. Without a file, these
     /// events appear only in the node's log, under the target `audit`.
     pub(crate) audit_log: Option<PathBuf>,
     /// Format of the log: `text` or `json`.
@@ -124,6 +127,7 @@ impl Default for Settings {
             http_listen: SocketAddr::from(([127, 0, 0, 1], 9883)),
             api_token_file: None,
             second_api_token_file: None,
+            watch_secrets: false,
             direct_filters: Vec::new(),
             partitions: cluster.partitions,
             replication_factor: cluster.replication_factor,

@@ -177,7 +177,7 @@ async fn certificates_are_replaced_under_live_clients() {
     let next: Certified = authority.server();
     authority.install(&next);
     assert_eq!(shown().await, first, "nobody has asked");
-    node.node.reload_tls();
+    node.node.reload_tls().unwrap();
     let second = shown().await;
     assert_ne!(second, first);
     old.publish("a", QoS::AtLeastOnce, "still here").await;
@@ -185,7 +185,7 @@ async fn certificates_are_replaced_under_live_clients() {
 
     let (_, key) = authority.paths();
     std::fs::write(key, "no key").unwrap();
-    node.node.reload_tls();
+    node.node.reload_tls().unwrap_err();
     assert_eq!(shown().await, second);
     old.publish("a", QoS::AtLeastOnce, "and now").await;
     assert_eq!(old.next().await.payload, "and now");

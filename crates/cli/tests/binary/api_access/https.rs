@@ -78,13 +78,9 @@ fn ctl_and_health_speak_https_and_sighup_renews_the_certificate() {
     }
 
     certify(&node, "second.pem");
-    assert!(
-        health(&node, "second.pem")
-            .unwrap_err()
-            .contains("is its CA trusted")
-    );
     node.reload("reloaded the HTTPS certificate");
-    assert!(health(&node, "first.pem").is_err());
+    let error = health(&node, "first.pem").unwrap_err();
+    assert!(error.contains("is its CA trusted"), "{error}");
     health(&node, "second.pem").unwrap();
     node.write("node.key", "");
     node.reload("HTTPS keeps the previous certificate");

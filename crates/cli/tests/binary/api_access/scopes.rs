@@ -107,6 +107,7 @@ const EXPECTED: [(&str, &[&str]); 6] = [
             "DELETE /nodes/{id}",
             "POST /upgrade",
             "DELETE /upgrade",
+            "POST /reload",
             "POST /backup",
             "PUT /backup/last",
             "DELETE /drain",

@@ -379,6 +379,7 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
     ] {
         api.call(route, &NO_BODY, 200);
     }
+    api.call("POST /reload", &NO_BODY, 200);
     api.call("POST /backup", &NO_BODY, 200);
     api.call("PUT /backup/last", &json!({ "started_ms": 1 }), 204);
     api.call(
