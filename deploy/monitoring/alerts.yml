@@ -47,8 +47,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full: the node refuses QoS 1 and 2 messages"
+      # The pause after a failure is ten times as long as the attempt, so a large store is retried only after hours.
       - alert: MagpieStoreNotRewritten
-        expr: increase(magpie_store_rewrites_failed_total[1h]) > 2
+        expr: >-
+          increase(magpie_store_rewrites_failed_total[1h]) > 2
+          or (increase(magpie_store_rewrites_failed_total[12h]) > 1.5 and increase(magpie_store_rewrites_total[12h]) == 0)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot compact its store, which keeps growing. Check the node's log"
@@ -138,10 +141,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses connections: it has reached max_connections or the open-file limit"
+      # Logins may be rare, and release 0.3.0 retries the JWKS only every 10 minutes. The longer windows catch repeated failures, but not a single one.
       - alert: MagpieAuthServiceUnreachable
         expr: >-
           sum by (job) (rate(magpie_auth_http_errors_total[5m])) > 0
-          or sum by (job) (rate(magpie_auth_jwks_errors_total[5m])) > 0
+          or sum by (job) (increase(magpie_auth_http_errors_total[15m]) > 0 and increase(magpie_auth_http_errors_total[15m] offset 15m) > 0)
+          or sum by (job) (increase(magpie_auth_jwks_errors_total[25m]) > 1.5 unless on (job, instance) magpie_reload_failed{setting="auth.jwks"} == 0)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -164,6 +169,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} failed to reload its TLS certificate and still uses the old one"
+      - alert: MagpieReloadFailed
+        expr: magpie_reload_failed{setting!="auth.jwks"} == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} could not reload {{ $labels.setting }} and still uses its previous value. Its log has the cause"
       - alert: MagpieSinkSuspended
         expr: max by (job, sink) (magpie_sink_suspended) == 1
         labels: {severity: critical}
