@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use magpie_codec::{QoS, Text, TopicFilter};
 use magpie_session::Delivery;
 use magpie_state::partition::StoredSession;
-use magpie_state::{PartitionId, Position, Replay, ReplayCursor};
+use magpie_state::{PartitionId, Position, Replay, ReplayCursor, ReplayTerms};
 pub use read::{Kept, ReplayPage, ReplayPart, ReplayRead};
 
 use crate::inbox::Inbox;
@@ -84,6 +84,8 @@ struct Track {
     awaits_kept: bool,
     /// The lane may still have queued messages that are older than history.
     has_backlog: bool,
+    /// An earlier connection could not store its permission, so only the loss of all of it shows.
+    lacks_terms: bool,
     /// The newest message that was queued before the SUBSCRIBE, and may have been discarded.
     discarded_upto: Position,
     /// Whether its previous page followed a gap; `None` before the first.
@@ -180,6 +182,7 @@ impl Replays {
             }
             replays.add(replay, |cursor| Track {
                 has_backlog: true,
+                lacks_terms: cursor.terms == ReplayTerms::default(),
                 discarded_upto: cursor.terms.live_above,
                 ..Track::default()
             });

@@ -52,12 +52,6 @@ impl Default for ReplayTerms {
 }
 
 impl ReplayTerms {
-    /// Whether these are the terms of the SUBSCRIBE, and not the default.
-    #[must_use]
-    pub const fn are_known(&self) -> bool {
-        self.live_above.0 != u64::MAX
-    }
-
     /// The windows that the replay reads.
     pub fn readable(&self) -> impl Iterator<Item = ReplayWindow> {
         let live = ReplayWindow {

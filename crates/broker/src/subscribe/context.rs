@@ -117,7 +117,10 @@ impl SubscribeContext<'_> {
                 inserting.retained.add(&new);
             }
             if let Ok(Some(mut replay)) = replay {
-                for (partition, since) in &new.since {
+                // A later connection that did not know this position would skip live messages outside its permission.
+                let is_remembered =
+                    self.persistent.is_none() || self.cluster.allows(Version::FIFTH);
+                for (partition, since) in new.since.iter().filter(|_| is_remembered) {
                     if let Some(at) = replay.cursor_of(*partition) {
                         replay.cursors[at].terms.live_above = *since;
                     }

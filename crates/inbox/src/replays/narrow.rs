@@ -66,13 +66,14 @@ impl Inbox {
         let step = &mut replays.step;
         for Running { replay, tracks } in replays.all.values_mut() {
             let (is_ended, mut lacking) = (replay.is_ended(), None);
-            for (at, track) in tracks.iter().enumerate() {
+            for (at, track) in tracks.iter_mut().enumerate() {
                 let partition = replay.cursors[at].partition;
                 let permitted = match is_ended {
                     true => Vec::new(),
                     false => permitted(&replay.filter, partition),
                 };
                 let cut = replay.cursors[at].terms.narrow(&permitted);
+                let is_known = !mem::take(&mut track.lacks_terms);
                 if cut.is_empty() {
                     continue;
                 }
@@ -89,7 +90,7 @@ impl Inbox {
                     ..ReplayWindow::ALL
                 };
                 let mut lacks = !cursor.is_finished()
-                    && (terms.are_known() || permitted.is_empty())
+                    && (is_known || permitted.is_empty())
                     && (cut.iter().map(|it| it.intersect(unread)))
                         .any(|it| it.above < promised_upto && !it.is_within(&permitted));
                 let is_withdrawn = |position, published_ms| {

@@ -290,3 +290,15 @@ fn live_messages_do_not_pile_up_behind_a_stalled_replay() {
     }
     assert_eq!(run.world.queue.borrow().at_risk().count(), 0);
 }
+
+#[test]
+fn a_replay_that_ends_with_its_connection_does_not_return_at_a_higher_qos() {
+    let mut run = begin(World::lasting(8, 8), 20, false, 0, 2);
+    for (qos, rounds) in [(QoS::AtMostOnce, 4), (QOS1, 0)] {
+        run.world.subscribe(FILTER, options(qos), None);
+        run.take(&Step::Reconnect);
+        (0..rounds).for_each(|_| run.take(&Step::Replay { fails: false }));
+    }
+    run.round();
+    assert!(run.world.inbox.poll_replay(&run.world.queue).is_none());
+}
