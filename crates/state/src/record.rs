@@ -385,7 +385,7 @@ impl Record {
             Self::Attach {
                 replaces: Some(_), ..
             } => Version::FIFTH,
-            Self::Replay(_) => Version::FOURTH,
+            Self::Replay(record) => record.version(),
             Self::SubscribeAway { .. } => Version::THIRD,
             Self::JoinShare { in_order: true, .. } => Version::THIRD,
             Self::Subscribe { subscriptions, .. }

@@ -166,6 +166,7 @@ async fn resume(
         suspension::on_resume(node, handle, client, epoch, session, &policy).await?;
     let mut resends = inbox_reads::resends(&node.cluster, session).await?;
     replay::find_resends(&node.cluster, session, &mut resends).await?;
+    replay::authorize_resends(node, handle, session, &mut resends);
     resends.retain(|item| {
         let subject = identity.as_ref().map(|identity| &identity.subject);
         let topic = item.message.topic.as_str();

@@ -21,6 +21,7 @@ pub(crate) use page::gap_notice;
 use page::{read_one, selection};
 use tracing::debug;
 
+use crate::auth::permissions::Permissions;
 use crate::context::NodeContext;
 use crate::delivery::history::parse_time_ms;
 use crate::handle::Handle;
@@ -223,6 +224,32 @@ pub(crate) async fn find_resends(
         }
     }
     Ok(())
+}
+
+/// Drops the unacknowledged messages of a stored session's replays that its client may no longer read from history.
+pub(crate) fn authorize_resends(
+    node: &NodeContext,
+    handle: &Handle,
+    stored: &StoredSession,
+    resends: &mut Resends,
+) {
+    let Some(identity) = handle.identity().filter(|_| !stored.replays.all.is_empty()) else {
+        return;
+    };
+    let mut permissions = Permissions::new(identity, node.access.policy());
+    if let Some(memberships) = handle.memberships() {
+        permissions.set_memberships(memberships);
+    }
+    resends.retain_replayed(stored, |partition, item| {
+        let topic = &item.message.topic;
+        let replays = stored.replays.all.iter();
+        let is_live = replays.filter(|it| it.filter.matches(topic)).any(|it| {
+            let at = it.cursor_of(partition);
+            at.is_some_and(|at| item.position > it.cursors[at].terms.live_above)
+        });
+        let windows = permissions.history_windows(&node.access, topic.as_str(), partition);
+        is_live || (windows.iter()).any(|it| it.contains(item.position, item.published_ms))
+    });
 }
 
 /// Reads pages until the step is full, or the connection has closed.

@@ -255,7 +255,7 @@ async fn a_session_that_resumes_with_a_narrower_token_is_told() {
     node.gone("reader-true").await;
     let from_ms = stamp(&node, "chat/a", 100).await.1;
     let mut reader = connect(&node, with_history_from(from_ms), true).await;
-    assert_eq!(reason_after(&mut reader, 0, WINDOW).await, "not_authorized");
+    assert_eq!(reason_after(&mut reader, 0, 0).await, "not_authorized");
     expect(&mut reader, &["chat/a"], 100..110).await;
     reader.hears_nothing().await;
 }

@@ -104,6 +104,7 @@ fn terms_and_ends_are_of_version_5() {
         record.encode(&mut bytes);
         let expected = format!("record 460100630100000000000000{golden}");
         assert_eq!(super::hex("record", &bytes), expected);
+        assert_eq!(record.version(), Version::FIFTH);
         assert_eq!(Record::decode(&mut bytes.freeze()), Ok(record));
     }
 }
