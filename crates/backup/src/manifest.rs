@@ -80,6 +80,10 @@ pub struct Piece {
     /// to this time, when the copy ended. So the earlier pieces may lack a part of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dropped_ms: Option<u64>,
+    /// Set in a piece that has no messages and may overlap the others. The cluster may have lost messages in this range, which were published
+    /// before this time. Since data format 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_until_ms: Option<u64>,
 }
 
 impl Piece {

@@ -118,6 +118,7 @@ const PIECE: Piece = Piece {
     above: 10,
     upto: 20,
     dropped_ms: None,
+    lost_until_ms: None,
 };
 const DROPPED: Piece = Piece {
     above: 0,

@@ -95,10 +95,20 @@ impl RestoreArgs {
         } = restored;
         println!("\nRestored as cluster {cluster}.\n");
         print_contents(contents);
-        for (series, partitions) in gaps {
-            let partitions: Vec<_> = partitions.iter().map(ToString::to_string).collect();
+        for (series, shortfall) in gaps {
+            let partitions: Vec<_> = shortfall
+                .partitions
+                .iter()
+                .map(ToString::to_string)
+                .collect();
+            let remedy = match shortfall.has_outdated_source {
+                true => {
+                    "An older source was not used for it, because it may have messages that were erased later. Another survivor's directory or a newer backup may have it"
+                }
+                false => "Another node's directory or a backup may have it",
+            };
             eprintln!(
-                "magpie: warning: the sources lack a part of {series} in these of the old partitions: {}. Another node's directory or a backup may have it",
+                "magpie: warning: the sources lack a part of {series} in these of the old partitions: {}. {remedy}",
                 partitions.join(", ")
             );
         }

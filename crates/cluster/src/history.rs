@@ -3,13 +3,17 @@
 //! | module | runs on | job |
 //! |---|---|---|
 //! | `lead` | the leader | copies the rules from the control group, and raises the floors |
+//! | `expiry` | the leader | chooses the floors |
 //! | `maintain` | every replica | merges and deletes runs |
 //! | `repair` | every replica | fills holes from other replicas |
 //! | `scrub` | every node | clears the disk of erased messages |
 //! | `read` | any complete replica | serves pages and counts |
+//! | `completeness` | any complete replica | works out which messages a reader may miss |
 //! | `sinks` | the leader | delivers the backlogs of sinks, which are stored like history |
 //! | `export` | any complete replica | serves backups |
 
+mod completeness;
+mod expiry;
 pub(crate) mod export;
 mod lead;
 mod maintain;
@@ -33,6 +37,7 @@ use crate::partitions::archive::Archive;
 use crate::partitions::groups::Groups;
 use crate::partitions::query::partition_id;
 use crate::proto;
+use completeness::Completeness;
 
 /// The background work on history. Cheap to clone.
 #[derive(Clone)]
@@ -85,7 +90,7 @@ pub(crate) async fn serve_status(
     let archive = archive_of(groups, request.partition)?;
     let revision = archive.group.with_state(|state| state.history_revision());
     follow(&archive, archive.group.applied()).await?;
-    let rules = archive.rules();
+    let rules = archive.dated_rules().await.map_err(unavailable)?;
     let usage = archive.all().into_iter().map(|it| {
         let rule = rules.iter().find(|rule| rule.rule.id == it.spec.id);
         let view = it.series.view();
@@ -93,7 +98,10 @@ pub(crate) async fn serve_status(
             rule: it.spec.id,
             bytes: view.runs().map(|run| run.bytes).sum::<u64>()
                 + it.series.buffered_bytes() as u64,
-            floor_ms: rule.map_or(0, |rule| rule.floor.time_ms),
+            floor_ms: rule.map_or(0, |it| {
+                Completeness::of_rule(&it.rule, &it.extent, 0).complete_from_ms()
+            }),
+            has_gap: rule.is_some_and(|it| !it.extent.gaps.is_empty()),
             holes: view.holes(Span::ALL).len() as u64,
         }
     });

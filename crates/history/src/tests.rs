@@ -363,6 +363,12 @@ fn a_cut_leaves_only_the_entries_above_the_floor_in_the_files() {
     let stored = Vec::from_iter(replica.series.view().runs().map(|run| run.messages));
     assert_eq!((stored, replica.files().len()), (vec![6, 10], 2));
     assert_eq!(replica.all().unwrap(), sorted(messages(14, 30)));
+
+    let inode = |path: &PathBuf| std::os::unix::fs::MetadataExt::ino(&path.metadata().unwrap());
+    let inodes = || Vec::from_iter(replica.files().iter().map(inode));
+    let before = inodes();
+    replica.series.cut_at_floor(&|_| true).unwrap();
+    assert_eq!(inodes(), before, "a second cut rewrites nothing");
 }
 
 #[test]

@@ -55,6 +55,22 @@ impl View {
         self.parts().find_map(|part| part.intersect(span))
     }
 
+    /// The highest position of an entry in the run that ends at `upto`; `None` if there is no such run, or it cannot be read.
+    #[must_use]
+    pub fn last_position(&self, upto: u64) -> Option<u64> {
+        let run = self.runs.iter().find(|run| run.summary.span.upto == upto)?;
+        run.last_position().ok()
+    }
+
+    /// The earliest time of an entry in the runs above a position.
+    #[must_use]
+    pub fn earliest_ms_above(&self, position: u64) -> Option<u64> {
+        let later = self
+            .runs()
+            .filter(|run| run.messages > 0 && run.span.above >= position);
+        later.map(|run| run.earliest_ms).min()
+    }
+
     /// Reads every run, and visits its entries.
     ///
     /// # Errors

@@ -1,20 +1,22 @@
 //! Copies history and the backlogs of sinks into the new directory.
 //!
-//! Each series begins as one hole, from its floor to the end of its partition's chosen source. Every source then fills what it can. The newest
-//! comes first, because an older one may still have messages that were erased.
+//! Each series begins as one hole, from its floor to the end of its partition's chosen source. Every source then fills what it can, the newest
+//! first. A source from before an erasure that the partition has forgotten fills nothing, because its erased messages cannot be told from the
+//! others. The remaining holes become gaps, as does the range between the old log and the new one.
 
 mod series;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use magpie_backup::{Contents, Group};
+use magpie_backup::{Contents, Group, Piece};
 use magpie_cluster::history_dir;
 use magpie_failpoint::wall_ms;
 use magpie_history::{Entry, Span, Store, View};
 use magpie_state::control::ControlState;
 use magpie_state::partition::{
-    HistoryCommand, PartitionCommand, PartitionState, SeriesSpec, SinkProgress, Split,
+    HistoryCommand, HistoryFloor, HistoryGap, PartitionCommand, PartitionState, Restore,
+    SeriesSpec, SinkProgress, Split,
 };
 use magpie_state::{Erasures, PartitionId, Position, StateMachine as _};
 
@@ -32,12 +34,20 @@ pub(crate) struct Wanted {
     erasures: Erasures,
 }
 
+/// Where the sources lack a part of a rule's history or a sink's backlog.
+#[derive(Debug, Default)]
+pub struct Shortfall {
+    /// The old partitions.
+    pub partitions: BTreeSet<PartitionId>,
+    /// Whether a source was left out there, because it may have messages that were erased later.
+    pub has_outdated_source: bool,
+}
+
 /// The series of all old partitions, while they are copied.
 pub(crate) struct NewHistory<'a> {
     parents: Vec<Parent<'a>>,
     control: &'a ControlState,
-    /// The index after which the new logs begin.
-    index: u64,
+    restore: Restore,
     /// Whether rules are expected to have no history.
     omits_history: bool,
 }
@@ -46,6 +56,10 @@ struct Parent<'a> {
     id: PartitionId,
     choice: Option<&'a Choice>,
     series: Vec<NewSeries<'a>>,
+    /// The last forgotten erasure of messages in the chosen source.
+    erased: Position,
+    /// Whether a source was left out because it is older than that.
+    has_outdated_source: bool,
     /// The directories' files of each series, as they were read. These know which runs are damaged.
     read: BTreeMap<u64, Vec<View>>,
 }
@@ -80,14 +94,17 @@ impl Wanted {
 
 impl<'a> NewHistory<'a> {
     /// Gives the restored `states` the rules of the restored `control` group, and begins their series in the data directory `dir`.
+    /// `erased` has the last forgotten erasure of each, from before the `restore`.
     pub(crate) fn begin(
         dir: &'a Path,
         split: &'a Split,
         plan: &'a Plan,
         control: &'a ControlState,
         states: &mut [PartitionState],
-        index: u64,
+        restore: Restore,
+        erased: &[Position],
     ) -> Result<Self, Error> {
+        let index = restore.index;
         let rules =
             PartitionCommand::History(HistoryCommand::Rules(control.history().clone())).encode();
         let mut parents = Vec::new();
@@ -107,13 +124,15 @@ impl<'a> NewHistory<'a> {
                     .into_iter()
                     .map(begin)
                     .collect::<Result<_, _>>()?,
+                erased: erased[usize::from(id.0)],
+                has_outdated_source: false,
                 read: BTreeMap::new(),
             });
         }
         Ok(Self {
             parents,
             control,
-            index,
+            restore,
             omits_history: plan.omits_history,
         })
     }
@@ -133,35 +152,21 @@ impl<'a> NewHistory<'a> {
         copy_directories(&mut self.parents, false)?;
         if let Some(backup) = backup {
             while let Some(piece) = backup.next_piece()? {
-                let series = self
-                    .parents
-                    .get_mut(usize::from(piece.partition.0))
-                    .into_iter();
-                let mut series = series.flat_map(|it| &mut it.series);
-                match (
-                    series.find(|it| it.wanted.id == piece.series),
-                    piece.dropped_ms,
-                ) {
-                    (Some(series), Some(time_ms)) => {
-                        series.note_dropped(Position(piece.upto), time_ms)
-                    }
-                    (Some(series), None) => {
-                        series.fill(piece.span(), |push| backup.for_each_entry(push))?
-                    }
-                    (None, _) => {}
+                if let Some(parent) = self.parents.get_mut(usize::from(piece.partition.0)) {
+                    parent.copy_piece(backup, piece)?;
                 }
             }
         }
         copy_directories(&mut self.parents, true)
     }
 
-    /// Closes the remaining holes, and raises the floors in `states` to where the history is complete. Returns the series that lack messages.
+    /// Closes the remaining holes, and records in `states` which messages the history lacks.
     pub(crate) fn finish(
         self,
         states: &mut [PartitionState],
         contents: &mut Contents,
-    ) -> Result<BTreeMap<String, BTreeSet<PartitionId>>, Error> {
-        let mut gaps: BTreeMap<String, BTreeSet<PartitionId>> = BTreeMap::new();
+    ) -> Result<BTreeMap<String, Shortfall>, Error> {
+        let (mut shortfalls, now_ms) = (BTreeMap::<String, Shortfall>::new(), wall_ms());
         for (mut parent, state) in self.parents.into_iter().zip(states) {
             for mut series in parent.series {
                 let rule = series.wanted.id;
@@ -181,19 +186,37 @@ impl<'a> NewHistory<'a> {
                     (None, _) => None,
                 };
                 if let Some(name) = name.filter(|_| series.lacks_messages()) {
-                    gaps.entry(name).or_default().insert(parent.id);
+                    let shortfall = shortfalls.entry(name).or_default();
+                    shortfall.partitions.insert(parent.id);
+                    shortfall.has_outdated_source |= parent.has_outdated_source;
                 }
-                let floor =
-                    series.close(&parent.read.remove(&rule).unwrap_or_default(), wall_ms())?;
+                let mut gaps =
+                    series.close(&parent.read.remove(&rule).unwrap_or_default(), now_ms)?;
                 contents.add_series(rule, series.messages());
-                // This has no effect on a sink, whose floor is its cursor.
-                state.apply(
-                    self.index,
-                    &PartitionCommand::History(HistoryCommand::Floor { rule, floor }).encode(),
-                );
+                // The old cluster may have accepted messages after the sources were made, unless the operator rules that out.
+                if !self.restore.resume_sessions {
+                    gaps.push(series.jump(now_ms));
+                }
+                let floor = match self.omits_history || series.is_new() {
+                    true => HistoryFloor {
+                        index: self.restore.index,
+                        time_ms: now_ms,
+                    },
+                    false => series.dropped,
+                };
+                // These have no effect on a sink, whose floor is its cursor.
+                let gaps = gaps
+                    .into_iter()
+                    .map(|gap| HistoryCommand::Gap { rule, gap });
+                for command in gaps.chain([HistoryCommand::Floor { rule, floor }]) {
+                    state.apply(
+                        self.restore.index,
+                        &PartitionCommand::History(command).encode(),
+                    );
+                }
             }
         }
-        Ok(gaps)
+        Ok(shortfalls)
     }
 }
 
@@ -201,6 +224,34 @@ impl Parent<'_> {
     fn is_from_backup(&self) -> bool {
         self.choice
             .is_some_and(|it| matches!(it.coverage, Coverage::Backup { .. }))
+    }
+
+    /// Copies the current piece of a backup.
+    fn copy_piece(&mut self, backup: &mut BackupFile, piece: Piece) -> Result<(), Error> {
+        let Some(series) = self
+            .series
+            .iter_mut()
+            .find(|it| it.wanted.id == piece.series)
+        else {
+            return Ok(());
+        };
+        let section = backup.section(Group::Partition(self.id));
+        if let Some(time_ms) = piece.dropped_ms {
+            let index = Position(piece.upto).index();
+            series.dropped = HistoryFloor { index, time_ms };
+        } else if let Some(until_ms) = piece.lost_until_ms {
+            let (above, upto) = (Position(piece.above), Position(piece.upto));
+            series.lost.push(HistoryGap {
+                above,
+                upto,
+                until_ms,
+            });
+        } else if section.is_some_and(|it| it.index >= self.erased.index()) {
+            series.fill(piece.span(), |push| backup.for_each_entry(push))?;
+        } else {
+            self.has_outdated_source = true;
+        }
+        Ok(())
     }
 
     /// Copies from the files and the log of each replica. `state` is that of the chosen source.
@@ -220,7 +271,9 @@ impl Parent<'_> {
         replicas.sort_by_key(|it| (is_chosen(it), it.last()));
         for replica in replicas.iter().rev() {
             let store = replica.directory.history(self.id)?;
-            for series in &mut self.series {
+            let is_current = store.is_clear_of(self.erased.0);
+            self.has_outdated_source |= !is_current && !store.ids().is_empty();
+            for series in self.series.iter_mut().filter(|_| is_current) {
                 let view = store.series(series.wanted.id).view();
                 series.copy_files(&view)?;
                 self.read.entry(series.wanted.id).or_default().push(view);
@@ -242,7 +295,8 @@ impl Parent<'_> {
         state: &PartitionState,
         newest_term: u64,
     ) -> Result<(), Error> {
-        let logged = replica.logged(state, newest_term);
+        let mut logged = replica.logged(state, newest_term);
+        logged.above = logged.above.max(Position::end_of(self.erased.index()).0);
         let holes = self.series.iter().flat_map(NewSeries::holes);
         let Some(above) = holes
             .filter_map(|it| it.intersect(logged))

@@ -18,6 +18,7 @@ mod restore;
 mod target;
 
 pub use error::Error;
+pub use history::Shortfall;
 pub use inspect::{Inspected, inspect};
 pub use plan::{Choice, Coverage, Plan};
 pub use restore::{Restore, Restored, Sources};

@@ -1,6 +1,6 @@
 //! The steps of a restore, and what each leaves behind when it fails.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ use magpie_storage::{DataDir, UnfinishedDataDir};
 
 use crate::backup_file::BackupFile;
 use crate::directory::{Directory, Replica};
-use crate::history::NewHistory;
+use crate::history::{NewHistory, Shortfall};
 use crate::plan::{choose, common_cluster};
 use crate::target::{NewGroup, Target};
 use crate::{Choice, Error, Plan};
@@ -51,8 +51,8 @@ pub struct Restored {
     pub cluster: ClusterId,
     /// The totals of the new directory.
     pub contents: Contents,
-    /// The history and the sink backlogs of which no source had all, each with those of the old partitions.
-    pub gaps: BTreeMap<String, BTreeSet<PartitionId>>,
+    /// The history and the sink backlogs of which no source had all.
+    pub gaps: BTreeMap<String, Shortfall>,
     /// Whether this machine's clock is behind the sources or implausible. Two such restores of one source give the same ids to new messages.
     pub is_clock_wrong: bool,
 }
@@ -201,6 +201,7 @@ impl Loader {
             index,
             resume_sessions,
         };
+        let erased = Vec::from_iter(states.iter().map(|it| it.erasure_progress().last_forgotten));
         restore.apply(&mut states);
         if states.iter().any(|it| it.topic_membership_count() > 0) {
             // The control group's source may be older than the first membership.
@@ -222,7 +223,8 @@ impl Loader {
             &self.plan,
             &self.control,
             &mut states,
-            index,
+            restore,
+            &erased,
         )?;
         history.copy(&self.directories, self.backup.as_mut(), &states)?;
         let gaps = history.finish(&mut states, &mut contents)?;

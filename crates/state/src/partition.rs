@@ -46,7 +46,7 @@ pub use append::Append;
 pub use command::{Deal, GroupDeals, OrderedDeals, PartitionCommand, TopicDeals};
 pub use digest::Digest;
 pub use erasures::{ERASURE_BYTES_MAX, ErasureProgress, PendingErasure};
-pub use history::{HistoryCommand, HistoryFloor};
+pub use history::{DISORDER_MS_MAX, HistoryCommand, HistoryExtent, HistoryFloor, HistoryGap};
 pub use limits::PartitionLimits;
 pub use outbox::OutboxBatch;
 pub use outbox_numbers::OutboxNumbers;
@@ -454,7 +454,9 @@ impl StateMachine for PartitionState {
             }
             PartitionCommand::Forget { positions } => self.kept.forget(&positions, changed),
             PartitionCommand::ReleaseErasures { upto } => self.release_erasures(index, upto),
-            PartitionCommand::ForgetErasures { upto } => self.erasures.forget(upto, changed),
+            PartitionCommand::ForgetErasures { upto } => {
+                self.erasures.forget(upto, self.version, changed)
+            }
             PartitionCommand::Deal { deals } => {
                 for group in &deals {
                     self.share_groups.deal(index, group, changed);

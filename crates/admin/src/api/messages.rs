@@ -131,7 +131,7 @@ mod schema {
         next: Option<String>,
         /// History is complete from this time on, as Unix time in milliseconds.
         complete_from_ms: u64,
-        /// Whether the starting point is older than what is kept, so that messages may be missing.
+        /// Whether messages may be missing: the starting point is older than what is kept, or the page crosses a range that a restore or damage has lost.
         gap: bool,
     }
 

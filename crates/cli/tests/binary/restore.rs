@@ -1,5 +1,7 @@
 //! `magpie restore` with history and sinks, from backups and directories, also to more partitions. Each cluster has one node.
 
+mod gaps;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -24,6 +26,7 @@ type Ids = BTreeMap<usize, Vec<String>>;
 struct Node<'a> {
     home: &'a Path,
     http: String,
+    mqtt_port: String,
     _process: Process,
 }
 
@@ -31,13 +34,14 @@ impl<'a> Node<'a> {
     /// Starts on the directory `name`. A node that `flushes` writes its history files several times a second; another one only has its log.
     fn start(home: &'a Path, name: &str, flushes: bool) -> Self {
         let log_retain = if flushes { "300ms" } else { "1h" };
-        let (process, http, _) = node_in(
+        let (process, http, mqtt_port) = node_in(
             &home.join(name),
             &[("MAGPIE_CLUSTER__LOG_RETAIN", log_retain)],
         );
         Self {
             home,
             http,
+            mqtt_port,
             _process: process,
         }
     }

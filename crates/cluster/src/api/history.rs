@@ -26,6 +26,8 @@ pub struct HistoryUsage {
     pub bytes: u64,
     /// Its history is complete from this time on, in Unix milliseconds, apart from what is older than its retention.
     pub complete_from_ms: u64,
+    /// Whether messages may be lost in the middle of its history. They were published before `complete_from_ms`.
+    pub has_gap: bool,
 }
 
 /// Why a message id names no position in the history that is being read.
@@ -155,6 +157,7 @@ impl Cluster {
                 HistoryUsage {
                     bytes: parts().map(|it| it.bytes).sum(),
                     complete_from_ms: parts().map(|it| it.floor_ms).max().unwrap_or(0),
+                    has_gap: parts().any(|it| it.has_gap),
                     rule,
                 }
             };

@@ -79,6 +79,7 @@ impl Export {
                 above,
                 upto,
                 dropped_ms,
+                lost_until_ms: None,
             };
             let (mut next, mut floor, mut floor_ms) =
                 (request(partition, Some(id), 0, end.0), 0, 0);
@@ -95,13 +96,19 @@ impl Export {
                     },
                     None => request(partition, Some(id), page.upto, end.0),
                 };
-                let ends = (next.above >= end.0).then(|| piece(0, floor, Some(floor_ms)));
+                // The copy itself may find damage, after the partition's state was read.
+                let gaps = page.gaps.iter().map(|gap| Piece {
+                    lost_until_ms: Some(gap.until_ms),
+                    ..piece(gap.above, gap.upto, None)
+                });
+                let ends = gaps.chain([piece(0, floor, Some(floor_ms))]);
+                let ends: Vec<_> = ends.filter(|_| next.above >= end.0).collect();
                 let compress = move || {
                     begins.map_or(Ok(()), |piece| writer.piece(piece))?;
                     if !page.entries.is_empty() {
                         writer.entries(&page.entries)?;
                     }
-                    ends.map_or(Ok(()), |piece| writer.piece(piece))?;
+                    ends.into_iter().try_for_each(|piece| writer.piece(piece))?;
                     Ok(writer.continue_in(Vec::new()))
                 };
                 let frames;

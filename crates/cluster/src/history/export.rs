@@ -7,10 +7,12 @@ use std::ops::ControlFlow;
 use magpie_failpoint::wall_ms;
 use magpie_history::{BlockWriter, Selection, Span, scan};
 use magpie_state::Position;
+use magpie_state::partition::HistoryGap;
 use tonic::Status;
 
 use super::repair::cursor_at;
 use super::{archive_of, blocking, follow, unavailable};
+use crate::partitions::archive::RuleSeries;
 use crate::partitions::groups::Groups;
 use crate::proto;
 
@@ -45,9 +47,17 @@ pub(crate) async fn serve(
         (reply.floor, reply.floor_ms) = (request.upto, wall_ms());
         return Ok(reply);
     };
-    let rule = archive.rules().into_iter().find(|it| it.rule.id == id);
     reply.floor = Position::end_of(later.spec.floor).0;
-    reply.floor_ms = rule.map_or(0, |it| it.floor.time_ms);
+    let rules = archive.dated_rules().await.map_err(unavailable)?;
+    if let Some(RuleSeries { extent, .. }) = rules.iter().find(|it| it.rule.id == id) {
+        let encode = |gap: &HistoryGap| proto::HistoryGap {
+            above: gap.above.0,
+            upto: gap.upto.0,
+            until_ms: gap.until_ms,
+        };
+        reply.floor_ms = extent.floor.time_ms;
+        reply.gaps = extent.gaps.iter().map(encode).collect();
+    }
     let mut span = Span {
         above: request.above.max(reply.floor),
         upto: request.upto,

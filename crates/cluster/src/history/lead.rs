@@ -1,16 +1,18 @@
 //! The part of a partition's leader: it copies the rules from the control group, and drops history that is too old or over its budget.
 //!
-//! It chooses floors at the ends of its own runs. Other replicas have other runs, and delete each when the floor has passed it.
+//! It chooses floors by its own runs. Other replicas have other runs, and delete each when the floor has passed it.
 
 use std::time::Duration;
 
 use magpie_failpoint::wall_ms;
-use magpie_history::Summary;
-use magpie_state::partition::{HistoryCommand, HistoryFloor, PartitionCommand, PartitionState};
-use magpie_state::{PartitionId, Position};
+use magpie_state::partition::{HistoryCommand, HistoryExtent, PartitionCommand, PartitionState};
+use magpie_state::{HistoryRule, HistoryRules, PartitionId, Version};
 
-use super::History;
+use super::completeness::expired_ms;
+use super::expiry::{drop_expired, drop_runs};
+use super::{History, blocking, follow};
 use crate::Readiness;
+use crate::partitions::archive::RuleSeries;
 use crate::partitions::replica_task::{Partition, propose};
 
 /// The interval between rounds. A change in the control group starts one at once.
@@ -27,11 +29,7 @@ impl History {
             if revision > 0 && group.is_leader() {
                 if revision > group.with_state(PartitionState::history_revision) {
                     let rules = self.membership.state(|state| state.history().clone());
-                    propose(
-                        &group,
-                        &PartitionCommand::History(HistoryCommand::Rules(rules)),
-                    )
-                    .await;
+                    self.copy_rules(partition, &group, rules).await;
                 }
                 self.raise_floors(partition, &group).await;
             }
@@ -42,61 +40,121 @@ impl History {
         }
     }
 
+    /// Drops the history beyond both the old and the new limits, and then commits the rules. So a higher limit brings no message back.
+    async fn copy_rules(
+        &self,
+        partition: PartitionId,
+        group: &Partition,
+        rules: HistoryRules,
+    ) -> Option<u64> {
+        // The rules of a state that lags might have lower limits than those in force.
+        let index = group.read_index().await.ok()?;
+        group.wait_applied(index).await.ok()?;
+        let current = group.with_state(|state| {
+            let is_older = state.history_revision() < rules.revision;
+            is_older.then(|| Vec::from_iter(state.history_rules().map(|(rule, _)| rule.clone())))
+        })?;
+        for old in current {
+            let Some(new) = rules.rules.iter().find(|it| it.id == old.id && **it != old) else {
+                continue;
+            };
+            let lower = HistoryRule {
+                retention_s: old.retention_s.min(new.retention_s),
+                bytes_max: old.bytes_max.min(new.bytes_max),
+                ..old
+            };
+            let is_exact = new.retention_s != old.retention_s;
+            let dropped = self.drop_beyond(partition, &lower, is_exact).await;
+            // Lower limits need not wait: they hide the messages, and may be the remedy for a full disk.
+            if dropped.is_none() && new.retention_s > old.retention_s {
+                return None;
+            }
+        }
+        propose(
+            group,
+            &PartitionCommand::History(HistoryCommand::Rules(rules)),
+        )
+        .await
+    }
+
+    /// Drops the history beyond the limits of `rule`; with `is_exact`, also the expired part of a run. Returns `None` if that has failed.
+    async fn drop_beyond(
+        &self,
+        partition: PartitionId,
+        rule: &HistoryRule,
+        is_exact: bool,
+    ) -> Option<()> {
+        let archive = self.groups.archive(partition)?;
+        follow(&archive, archive.group.applied()).await.ok()?;
+        let mut rules = archive.dated_rules().await.ok()?.into_iter();
+        let RuleSeries {
+            mut extent, series, ..
+        } = rules.find(|it| it.rule.id == rule.id)?;
+        let (view, expired_ms) = (series.view(), expired_ms(rule, self.trusted_now_ms()?));
+        let is_over_budget = drop_runs(
+            &view,
+            &mut extent,
+            expired_ms,
+            self.share_of(rule.bytes_max),
+        );
+        if is_exact {
+            let read =
+                blocking(move || drop_expired(&view, &mut extent, expired_ms).map(|()| extent));
+            extent = read.await.ok()?;
+        }
+        self.commit_floor(&archive.group, rule.id, &extent, is_over_budget)
+            .await
+    }
+
     async fn raise_floors(&self, partition: PartitionId, group: &Partition) {
         let Some(archive) = self.groups.archive(partition) else {
             return;
         };
-        // A node whose clock is wrong is not ready, and must not expire anything.
-        let now_ms = if *self.membership.readiness().borrow() == Readiness::Ready {
-            wall_ms()
-        } else {
-            0
-        };
-        for it in archive.rules() {
-            let expired_ms = now_ms.saturating_sub(it.rule.retention_s.saturating_mul(1000));
-            let runs: Vec<Summary> = it.series.view().runs().copied().collect();
-            let Some((floor, is_over_budget)) = next_floor(
-                &runs,
-                it.floor,
-                expired_ms,
+        let now_ms = self.trusted_now_ms().unwrap_or(0);
+        for mut it in archive.dated_rules().await.unwrap_or_default() {
+            let is_over_budget = drop_runs(
+                &it.series.view(),
+                &mut it.extent,
+                expired_ms(&it.rule, now_ms),
                 self.share_of(it.rule.bytes_max),
-            ) else {
-                continue;
-            };
-            let command = PartitionCommand::History(HistoryCommand::Floor {
-                rule: it.rule.id,
-                floor,
-            });
-            if propose(group, &command).await.is_some() && is_over_budget {
-                metrics::counter!("magpie_history_budget_drops_total").increment(1);
-            }
+            );
+            self.commit_floor(group, it.rule.id, &it.extent, is_over_budget)
+                .await;
         }
     }
-}
 
-/// The floor behind the oldest runs that have expired or exceed the budget, and whether the budget decided.
-fn next_floor(
-    runs: &[Summary],
-    floor: HistoryFloor,
-    expired_ms: u64,
-    bytes_max: u64,
-) -> Option<(HistoryFloor, bool)> {
-    let runs = runs
-        .iter()
-        .filter(|run| run.messages > 0 && Position(run.span.upto).index() > floor.index);
-    let mut bytes: u64 = runs.clone().map(|run| run.bytes).sum();
-    let (mut next, mut is_over_budget) = (floor, false);
-    for run in runs {
-        let has_expired = run.latest_ms < expired_ms;
-        if !has_expired && bytes <= bytes_max {
-            break;
+    /// Proposes the floor of `extent`, unless the state has it already.
+    async fn commit_floor(
+        &self,
+        group: &Partition,
+        rule: u64,
+        extent: &HistoryExtent,
+        is_over_budget: bool,
+    ) -> Option<()> {
+        let (floor, last_missing) = (extent.floor, extent.last_missing);
+        let is_known = group.with_state(|state| {
+            (state.history_rules()).any(|(it, known)| it.id == rule && known.floor == floor)
+        });
+        if is_known {
+            return Some(());
         }
-        is_over_budget |= !has_expired;
-        bytes -= run.bytes;
-        next = HistoryFloor {
-            index: Position(run.span.upto).index(),
-            time_ms: next.time_ms.max(run.latest_ms),
+        let command = match self.membership.allows(Version::FIFTH) {
+            true => HistoryCommand::Drop {
+                rule,
+                floor,
+                last_missing,
+            },
+            false => HistoryCommand::Floor { rule, floor },
         };
+        propose(group, &PartitionCommand::History(command)).await?;
+        if is_over_budget {
+            metrics::counter!("magpie_history_budget_drops_total").increment(1);
+        }
+        Some(())
     }
-    (next != floor).then_some((next, is_over_budget))
+
+    /// The wall clock. A node whose clock is wrong is not ready, and must not expire anything.
+    fn trusted_now_ms(&self) -> Option<u64> {
+        (*self.membership.readiness().borrow() == Readiness::Ready).then(wall_ms)
+    }
 }

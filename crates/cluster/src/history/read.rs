@@ -12,6 +12,7 @@ use magpie_history::{
 use magpie_state::{LogMessage, PartitionId, Position};
 use tonic::Status;
 
+use super::completeness::{Completeness, expired_ms};
 use super::repair::cursor_at;
 use super::window::HistoryWindow;
 use super::{archive_of, blocking, follow, unavailable};
@@ -69,9 +70,14 @@ pub struct HistoryPage {
     pub next: Option<(TopicName, Position)>,
     /// The page considered the log up to this position.
     pub upto: Position,
-    /// Messages up to this position and this time may be missing, as they have expired or are older than the rules. `None` if no rule
-    /// covers any of the topics.
+    /// Messages may be missing if they are at or below this position and were published before this time: they were dropped, or are older
+    /// than the rules. `None` if no rule covers any of the topics.
     pub floor: Option<(Position, u64)>,
+    /// Messages that belong on this page may be lost, although they are above the floor: by a restore, or because no replica had an intact
+    /// copy. With a wildcard, this holds for every page of a selection.
+    pub crosses_gap: bool,
+    /// No message from this time on is missing, neither below the floor nor in a gap. In Unix milliseconds.
+    pub complete_from_ms: u64,
 }
 
 impl HistorySelection {
@@ -179,6 +185,9 @@ fn decode(partition: PartitionId, page: proto::HistoryPage, upto: Position) -> O
         next,
         upto,
         floor: page.floor.map(|floor| (Position(floor), page.floor_ms)),
+        crosses_gap: page.crosses_gap,
+        // Release 0.3.0 sends only the floor.
+        complete_from_ms: page.complete_from_ms.max(page.floor_ms),
     })
 }
 
@@ -192,10 +201,11 @@ pub(crate) async fn serve(
     }
     let archive = archive_of(groups, request.partition)?;
     follow(&archive, request.index).await?;
+    let rules = archive.dated_rules().await.map_err(unavailable)?;
     let read = move || {
         let mut reader = Reader {
             keep: Box::new(archive.keep()),
-            rules: archive.rules(),
+            rules,
             upto: Position::end_of(request.index).0,
             now_ms: wall_ms(),
             bytes_left: REPLY_BYTES_MAX,
@@ -235,43 +245,45 @@ impl Reader {
             .filter(|it| it.rule.filter.overlaps(&filter))
             .collect();
         let views: Vec<View> = rules.iter().map(|it| it.series.view()).collect();
-        let floor_of = |it: &RuleSeries| Position::end_of(it.floor.index).0;
-        let expired_ms = |it: &RuleSeries| {
-            self.now_ms
-                .saturating_sub(it.rule.retention_s.saturating_mul(1000))
-        };
-        // One topic is complete from the lowest floor of its rules on. Several may each have one rule only.
-        let floors = rules
-            .iter()
-            .map(|it| (floor_of(it), it.floor.time_ms.max(expired_ms(it))));
-        let mut floor = match filter.is_exact() {
-            true => floors.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))),
-            false => floors.reduce(|a, b| (a.0.max(b.0), a.1.max(b.1))),
+        let floor_of = |it: &RuleSeries| Position::end_of(it.extent.floor.index).0;
+        if (rules.iter().zip(&views)).any(|(it, view)| view.span().above > floor_of(it)) {
+            // History was dropped after the rules were read, so the page would not report it. The caller asks again.
+            return Err(magpie_history::Error::Incomplete);
+        }
+        let of_rules = rules.iter().map(|it| {
+            (
+                &it.rule.filter,
+                Completeness::of_rule(&it.rule, &it.extent, self.now_ms),
+            )
+        });
+        let Some(mut completeness) = Completeness::of_filter(&filter, &Vec::from_iter(of_rules))
+        else {
+            return Ok(proto::HistoryPage::default());
         };
         let windows: Vec<_> = wanted.windows.iter().map(HistoryWindow::decode).collect();
-        let is_visible = |entry: &Entry<'_>| {
-            let Ok(topic) = std::str::from_utf8(entry.topic) else {
-                return false;
-            };
-            let keeps = |it: &&RuleSeries| {
-                entry.position > floor_of(it)
-                    && entry.time_ms >= expired_ms(it)
-                    && it.rule.filter.matches_text(topic)
-            };
+        let is_wanted = |entry: &Entry<'_>, topic: &str| {
             (wanted.from_ms..wanted.until_ms).contains(&entry.time_ms)
                 && windows
                     .iter()
                     .any(|it| it.contains(Position(entry.position), entry.time_ms))
                 && filter.matches_text(topic)
-                && rules.iter().any(keeps)
                 && (self.keep)(entry)
                 && !archived_of(entry).has_expired(self.now_ms)
+        };
+        let is_kept = |entry: &Entry<'_>, topic: &str| {
+            rules.iter().any(|it| {
+                entry.position > floor_of(it)
+                    && entry.time_ms >= expired_ms(&it.rule, self.now_ms)
+                    && it.rule.filter.matches_text(topic)
+            })
         };
         let (mut block, mut count, mut visits) = (BlockWriter::default(), 0, 0);
         let mut last = wanted.after.clone();
         let visit = |entry: &Entry<'_>| {
             visits += 1;
-            if is_visible(entry) {
+            let topic = std::str::from_utf8(entry.topic).ok();
+            let topic = topic.filter(|topic| is_wanted(entry, topic));
+            if topic.is_some_and(|topic| is_kept(entry, topic)) {
                 // Only a further message proves that another page follows.
                 let is_full = !wanted.only_count && block.bytes().len() >= self.bytes_left;
                 if count >= wanted.limit.min(HISTORY_LIMIT_MAX) || is_full {
@@ -285,9 +297,9 @@ impl Reader {
                 if !wanted.only_count {
                     block.push(entry);
                 }
-            } else if let Some((position, _)) = floor.as_mut().filter(|it| entry.time_ms < it.1) {
+            } else if topic.is_some() {
                 // The replicated floor lags behind the retention period.
-                *position = entry.position.max(*position);
+                completeness.floor = completeness.floor.max(Position(entry.position));
             }
             match visits >= VISITS_MAX {
                 true => ControlFlow::Break(cursor_at(entry)),
@@ -319,13 +331,24 @@ impl Reader {
                 visit,
             )?
         };
+        // The range that this page answers for. With a wildcard, each topic begins at the start of the selection.
+        span.above = wanted.above;
+        let end = next.as_ref().map(|it| it.position);
+        if wanted.is_newest_first {
+            span.above = end.unwrap_or(span.above);
+        } else if filter.is_exact() {
+            span.above = span.above.max(after.map_or(0, |(_, position)| position));
+            span.upto = end.unwrap_or(span.upto);
+        }
         self.bytes_left = self.bytes_left.saturating_sub(block.bytes().len());
         Ok(proto::HistoryPage {
             entries: block.finish().into(),
             count,
             next,
-            floor: floor.map(|(position, _)| position),
-            floor_ms: floor.map_or(0, |(_, time_ms)| time_ms),
+            floor: Some(completeness.floor.0),
+            floor_ms: completeness.floor_ms,
+            crosses_gap: completeness.has_gap_in(span, wanted.from_ms, &windows),
+            complete_from_ms: completeness.complete_from_ms(),
         })
     }
 }

@@ -1,19 +1,23 @@
 //! Fills a hole in a replica's history from another replica. One call serves new replicas, snapshots and damaged files.
 //!
 //! A hole counts as lost only when every other member of the Raft group has answered that it lacks all of it. While one is unreachable, the
-//! hole stays, and other replicas serve the reads.
+//! hole stays, and other replicas serve the reads. A loss of history is committed as a gap before the hole is closed, so that readers are
+//! notified. Only the leader can do that; the others then copy what it has saved.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_failpoint::wall_ms;
 use magpie_history::{BlockWriter, Entry, Error, Selection, Span, scan};
-use magpie_state::{NodeId, PartitionId, Position};
+use magpie_state::partition::{HistoryCommand, HistoryGap, PartitionCommand, SinkProgress};
+use magpie_state::{NodeId, PartitionId, Position, Version};
 use tonic::Status;
 
 use super::{History, archive_of, blocking, follow, unavailable};
 use crate::partitions::archive::{AnySeries, Archive};
 use crate::partitions::groups::Groups;
+use crate::partitions::replica_task::propose;
 use crate::proto;
 
 /// The size of one reply, unless a single message is larger.
@@ -56,7 +60,7 @@ impl History {
                     Copied::Failed => is_lost = false,
                 }
             }
-            if !is_lost {
+            if !is_lost || !self.record_gap(archive, rule, hole).await {
                 break;
             }
             let permit = Arc::clone(&self.rewrites).acquire_owned().await;
@@ -67,6 +71,24 @@ impl History {
             tracing::error!(%partition, filters = ?rule.spec.filters, %above, %upto, saved, "no replica has an intact copy of this history or sink backlog; the unreadable part is lost");
         }
         Ok(())
+    }
+
+    /// Commits the gap of a lost hole. Returns whether the hole may be closed.
+    async fn record_gap(&self, archive: &Archive, of: &AnySeries, hole: Span) -> bool {
+        let rule = of.spec.id;
+        // A sink's destination cannot be notified; the alarm reports its loss.
+        if SinkProgress::sink_of_series(rule).is_some() || !self.membership.allows(Version::FIFTH) {
+            return true;
+        }
+        let next_ms = of.series.view().earliest_ms_above(hole.upto);
+        let gap = HistoryGap::new(
+            Position(hole.above),
+            Position(hole.upto),
+            next_ms,
+            wall_ms(),
+        );
+        let command = PartitionCommand::History(HistoryCommand::Gap { rule, gap });
+        archive.group.is_leader() && propose(&archive.group, &command).await.is_some()
     }
 
     async fn copy(

@@ -9,6 +9,7 @@ use std::time::Duration;
 use magpie_state::Position;
 use tokio::time::Instant;
 
+use super::maintain::collect_garbage;
 use super::{History, blocking};
 use crate::partitions::archive::Archive;
 
@@ -85,7 +86,9 @@ impl History {
         // A replica whose history fails must not hold up the others.
         for (archive, upto) in ready {
             let permit = Arc::clone(&self.rewrites).acquire_owned().await;
-            match archive.erase(upto, permit).await {
+            let owned = Arc::clone(&archive);
+            let collected = blocking(move || collect_garbage(&owned)).await;
+            match collected.and(archive.erase(upto, permit).await) {
                 Ok(()) => rewritten.push((archive, upto)),
                 Err(error) => result = Err(error.to_string()),
             }

@@ -5,6 +5,7 @@
 //! [`history`](crate::history) fills from another replica.
 
 mod erasure;
+mod rule_start;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magpie_history::{Entry, Error, Series, Span, Store};
-use magpie_state::partition::{HistoryFloor, PartitionCommand, SeriesSpec, Skip, waiting};
+use magpie_state::partition::{HistoryExtent, PartitionCommand, SeriesSpec, Skip, waiting};
 use magpie_state::{Archived, HistoryRule, PartitionId, Position};
 
 use super::replica_task::Partition;
@@ -38,12 +39,14 @@ pub(crate) struct Archive {
     pub(crate) sink_notes: parking_lot::Mutex<BTreeMap<u64, SinkNotes>>,
     /// Held while appending or flushing. A guard moves into the blocking task, so that a cancelled caller does not release it early.
     following: Arc<tokio::sync::Mutex<()>>,
+    /// By the id of a new rule: the latest time of a matching message that precedes it in the log.
+    missed_ms: tokio::sync::Mutex<BTreeMap<u64, u64>>,
 }
 
 /// A history rule as it applies to this replica.
 pub(crate) struct RuleSeries {
     pub(crate) rule: HistoryRule,
-    pub(crate) floor: HistoryFloor,
+    pub(crate) extent: HistoryExtent,
     pub(crate) series: Arc<Series>,
 }
 
@@ -64,6 +67,7 @@ impl Archive {
             store: Arc::new(store),
             sink_notes: parking_lot::Mutex::default(),
             following: Arc::default(),
+            missed_ms: tokio::sync::Mutex::default(),
         });
         magpie_task::spawn(Arc::clone(&archive).run());
         archive
@@ -77,9 +81,9 @@ impl Archive {
 
     /// The rules that are in force, each with its series.
     pub(crate) fn rules(&self) -> Vec<RuleSeries> {
-        let with_series = |(rule, floor): (&HistoryRule, HistoryFloor)| RuleSeries {
+        let with_series = |(rule, extent): (&HistoryRule, &HistoryExtent)| RuleSeries {
             rule: rule.clone(),
-            floor,
+            extent: extent.clone(),
             series: self.store.series(rule.id),
         };
         self.group

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use magpie_cluster::{HistorySelection, Submission};
+use magpie_cluster::{HistoryPage, HistorySelection, Submission};
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_failpoint::wall_ms;
 use magpie_state::{Epoch, HistoryChange, PartitionId, PublishHead, encode_publish};
@@ -34,9 +34,13 @@ pub(crate) async fn set_rule(node: &Node, filter: &str, retention_s: u64, bytes_
 }
 
 pub(crate) async fn publish(node: &Node, topic: &str, payloads: &[String]) {
+    publish_at(node, topic, payloads, wall_ms()).await;
+}
+
+async fn publish_at(node: &Node, topic: &str, payloads: &[String], published_ms: u64) {
     let (publisher, mut records) = (client("publisher"), BytesMut::new());
     let head = PublishHead {
-        published_ms: wall_ms(),
+        published_ms,
         ..head(&publisher, Epoch(1))
     };
     for payload in payloads {
@@ -83,6 +87,16 @@ async fn read(node: &Node, filter: &str, is_newest_first: bool) -> Vec<String> {
             return payloads;
         }
     }
+}
+
+/// The first page of a filter.
+async fn page(node: &Node, filter: &'static str) -> HistoryPage {
+    let all = [HistorySelection::new(
+        TopicFilter::from_static(filter),
+        1000,
+    )];
+    let pages = node.cluster.read_history(PARTITION, &all).await;
+    pages.unwrap().remove(0)
 }
 
 /// The history files that hold messages.
@@ -226,6 +240,9 @@ async fn the_node_with_the_only_copy_of_some_history_is_removed_only_by_force() 
     let saved = read(&nodes[0], "chat/1", false).await;
     assert!(!saved.is_empty() && saved.len() < 300, "{}", saved.len());
     assert!(numbered(0..300).ends_with(&saved));
+    for node in &nodes {
+        assert!(page(node, "chat/1").await.crosses_gap);
+    }
 }
 
 /// Restarts a node as if it had never completed a scrub, like a new replica.
@@ -276,4 +293,72 @@ async fn history_beyond_its_age_or_budget_leaves_the_disk() {
     })
     .await;
     assert_eq!(read(node, "#", false).await, numbered(100..200));
+}
+
+#[tokio::test]
+async fn a_new_rule_is_complete_after_the_last_message_that_it_missed() {
+    let node = nodes_with(1, |config| config.partitions = 1)
+        .await
+        .remove(0);
+    // As if these had been published between the rule's creation and its arrival in the partition.
+    let missed_ms = wall_ms() + 3_600_000;
+    publish_at(&node, "chat/1", &numbered(0..1), missed_ms).await;
+    publish_at(&node, "other", &numbered(1..2), missed_ms + 5).await;
+    set_rule(&node, "chat/#", 3600, 1 << 30).await;
+    assert_eq!(page(&node, "chat/1").await.floor.unwrap().1, missed_ms + 1);
+
+    // The time outlives the log.
+    node.cluster.flush_erasures(PATIENCE).await.unwrap();
+    let node = restart(node).await;
+    assert_eq!(page(&node, "chat/1").await.floor.unwrap().1, missed_ms + 1);
+    let usage = node.cluster.history_usage().await.unwrap();
+    assert_eq!(usage[0].complete_from_ms, missed_ms + 1);
+}
+
+#[tokio::test]
+async fn a_lower_budget_drops_history_for_good_and_up_to_its_last_message() {
+    let node = &nodes(1).await[0];
+    set_rule(node, "chat/#", 3600, 1 << 30).await;
+    let dropped_ms = wall_ms() + 5;
+    publish_at(node, "chat/1", &numbered(0..100), dropped_ms).await;
+    let last = page(node, "chat/1").await.messages[99].position;
+    until("a flush", async || has_on_disk(node, &numbered(0..100))).await;
+    set_rule(node, "chat/#", 3600, 4096).await;
+    set_rule(node, "chat/#", 3600, 1 << 30).await;
+    let page = page(node, "chat/1").await;
+    assert_eq!((page.count, page.floor), (0, Some((last, dropped_ms + 1))));
+}
+
+#[tokio::test]
+async fn expired_messages_leave_the_disk_and_do_not_return_with_a_longer_period() {
+    let node = nodes_with(1, |config| config.partitions = 1)
+        .await
+        .remove(0);
+    let ago = |hours: u64| wall_ms() - hours * 3_600_000;
+    set_rule(&node, "chat/#", 10 * 3600, 1 << 30).await;
+    set_rule(&node, "chat/kept", 10 * 3600, 1 << 30).await;
+    publish_at(&node, "chat/kept", &numbered(90..91), ago(6)).await;
+    publish_at(&node, "chat/1", &numbered(0..20), ago(5)).await;
+    publish_at(&node, "chat/1", &numbered(20..30), ago(3)).await;
+    // One file has all of these, and does not expire as a whole.
+    node.cluster.flush_erasures(PATIENCE).await.unwrap();
+    assert!(has_on_disk(&node, &numbered(0..30)));
+
+    set_rule(&node, "chat/#", 4 * 3600, 1 << 30).await;
+    node.cluster.flush_erasures(PATIENCE).await.unwrap();
+    assert!(
+        numbered(0..20)
+            .chunks(1)
+            .all(|one| !has_on_disk(&node, one))
+    );
+    set_rule(&node, "chat/#", 10 * 3600, 1 << 30).await;
+    assert_eq!(read(&node, "chat/1", false).await, numbered(20..30));
+    assert_eq!(read(&node, "chat/kept", true).await, numbered(90..91));
+
+    // These expire while the short period is in force.
+    set_rule(&node, "chat/#", 3600, 1 << 30).await;
+    publish_at(&node, "chat/1", &numbered(30..40), ago(2)).await;
+    publish(&node, "chat/1", &numbered(40..50)).await;
+    set_rule(&node, "chat/#", 10 * 3600, 1 << 30).await;
+    assert_eq!(read(&node, "chat/1", false).await, numbered(40..50));
 }

@@ -78,15 +78,23 @@ impl Series {
         }
     }
 
-    /// Removes all entries up to the floor from the files, at the cost of rewriting one run.
+    /// Removes all entries up to the floor from the files, at the cost of rewriting one run if it has any.
     ///
     /// # Errors
     /// As [`merge`](Self::merge).
     pub fn cut_at_floor(&self, keep: &dyn Fn(&Entry<'_>) -> bool) -> Result<(), Error> {
         self.collect_garbage()?;
         let view = self.view();
-        match view.runs.first() {
-            Some(run) if run.summary.messages > 0 && run.summary.span.above < view.floor => {
+        let straddles =
+            |run: &&Arc<Run>| run.summary.messages > 0 && run.summary.span.above < view.floor;
+        match view.runs.first().filter(straddles) {
+            Some(run)
+                if run
+                    .open()?
+                    .blocks
+                    .iter()
+                    .any(|it| it.span.above < view.floor) =>
+            {
                 self.rewrite(std::slice::from_ref(run), view.floor, keep)
             }
             _ => Ok(()),

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use magpie_history::{Entry, Fill, Selection, Series, Span, Store, View, scan, scan_damaged};
-use magpie_state::partition::{HistoryFloor, Split};
+use magpie_state::partition::{HistoryFloor, HistoryGap, Split};
 use magpie_state::{PartitionId, Position};
 
 use super::Wanted;
@@ -25,10 +25,12 @@ pub(super) struct NewSeries<'a> {
     split: &'a Split,
     parent: PartitionId,
     children: Vec<Arc<Series>>,
-    /// The end of the old log, and the start of the new one. No message lies between them.
+    /// The end of the old log, and the start of the new one. No source has a message between them.
     jump: Span,
     /// The floor of the series in the old cluster when a backup ended.
-    dropped: HistoryFloor,
+    pub(super) dropped: HistoryFloor,
+    /// Its gaps at that time.
+    pub(super) lost: Vec<HistoryGap>,
 }
 
 impl<'a> NewSeries<'a> {
@@ -50,7 +52,6 @@ impl<'a> NewSeries<'a> {
             child.raise_floor(wanted.floor);
             child.skip_to(jump.upto, &|_| true)?;
         }
-        let dropped = HistoryFloor::default();
         Ok(Self {
             wanted,
             dir,
@@ -58,7 +59,8 @@ impl<'a> NewSeries<'a> {
             parent,
             children,
             jump,
-            dropped,
+            dropped: HistoryFloor::default(),
+            lost: Vec::new(),
         })
     }
 
@@ -70,18 +72,28 @@ impl<'a> NewSeries<'a> {
         })
     }
 
-    pub(super) fn note_dropped(&mut self, upto: Position, time_ms: u64) {
-        self.dropped = HistoryFloor {
-            index: upto.index(),
-            time_ms,
-        };
+    /// Whether the series begins with the new log.
+    pub(super) const fn is_new(&self) -> bool {
+        self.wanted.floor >= self.jump.upto
+    }
+
+    /// The range of the messages that the old cluster accepted after the sources were made.
+    pub(super) fn jump(&self, now_ms: u64) -> HistoryGap {
+        HistoryGap::new(
+            Position(self.jump.above),
+            Position(self.jump.upto),
+            None,
+            now_ms,
+        )
     }
 
     /// Whether a hole is left that the old cluster had not dropped anyway.
     pub(super) fn lacks_messages(&self) -> bool {
-        self.holes()
-            .iter()
-            .any(|hole| Position(hole.upto).index() > self.dropped.index)
+        self.holes().iter().any(|hole| !self.was_dropped(hole))
+    }
+
+    const fn was_dropped(&self, hole: &Span) -> bool {
+        Position(hole.upto).index() <= self.dropped.index
     }
 
     pub(super) fn messages(&self) -> usize {
@@ -155,13 +167,21 @@ impl<'a> NewSeries<'a> {
     }
 
     /// Closes all holes, so that no node searches for them or reports a loss. It saves what it can of the damaged runs in `views`. Returns
-    /// the floor above which readers can rely on the series.
-    pub(super) fn close(&mut self, views: &[View], now_ms: u64) -> Result<HistoryFloor, Error> {
-        let start = self
-            .holes()
-            .first()
-            .copied()
-            .filter(|it| it.above == self.wanted.floor);
+    /// the gaps in the old log.
+    pub(super) fn close(&mut self, views: &[View], now_ms: u64) -> Result<Vec<HistoryGap>, Error> {
+        let mut gaps = std::mem::take(&mut self.lost);
+        for hole in self.holes().iter().filter(|hole| !self.was_dropped(hole)) {
+            let next_ms = self
+                .children
+                .iter()
+                .filter_map(|child| child.view().earliest_ms_above(hole.upto));
+            gaps.push(HistoryGap::new(
+                Position(hole.above),
+                Position(hole.upto),
+                next_ms.min(),
+                now_ms,
+            ));
+        }
         for hole in self.holes() {
             self.fill(hole, |push| {
                 broken(scan_damaged(views, hole, |it| flow(push(it))))
@@ -172,35 +192,7 @@ impl<'a> NewSeries<'a> {
                 child.fill(hole)?.finish()?;
             }
         }
-        let is_dropped = |position| Position(position).index() <= self.dropped.index;
-        let is_new = self.wanted.floor >= self.jump.upto;
-        if !is_new && start.is_none_or(|hole| is_dropped(hole.upto)) {
-            return Ok(self.dropped);
-        }
-        // The series has lost its start, so it is complete only from the first message after that, or from the restore.
-        let above = start.map_or(self.jump.upto, |hole| hole.upto);
-        let views: Vec<_> = self.children.iter().map(|child| child.view()).collect();
-        let runs = || {
-            views
-                .iter()
-                .flat_map(View::runs)
-                .filter(|run| run.messages > 0)
-        };
-        let earliest_ms = runs()
-            .filter(|run| run.span.above >= above)
-            .map(|run| run.earliest_ms)
-            .min();
-        // Salvaged messages stay above the floor.
-        let upto = runs()
-            .map(|run| run.span.above)
-            .min()
-            .unwrap_or(self.jump.upto);
-        Ok(HistoryFloor {
-            index: Position(upto).index().max(self.dropped.index),
-            time_ms: earliest_ms
-                .map_or(now_ms, |ms| ms.saturating_sub(1))
-                .max(self.dropped.time_ms),
-        })
+        Ok(gaps)
     }
 }
 

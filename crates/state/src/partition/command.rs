@@ -255,7 +255,8 @@ impl PartitionCommand {
             Self::ExpireRetained { .. } | Self::Push(_) | Self::ConfirmMemberships { .. } => {
                 Version::FOURTH
             }
-            Self::History(_) | Self::Sinks(_) => Version::FOURTH,
+            Self::History(command) => command.version(),
+            Self::Sinks(_) => Version::FOURTH,
             _ => Version::FIRST,
         }
     }

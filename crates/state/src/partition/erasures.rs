@@ -13,7 +13,7 @@ use bytes::{BufMut, Bytes};
 use super::{Changed, PartitionState, table};
 use crate::record::read_position;
 use crate::wire::{finish, read_u64};
-use crate::{DecodeError, Erasure, Erasures, Position};
+use crate::{DecodeError, Erasure, Erasures, Position, Version};
 
 /// The limit on the [memory](Erasure::bytes) of a partition's pending erasures: about 100,000 of them. Replicas agree on it.
 pub const ERASURE_BYTES_MAX: usize = 32 << 20;
@@ -36,6 +36,9 @@ pub struct ErasureProgress {
     pub released_at: u64,
     /// Up to here, all replicas have cleared their disks, and the erasures are no longer known.
     pub forgotten: Position,
+    /// No forgotten erasure above this position named messages. A copy of the partition from before it may have messages that were erased,
+    /// and nothing identifies them any more. Before data format 5, it equals `forgotten`.
+    pub last_forgotten: Position,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -122,7 +125,7 @@ impl Pending {
         self.by_position.insert(at, pending);
     }
 
-    pub(super) fn forget(&mut self, upto: Position, changed: &mut Changed) {
+    pub(super) fn forget(&mut self, upto: Position, version: Version, changed: &mut Changed) {
         if upto <= self.progress.forgotten || upto > self.progress.released {
             return;
         }
@@ -137,7 +140,13 @@ impl Pending {
                 self.insert(at, pending);
             } else {
                 changed.insert(key(at));
+                if pending.erasure.names_messages() {
+                    self.progress.last_forgotten = at;
+                }
             }
+        }
+        if version < Version::FIFTH {
+            self.progress.last_forgotten = upto;
         }
     }
 
@@ -157,6 +166,9 @@ impl Pending {
             out.put_u64_le(self.progress.released.0);
             out.put_u64_le(self.progress.released_at);
             out.put_u64_le(self.progress.forgotten.0);
+            if self.progress.last_forgotten != self.progress.forgotten {
+                out.put_u64_le(self.progress.last_forgotten.0);
+            }
             return Some(out);
         }
         let at = Position(u64::from_le_bytes(key.try_into().ok()?));
@@ -168,10 +180,17 @@ impl Pending {
 
     pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
         if key.is_empty() {
+            let released = read_position(&mut value)?;
+            let released_at = read_u64(&mut value, "log index")?;
+            let forgotten = read_position(&mut value)?;
             self.progress = ErasureProgress {
-                released: read_position(&mut value)?,
-                released_at: read_u64(&mut value, "log index")?,
-                forgotten: read_position(&mut value)?,
+                released,
+                released_at,
+                forgotten,
+                last_forgotten: match value.is_empty() {
+                    true => forgotten,
+                    false => read_position(&mut value)?,
+                },
             };
         } else {
             let at_ms = read_u64(&mut value, "time of an erasure")?;

@@ -1,21 +1,50 @@
-//! The replicated part of history: the rules, and where each one's history begins. The messages are in each replica's own files, and
-//! readers filter them by this state, so that all replicas answer alike. Since version 4.
+//! The replicated part of history: the rules, and which messages each one lacks. The messages are in each replica's own files, and readers
+//! filter them by this state, so that all replicas answer alike. Since version 4; gaps since data format 5.
 
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Changed, PartitionState, table};
-use crate::wire::{finish, read_u8, read_u64};
-use crate::{DecodeError, HistoryRule, HistoryRules};
+use crate::record::read_position;
+use crate::wire::{finish, put_count, read_list, read_u8, read_u64};
+use crate::{DecodeError, HistoryRule, HistoryRules, Position, Version};
+
+/// The most gaps of one rule. Beyond that the two oldest are joined, so readers between them get a needless notice.
+const GAPS_MAX: usize = 32;
+
+/// A message was published at most this long before one that precedes it in the log: clocks differ, and appends are retried.
+pub const DISORDER_MS_MAX: u64 = 10_000;
 
 /// Where the history of a rule begins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HistoryFloor {
     /// It has the messages of the entries above this log index.
     pub index: u64,
-    /// Messages up to this time may be missing, in Unix milliseconds.
+    /// The latest time of a message that it lacks, in Unix milliseconds. Until it lacks one, the time at which the rule was created.
     pub time_ms: u64,
+}
+
+/// A range above the floor whose messages may be lost, by a restore or because no replica had an intact copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HistoryGap {
+    /// The last position before the range.
+    pub above: Position,
+    /// The last position in the range.
+    pub upto: Position,
+    /// The lost messages were published before this time, in Unix milliseconds.
+    pub until_ms: u64,
+}
+
+/// The messages that the history of one rule has in a partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HistoryExtent {
+    /// Nothing up to here is kept.
+    pub floor: HistoryFloor,
+    /// No message between this position and the floor matched the rule, so a reader that has come this far misses nothing.
+    pub last_missing: Position,
+    /// Ascending and disjoint.
+    pub gaps: Vec<HistoryGap>,
 }
 
 /// A change that a partition's leader proposes.
@@ -30,20 +59,36 @@ pub enum HistoryCommand {
         /// The new floor. It never goes back.
         floor: HistoryFloor,
     },
+    /// As [`Floor`](Self::Floor), with the position of the last dropped message. Since data format 5.
+    Drop {
+        /// The rule's id.
+        rule: u64,
+        /// The new floor.
+        floor: HistoryFloor,
+        /// See [`HistoryExtent::last_missing`].
+        last_missing: Position,
+    },
+    /// Records that messages may be lost. Repeating it does no harm. Since data format 5.
+    Gap {
+        /// The rule's id.
+        rule: u64,
+        /// The range of the messages.
+        gap: HistoryGap,
+    },
 }
 
 #[derive(Debug, Default)]
 pub(super) struct History {
     rules: HistoryRules,
     /// One for each rule, by its id.
-    floors: BTreeMap<u64, HistoryFloor>,
+    extents: BTreeMap<u64, HistoryExtent>,
 }
 
 impl PartitionState {
-    /// The history rules with their floors.
-    pub fn history_rules(&self) -> impl Iterator<Item = (&HistoryRule, HistoryFloor)> {
-        let History { rules, floors } = &self.history;
-        rules.rules.iter().map(|rule| (rule, floors[&rule.id]))
+    /// The history rules with their extents.
+    pub fn history_rules(&self) -> impl Iterator<Item = (&HistoryRule, &HistoryExtent)> {
+        let History { rules, extents } = &self.history;
+        rules.rules.iter().map(|rule| (rule, &extents[&rule.id]))
     }
 
     /// The [revision](HistoryRules::revision) of the rules that are in force here.
@@ -57,19 +102,33 @@ impl History {
     pub(super) fn apply(&mut self, index: u64, command: HistoryCommand, changed: &mut Changed) {
         match command {
             HistoryCommand::Rules(rules) if rules.revision > self.rules.revision => {
-                let floor_of = |rule: &HistoryRule| {
+                let mut known = std::mem::take(&mut self.extents);
+                for rule in &rules.rules {
                     let time_ms = rule.created_ms;
-                    let known = self.floors.get(&rule.id).copied();
-                    (rule.id, known.unwrap_or(HistoryFloor { index, time_ms }))
-                };
-                self.floors = rules.rules.iter().map(floor_of).collect();
+                    let new = || HistoryExtent::above(HistoryFloor { index, time_ms });
+                    let extent = known.remove(&rule.id).unwrap_or_else(new);
+                    self.extents.insert(rule.id, extent);
+                }
                 self.rules = rules;
             }
             HistoryCommand::Rules(_) => {}
             HistoryCommand::Floor { rule, floor } => {
-                if let Some(known) = self.floors.get_mut(&rule) {
-                    known.index = known.index.max(floor.index.min(index));
-                    known.time_ms = known.time_ms.max(floor.time_ms);
+                if let Some(extent) = self.extents.get_mut(&rule) {
+                    extent.raise(index, floor, Position(u64::MAX));
+                }
+            }
+            HistoryCommand::Drop {
+                rule,
+                floor,
+                last_missing,
+            } => {
+                if let Some(extent) = self.extents.get_mut(&rule) {
+                    extent.raise(index, floor, last_missing);
+                }
+            }
+            HistoryCommand::Gap { rule, gap } => {
+                if let Some(extent) = self.extents.get_mut(&rule) {
+                    extent.add(gap);
                 }
             }
         }
@@ -82,7 +141,7 @@ impl History {
     }
 
     pub(super) fn has_rules(&self) -> bool {
-        !self.floors.is_empty()
+        !self.extents.is_empty()
     }
 
     pub(super) fn key(&self) -> Option<Vec<u8>> {
@@ -94,7 +153,15 @@ impl History {
         let mut out = Vec::new();
         self.rules.encode(&mut out);
         for rule in &self.rules.rules {
-            self.floors[&rule.id].encode(&mut out);
+            self.extents[&rule.id].floor.encode(&mut out);
+        }
+        // Only the commands of data format 5 make an extent differ from its floor.
+        if (self.extents.values()).any(|it| *it != HistoryExtent::above(it.floor)) {
+            for extent in self.extents.values() {
+                out.put_u64_le(extent.last_missing.0);
+                put_count(&mut out, extent.gaps.len());
+                extent.gaps.iter().for_each(|gap| gap.encode(&mut out));
+            }
         }
         Some(out)
     }
@@ -102,10 +169,104 @@ impl History {
     pub(super) fn load(&mut self, mut value: Bytes) -> Result<(), DecodeError> {
         self.rules = HistoryRules::decode(&mut value)?;
         for rule in &self.rules.rules {
-            self.floors
-                .insert(rule.id, HistoryFloor::decode(&mut value)?);
+            let floor = HistoryFloor::decode(&mut value)?;
+            self.extents.insert(rule.id, HistoryExtent::above(floor));
+        }
+        if !value.is_empty() {
+            for extent in self.extents.values_mut() {
+                extent.last_missing = read_position(&mut value)?;
+                extent.gaps = read_list(&mut value, "history gaps", HistoryGap::decode)?;
+            }
         }
         finish(&value, "history rules")
+    }
+}
+
+impl HistoryExtent {
+    /// All messages above a floor.
+    #[must_use]
+    pub const fn above(floor: HistoryFloor) -> Self {
+        Self {
+            floor,
+            last_missing: Position::end_of(floor.index),
+            gaps: Vec::new(),
+        }
+    }
+
+    /// The first millisecond in which the floor has taken no message of `rule`.
+    #[must_use]
+    pub const fn kept_from_ms(&self, rule: &HistoryRule) -> u64 {
+        match self.floor.time_ms > rule.created_ms {
+            true => self.floor.time_ms.saturating_add(1),
+            false => rule.created_ms,
+        }
+    }
+
+    /// Applies the floor in the log entry `index`.
+    fn raise(&mut self, index: u64, floor: HistoryFloor, last_missing: Position) {
+        let index = floor.index.min(index);
+        if index > self.floor.index {
+            self.floor.index = index;
+            self.last_missing = (last_missing.min(Position::end_of(index))).max(self.last_missing);
+        }
+        self.floor.time_ms = self.floor.time_ms.max(floor.time_ms);
+        self.absorb_gaps();
+    }
+
+    fn add(&mut self, gap: HistoryGap) {
+        let touches = |it: &mut HistoryGap| it.above <= gap.upto && gap.above <= it.upto;
+        let gap = (self.gaps.extract_if(.., touches)).fold(gap, HistoryGap::join);
+        let at = self.gaps.partition_point(|it| it.above < gap.above);
+        self.gaps.insert(at, gap);
+        self.absorb_gaps();
+        if self.gaps.len() > GAPS_MAX {
+            let oldest = self.gaps.remove(0);
+            self.gaps[0] = self.gaps[0].join(oldest);
+        }
+    }
+
+    /// Makes the gaps that the floor has passed a part of it.
+    fn absorb_gaps(&mut self) {
+        let end = Position::end_of(self.floor.index);
+        for gap in self.gaps.extract_if(.., |it| it.upto <= end) {
+            self.last_missing = self.last_missing.max(gap.upto);
+            self.floor.time_ms = self.floor.time_ms.max(gap.until_ms.saturating_sub(1));
+        }
+    }
+}
+
+impl HistoryGap {
+    /// The gap of a range. `next_ms` is the time of a message behind it, if one is known.
+    #[must_use]
+    pub fn new(above: Position, upto: Position, next_ms: Option<u64>, now_ms: u64) -> Self {
+        let until_ms = next_ms.map_or(now_ms, |it| now_ms.min(it.saturating_add(DISORDER_MS_MAX)));
+        Self {
+            above,
+            upto,
+            until_ms,
+        }
+    }
+
+    fn join(self, other: Self) -> Self {
+        Self {
+            above: self.above.min(other.above),
+            upto: self.upto.max(other.upto),
+            until_ms: self.until_ms.max(other.until_ms),
+        }
+    }
+
+    fn encode(self, out: &mut impl BufMut) {
+        out.put_u64_le(self.above.0);
+        out.put_u64_le(self.upto.0);
+        out.put_u64_le(self.until_ms);
+    }
+
+    fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        Ok(Self {
+            above: read_position(buf)?,
+            upto: read_position(buf)?,
+            until_ms: read_u64(buf, "history gap")?,
+        })
     }
 }
 
@@ -125,8 +286,17 @@ impl HistoryFloor {
 
 const RULES: u8 = 1;
 const FLOOR: u8 = 2;
+const DROP: u8 = 3;
+const GAP: u8 = 4;
 
 impl HistoryCommand {
+    pub(super) const fn version(&self) -> Version {
+        match self {
+            Self::Rules(_) | Self::Floor { .. } => Version::FOURTH,
+            Self::Drop { .. } | Self::Gap { .. } => Version::FIFTH,
+        }
+    }
+
     pub(super) fn encode(&self, out: &mut BytesMut) {
         match self {
             Self::Rules(rules) => {
@@ -138,6 +308,21 @@ impl HistoryCommand {
                 out.put_u64_le(*rule);
                 floor.encode(out);
             }
+            Self::Drop {
+                rule,
+                floor,
+                last_missing,
+            } => {
+                out.put_u8(DROP);
+                out.put_u64_le(*rule);
+                floor.encode(out);
+                out.put_u64_le(last_missing.0);
+            }
+            Self::Gap { rule, gap } => {
+                out.put_u8(GAP);
+                out.put_u64_le(*rule);
+                gap.encode(out);
+            }
         }
     }
 
@@ -147,6 +332,15 @@ impl HistoryCommand {
             FLOOR => Ok(Self::Floor {
                 rule: read_u64(buf, "history rule")?,
                 floor: HistoryFloor::decode(buf)?,
+            }),
+            DROP => Ok(Self::Drop {
+                rule: read_u64(buf, "history rule")?,
+                floor: HistoryFloor::decode(buf)?,
+                last_missing: read_position(buf)?,
+            }),
+            GAP => Ok(Self::Gap {
+                rule: read_u64(buf, "history rule")?,
+                gap: HistoryGap::decode(buf)?,
             }),
             _ => Err(DecodeError::new("history command", "unknown")),
         }

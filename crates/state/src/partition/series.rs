@@ -32,9 +32,9 @@ impl PartitionState {
     /// The series of all history rules and sinks.
     #[must_use]
     pub fn series(&self) -> Vec<SeriesSpec> {
-        let of_rules = self.history_rules().map(|(rule, floor)| SeriesSpec {
+        let of_rules = self.history_rules().map(|(rule, extent)| SeriesSpec {
             id: rule.id,
-            floor: floor.index,
+            floor: extent.floor.index,
             filters: vec![rule.filter.clone()],
             gaps: Vec::new(),
         });

@@ -34,7 +34,7 @@ pub struct Page {
     pub next: Option<String>,
     /// History is complete from this time on, in Unix milliseconds.
     pub complete_from_ms: u64,
-    /// The starting point is older than what is kept, so messages may be missing.
+    /// Messages may be missing: the starting point is older than what is kept, or the page crosses a range that was lost.
     pub gap: bool,
 }
 
@@ -106,13 +106,13 @@ impl Reader {
         selection.is_newest_first = query.after.is_none() && query.from.is_none();
         let pages = self.read(partition, std::slice::from_ref(&selection)).await;
         let page = pages?.pop().unwrap_or_default();
-        let (floor, complete_from_ms) = page.floor.ok_or_else(Failure::no_history)?;
-        let gap = match selection.is_newest_first {
+        let (floor, floor_ms) = page.floor.ok_or_else(Failure::no_history)?;
+        let begins_below = match selection.is_newest_first {
             true => selection.upto < floor,
             // The client does not miss messages that it may not read.
             false => {
                 selection.above.max(permitted.above) < floor
-                    && selection.from_ms.max(permitted.from_ms) < complete_from_ms
+                    && selection.from_ms.max(permitted.from_ms) < floor_ms
             }
         };
         let messages = page
@@ -122,8 +122,8 @@ impl Reader {
         Ok(Page {
             messages: messages.collect(),
             next: page.next.map(|(_, position)| self.id(partition, position)),
-            complete_from_ms,
-            gap,
+            complete_from_ms: page.complete_from_ms,
+            gap: begins_below || page.crosses_gap,
         })
     }
 }

@@ -64,9 +64,11 @@ pub(super) async fn read(
         .iter()
         .all(|id| rules.iter().any(|it| it.id == *id));
     let (kept, oldest) = kept_by(&rules, part, &page);
-    let is_complete = has_all_rules && page.floor.is_some_and(|it| !begins_below(part, it, oldest));
+    let is_complete = has_all_rules
+        && !page.crosses_gap
+        && page.floor.is_some_and(|it| !begins_below(part, it, oldest));
     let notice = (!is_complete).then(|| {
-        let complete_from_ms = page.floor.map(|(_, time_ms)| time_ms);
+        let complete_from_ms = page.floor.map(|_| page.complete_from_ms);
         let replay = (&part.filter, part.start.as_str());
         part.notice(gap_notice(node, replay, "not_kept", complete_from_ms))
     });

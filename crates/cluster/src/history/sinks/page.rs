@@ -12,6 +12,7 @@ use magpie_state::{PartitionId, Position, SinkStart};
 
 use super::dead_letter;
 use super::outlet::Outlet;
+use crate::history::completeness::expired_ms;
 use crate::history::read::topics_of;
 use crate::partitions::archive::{Archive, RuleSeries, archived_of};
 
@@ -117,9 +118,8 @@ impl PageReader {
         let is_wanted = |entry: &Entry<'_>| {
             let topic = std::str::from_utf8(entry.topic).unwrap_or_default();
             let keeps = |it: &RuleSeries| {
-                Position(entry.position).index() > it.floor.index
-                    && entry.time_ms
-                        >= now_ms.saturating_sub(it.rule.retention_s.saturating_mul(1000))
+                Position(entry.position).index() > it.extent.floor.index
+                    && entry.time_ms >= expired_ms(&it.rule, now_ms)
                     && it.rule.filter.matches_text(topic)
             };
             filters.iter().any(|it| it.matches_text(topic))

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use magpie_history::{Entry, Error, Suspects};
 use magpie_state::Position;
-use magpie_state::partition::SinkProgress;
 use tokio::sync::OwnedMutexGuard;
 
 use super::Archive;
@@ -17,8 +16,8 @@ impl Archive {
         move |entry| !erasures.hides(entry.topic, entry.sender, Position(entry.position))
     }
 
-    /// Removes the messages of the erasures up to `upto` from all series, in memory and on disk. The log must be purged up to there. The
-    /// caller holds `exclusive` to keep merges and copies away.
+    /// Removes the messages of the erasures up to `upto` from all series, in memory and on disk, and everything below their floors. The
+    /// log must be purged up to there. The caller holds `exclusive` to keep merges and copies away.
     pub(crate) async fn erase(
         &self,
         upto: Position,
@@ -40,14 +39,10 @@ impl Archive {
         let erasures = self
             .group
             .with_state(|state| state.erasures_between(above, upto));
-        let mut backlogs = self.all();
-        backlogs.retain(|it| SinkProgress::sink_of_series(it.spec.id).is_some());
         let rewrite = move || {
             let _exclusive = exclusive;
-            // A push event or dead letter that a sink has delivered may quote an erased message.
-            for backlog in &backlogs {
-                backlog.series.cut_at_floor(&keep)?;
-            }
+            // Dropped history goes too. And a push event or dead letter that a sink has delivered may quote an erased message.
+            series.iter().try_for_each(|it| it.cut_at_floor(&keep))?;
             let suspects = Suspects {
                 topics: erasures.topics(),
                 senders: erasures.senders(),

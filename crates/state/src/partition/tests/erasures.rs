@@ -144,3 +144,30 @@ fn a_full_list_refuses_erasures_but_not_a_flush() {
     let flush = Erasure::Leftovers { is_urgent: true };
     assert!((1000..2000).all(|index| state.erase(Position::at(index, 0), flush.clone(), 7)));
 }
+
+#[test]
+fn a_batch_that_names_no_message_leaves_older_copies_usable() {
+    for version in [Version::FOURTH, Version::FIFTH] {
+        let mut replica = Replica::of_version(version);
+        let named = erase(&mut replica, sender("ann"));
+        for _ in 0..2 {
+            let upto = erase(&mut replica, Erasure::Leftovers { is_urgent: true });
+            replica.apply(&PartitionCommand::Trim {
+                upto: upto.index(),
+                keep: Vec::new(),
+            });
+            replica.apply(&PartitionCommand::ReleaseErasures { upto });
+            replica.apply(&PartitionCommand::ForgetErasures { upto });
+            let progress = replica.reloaded().erasure_progress();
+            let expected = if version == Version::FIFTH {
+                named
+            } else {
+                upto
+            };
+            assert_eq!(
+                (progress.forgotten, progress.last_forgotten),
+                (upto, expected)
+            );
+        }
+    }
+}

@@ -32,6 +32,15 @@ fn remove(control: &mut ControlState, filter: &str) {
     assert_eq!(answer, ControlAnswer::Done);
 }
 
+fn gap(above: u64, upto: u64, until_ms: u64) -> HistoryGap {
+    let (above, upto) = (Position::end_of(above), Position::end_of(upto));
+    HistoryGap {
+        above,
+        upto,
+        until_ms,
+    }
+}
+
 impl Replica {
     /// Returns the index of the entry.
     fn copy_rules(&mut self, control: &ControlState) -> u64 {
@@ -51,8 +60,21 @@ impl Replica {
     /// The id of each rule, with the index and the time of its floor.
     fn floors(&self) -> Vec<(u64, u64, u64)> {
         let rules = self.state.history_rules();
-        let floors = rules.map(|(rule, floor)| (rule.id, floor.index, floor.time_ms));
+        let floors = rules.map(|(rule, it)| (rule.id, it.floor.index, it.floor.time_ms));
         floors.collect()
+    }
+
+    /// Adds a gap to the first rule. Its ends are log indexes.
+    fn add_gap(&mut self, above: u64, upto: u64, until_ms: u64) {
+        let gap = gap(above, upto, until_ms);
+        self.apply(&PartitionCommand::History(HistoryCommand::Gap {
+            rule: 1,
+            gap,
+        }));
+    }
+
+    fn extent(&self) -> HistoryExtent {
+        self.state.history_rules().next().unwrap().1.clone()
     }
 }
 
@@ -122,4 +144,49 @@ fn a_floor_only_rises_and_stays_within_the_log() {
     assert_eq!(replica.floors(), [(1, began + 1, 5000), (2, began, 1000)]);
     replica.raise_floor(2, u64::MAX, 7000);
     assert_eq!(replica.floors()[1], (2, replica.index, 7000));
+}
+
+#[test]
+fn gaps_are_joined_and_stay_until_the_floor_passes_them() {
+    let (mut control, mut replica) = (ControlState::default(), Replica::configured());
+    set(&mut control, "a", 60, 1000);
+    set(&mut control, "b", 60, 1000);
+    replica.copy_rules(&control);
+    replica.index = 1000;
+    for (above, upto, until_ms) in [
+        (50, 60, 6000),
+        (10, 20, 2000),
+        (20, 30, 3000),
+        (10, 20, 2000),
+    ] {
+        replica.add_gap(above, upto, until_ms);
+    }
+    set(&mut control, "a", 90, 7000);
+    replica.copy_rules(&control);
+    assert_eq!(
+        replica.extent().gaps,
+        [gap(10, 30, 3000), gap(50, 60, 6000)]
+    );
+
+    let floor = HistoryFloor {
+        index: 55,
+        time_ms: 1500,
+    };
+    let last_missing = Position::at(9, 3);
+    let drop = HistoryCommand::Drop {
+        rule: 1,
+        floor,
+        last_missing,
+    };
+    replica.apply(&PartitionCommand::History(drop));
+    let extent = replica.extent();
+    assert_eq!(extent.gaps, [gap(50, 60, 6000)]);
+    assert_eq!(extent.last_missing, Position::end_of(30));
+    assert_eq!(extent.kept_from_ms(&control.history().rules[0]), 3000);
+
+    for number in 0..40 {
+        replica.add_gap(100 + 2 * number, 101 + 2 * number, 7000 + number);
+    }
+    let gaps = replica.extent().gaps;
+    assert_eq!((gaps.len(), gaps[0]), (32, gap(50, 117, 7008)));
 }

@@ -515,7 +515,7 @@ fn every_child_has_the_history_rules_with_its_parents_floor() {
         those(&new, |it| it
             .state
             .history_rules()
-            .any(|(_, it)| it == floor)),
+            .any(|(_, it)| it.floor == floor)),
         CHILDREN
     );
 }

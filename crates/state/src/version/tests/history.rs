@@ -1,8 +1,8 @@
-//! The bytes of history rules and floors, which version 4 has added.
+//! The bytes of history rules and floors, which version 4 has added, and of the gaps of data format 5.
 
 use super::*;
 use crate::HistoryChange;
-use crate::partition::{HistoryCommand, HistoryFloor};
+use crate::partition::{HistoryCommand, HistoryFloor, HistoryGap};
 
 /// Control commands, partition commands, and then the row of each state.
 const GOLDEN: &str = include_str!("../4-history.txt");
@@ -50,4 +50,55 @@ fn history_bytes_do_not_change_and_raise_a_state_to_version_4() {
         lines.iter().for_each(|line| println!("{line}"));
     }
     assert_eq!(lines, GOLDEN.lines().collect::<Vec<_>>());
+}
+
+/// To print the file: `MAGPIE_PRINT=1 cargo test -p magpie-state gap_bytes -- --nocapture`.
+#[test]
+fn gap_bytes_do_not_change_and_raise_a_state_to_version_5() {
+    let (mut lines, mut rules) = (Vec::new(), crate::HistoryRules::default());
+    let set = HistoryChange::Set {
+        filter: "#".to_owned(),
+        retention_s: 1,
+        bytes_max: 2,
+        now_ms: 3,
+    };
+    rules.apply(set).unwrap();
+    let mut partition = PartitionState::default();
+    partition.apply(
+        1,
+        &PartitionCommand::History(HistoryCommand::Rules(rules)).encode(),
+    );
+    let floor = HistoryFloor {
+        index: 4,
+        time_ms: 5,
+    };
+    let last_missing = Position::at(3, 6);
+    let gap = HistoryGap::new(Position::at(7, 0), Position::at(8, 0), None, 9);
+    let commands = [
+        HistoryCommand::Drop {
+            rule: 1,
+            floor,
+            last_missing,
+        },
+        HistoryCommand::Gap { rule: 1, gap },
+    ];
+    for (index, command) in (10..).zip(commands.map(PartitionCommand::History)) {
+        let bytes = command.encode();
+        assert_eq!(command.version(), Version::FIFTH);
+        assert_eq!(PartitionCommand::decode(&bytes), Ok(command));
+        partition.apply(index, &bytes);
+        lines.push(hex("partition", &bytes));
+    }
+    let row = partition.rows().into_iter().find(|row| row.key == b"H");
+    lines.push(hex(
+        "value",
+        &row.and_then(|row| row.value?.bytes()).expect("a row"),
+    ));
+    if std::env::var_os("MAGPIE_PRINT").is_some() {
+        lines.iter().for_each(|line| println!("{line}"));
+    }
+    assert_eq!(
+        lines,
+        Vec::from_iter(include_str!("../5-history.txt").lines())
+    );
 }
