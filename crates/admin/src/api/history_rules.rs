@@ -4,7 +4,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use magpie_access::Scope::{Admin, Backend, Read};
-use magpie_cluster::Cluster;
+use magpie_cluster::{Cluster, HistoryUsage};
 use magpie_codec::TopicFilter;
 use magpie_failpoint::wall_ms;
 use magpie_state::HistoryChange;
@@ -93,13 +93,12 @@ struct HistoryLimits {
 async fn list(State(state): State<SharedState>) -> Result<Json<HistoryRuleList>, ApiError> {
     let cluster = state.current_cluster().await?;
     let usage = cluster.history_usage().await.unwrap_or_default();
-    let (stored, now_ms) = (cluster.history_rules(), wall_ms());
+    let stored = cluster.history_rules();
     let with_usage = |rule: &magpie_state::HistoryRule| {
         let usage = usage.iter().find(|it| it.rule.id == rule.id);
-        let expired_ms = now_ms.saturating_sub(rule.retention_s.saturating_mul(1000));
         HistoryRule {
             bytes: usage.map(|it| it.bytes),
-            complete_from_ms: usage.map(|it| it.complete_from_ms.max(expired_ms)),
+            complete_from_ms: usage.map(|it| it.complete_from_ms.max(expired_ms(rule))),
             ..describe(cluster, rule)
         }
     };
@@ -201,6 +200,45 @@ pub(super) fn disk_warning(cluster: &Cluster) -> Option<String> {
     Some(format!(
         "the budgets of all history rules and sinks need {gib} GiB more than the disk of {node} has free, and a full disk refuses publishes; lower them, or add space"
     ))
+}
+
+/// Names the rules whose history may lack messages that a sink would send. `from_ms` is 0 for all that is kept.
+pub(super) async fn gap_warnings(
+    cluster: &Cluster,
+    filters: &[String],
+    from_ms: u64,
+) -> Vec<String> {
+    let Ok(usage) = cluster.history_usage().await else {
+        return vec!["a partition does not report whether its history is complete; check magpie ctl history list".to_owned()];
+    };
+    let filters: Vec<_> = filters
+        .iter()
+        .flat_map(|it| TopicFilter::try_from(it.as_str()))
+        .collect();
+    let lacks_messages = |it: &HistoryUsage| {
+        let expired_ms = expired_ms(&it.rule);
+        match from_ms {
+            0 => it.has_gap && expired_ms < it.complete_from_ms,
+            _ => from_ms < it.complete_from_ms.max(expired_ms),
+        }
+    };
+    let read = usage.into_iter().filter(|it| {
+        filters
+            .iter()
+            .any(|filter| filter.overlaps(&it.rule.filter))
+    });
+    let warning = |it: HistoryUsage| {
+        format!(
+            "the history of \"{}\" is not complete from the sink's start, so the sink may miss messages; magpie ctl history list shows from when it is",
+            it.rule.filter.as_str()
+        )
+    };
+    read.filter(lacks_messages).map(warning).collect()
+}
+
+/// The time before which the messages of a rule have expired.
+fn expired_ms(rule: &magpie_state::HistoryRule) -> u64 {
+    wall_ms().saturating_sub(rule.retention_s.saturating_mul(1000))
 }
 
 /// Parses a filter that selects messages from the logs, for history or for a sink.

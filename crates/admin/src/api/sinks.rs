@@ -8,11 +8,11 @@ use axum::{Extension, Json};
 use magpie_access::Scope::Admin;
 use magpie_cluster::{Cluster, NewSink, SinkError, SinkStatus, SinkUpdate};
 use magpie_sink::{Destination, Sender};
-use magpie_state::SinkPause;
+use magpie_state::{SinkPause, SinkStart};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::history_rules::{bypass_warnings, disk_warning};
+use super::history_rules::{bypass_warnings, disk_warning, gap_warnings};
 use crate::audit::Details;
 use crate::error::ApiError;
 use crate::extract::{Body, LIST_BYTES_MAX, Path};
@@ -171,7 +171,11 @@ async fn add(
         probe(&name, &new.destination).await?;
     }
     cluster.add_sink(new).await.map_err(refusal)?;
-    let (details, sink) = changed(cluster, &name, &settings).await?;
+    let (details, mut sink) = changed(cluster, &name, &settings).await?;
+    if let SinkStart::History { from_ms } = settings.start()? {
+        let gaps = gap_warnings(cluster, &sink.filters, from_ms).await;
+        sink.warnings.extend(gaps);
+    }
     Ok((StatusCode::CREATED, details, sink))
 }
 

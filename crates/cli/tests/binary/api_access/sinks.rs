@@ -171,8 +171,14 @@ fn a_sink_starts_from_history() {
     assert!(code == 1 && error.contains("history"), "{error}");
     node.prints("history set chat/# --for 1d");
     publish(&node, "earlier-message");
-    node.prints(&add);
+    let (code, warnings) = outcome(&node, &add);
+    assert!(code == 0 && !warnings.contains("may miss"), "{warnings}");
     assert!(webhook.wait_for("earlier-message").contains("\r\n\r\n[{"));
+    let early = add
+        .replace("add a", "add b")
+        .replace("--from all", "--from 2020-01-01T00:00:00Z");
+    let (code, warnings) = outcome(&node, &early);
+    assert!(code == 0 && warnings.contains("may miss"), "{warnings}");
 }
 
 #[test]
