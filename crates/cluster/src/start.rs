@@ -30,7 +30,7 @@ use crate::direct::link::retained_flush::RetainedFlush;
 use crate::direct::routes::Routes;
 use crate::history::History;
 use crate::history::sinks::Sinks;
-use crate::membership::identity_file::{IdentityFile, check_complete, check_required_cluster};
+use crate::membership::identity_file::{IdentityFile, check_log, check_required_cluster};
 use crate::membership::{Membership, MembershipParts};
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
@@ -262,7 +262,7 @@ async fn open_disk(config: &Arc<Config>) -> Result<OnDisk, StartError> {
                 .unwrap_or_default()
                 .as_bytes(),
         );
-        check_complete(&dir)?;
+        check_log(&dir)?;
         let identity_file = IdentityFile::open(Arc::clone(&dir))?;
         let identity = Identity::knowing(
             config.newest,

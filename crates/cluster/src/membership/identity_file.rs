@@ -100,7 +100,7 @@ impl IdentityFile {
                 ))
             })?,
             // This file is written before the log, so a log without it has lost its identity.
-            None if std::fs::read_dir(dir.log_dir()).is_ok_and(|mut it| it.next().is_some()) => {
+            None if dir.has_log().map_err(cannot)? => {
                 return Err(StartError::DataDir(format!(
                     "{}: the file is missing, although the data directory has a log",
                     path.display()
@@ -311,20 +311,11 @@ pub(crate) fn check_required_cluster(config: &Config) -> Result<(), StartError> 
     )))
 }
 
-/// Refuses a data directory that has lost its identity or its log. A node creates the identity first, then the log, and joins a cluster only
-/// after that. With a new log it would take back its votes and acknowledged messages, and with a new identity use those of another node.
-pub(crate) fn check_complete(dir: &DataDir) -> Result<(), StartError> {
-    let Some(bytes) = dir.read_file(FILE).map_err(cannot)? else {
-        let missing = format!(
-            "{}: damaged: it is missing",
-            dir.path().join(FILE).display()
-        );
-        return match dir.has_log().map_err(cannot)? {
-            true => Err(StartError::DataDir(missing)),
-            false => Ok(()),
-        };
-    };
-    match serde_json::from_slice(&bytes).is_ok_and(|it: Content| it.cluster.is_some()) {
+/// Refuses a member's data directory whose log was deleted. With a new log, the node would take back its votes and acknowledged messages.
+pub(crate) fn check_log(dir: &DataDir) -> Result<(), StartError> {
+    let stored = dir.read_file(FILE).map_err(cannot)?.unwrap_or_default();
+    // A node creates its log before it joins a cluster.
+    match serde_json::from_slice(&stored).is_ok_and(|it: Content| it.cluster.is_some()) {
         true => dir.check_log().map_err(cannot),
         false => Ok(()),
     }
