@@ -10,6 +10,7 @@ use magpie_session::{Delivery, Session, SubscriptionState};
 use magpie_state::{ClientId, LogMessage, PartitionId, Position, partitions_of};
 
 use crate::grant::{Grant, Now};
+use crate::inbox::Inbox;
 use crate::origin::{Origin, Positions, position_in};
 
 /// Changes of one subscription that are remembered. With more, the oldest messages come under the options that followed.
@@ -26,6 +27,15 @@ struct Timeline {
     since: Positions,
     /// What the subscription was, and up to where; the oldest first.
     earlier: Vec<(SubscriptionState, Positions)>,
+}
+
+impl Inbox {
+    /// Where a subscription began, unless the session has long read past that.
+    #[must_use]
+    pub fn start_of(&self, filter: &TopicFilter) -> Option<&[(PartitionId, Position)]> {
+        let since = &self.history.recent.get(filter)?.since;
+        (!since.is_empty()).then_some(since)
+    }
 }
 
 impl History {

@@ -143,7 +143,7 @@ impl Driver {
         }
     }
 
-    /// Returns the subscription if messages are queued for it from now on, and were not before.
+    /// Returns the subscription with its start on this connection, if the stored session may have an earlier one.
     fn start_membership(
         &mut self,
         filter: &TopicFilter,
@@ -166,16 +166,25 @@ impl Driver {
             replaces: present.is_some(),
             from: None,
         };
+        let passed = self.node.cluster.tail_positions(filter);
         let context = Self::subscribe_context(&self.node, &self.handle, self.persistent.as_deref());
         match (
             context.insert_now(&subscription, &mut self.inbox),
             &mut self.permissions,
         ) {
-            (Some((watch, new)), Some(permissions)) => {
+            (Some((watch, mut new)), Some(permissions)) => {
                 permissions.membership_watch = permissions.membership_watch.and(watch);
                 self.session.set_subscription(filter, Some(state));
-                let was_queueing = present.is_some_and(|it| it.options.qos > QoS::AtMostOnce);
-                (qos > QoS::AtMostOnce && !was_queueing).then_some(new)
+                if present.is_some_and(|it| it.options.qos > QoS::AtMostOnce) {
+                    // The client may have subscribed after the join reached the stored session.
+                    new.since = self.inbox.start_of(filter)?.to_vec();
+                } else {
+                    // A filtered tail has skipped messages beyond the last one that it offered.
+                    for ((_, since), (_, passed)) in new.since.iter_mut().zip(passed) {
+                        *since = passed.max(*since);
+                    }
+                }
+                (qos > QoS::AtMostOnce).then_some(new)
             }
             // Messages that are not offered would count as done. They stay queued until a connection can insert all subscriptions.
             _ => {

@@ -3,8 +3,11 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use magpie_codec::{QoS, ReasonCode, Text, TopicFilter};
-use magpie_state::{MembershipChange, MembershipOptions, VisibleHistory};
+use magpie_codec::{QoS, ReasonCode, SubscriptionOptions, Text, TopicFilter};
+use magpie_state::{
+    Basis, ClientId, MembershipChange, MembershipOptions, Position, Record, StoredSubscription,
+    TopicMembershipRecord, VisibleHistory,
+};
 
 use crate::authentication::{now_s, token, with_tokens};
 use crate::client::{Greeting, TestClient, text};
@@ -66,6 +69,54 @@ async fn a_resumed_session_delivers_nothing_that_its_connection_skipped_at_the_j
     phone.disconnect(ReasonCode::Success, None).await;
 
     writer.publish(&topic, QOS1, "while offline").await;
+    let mut phone = connect(&node, "ann").await;
+    assert_eq!(
+        phone.next_payloads(2).await,
+        ["unacknowledged", "while offline"]
+    );
+}
+
+#[tokio::test]
+async fn a_resumed_session_delivers_nothing_from_before_a_subscribe_during_the_join() {
+    let (node, _secret) = with_tokens().await;
+    let (mut writer, mut phone) = (connect(&node, "writer").await, connect(&node, "ann").await);
+    // This record stands for a join that has reached the stored session, but not the connection.
+    let client = ClientId(Text::from_static("ann"));
+    let session = node.cluster.session(&client).await.unwrap().unwrap();
+    let partition = magpie_state::partition_of("group", node.cluster.partitions());
+    let joined = Record::TopicMembership(Box::new(TopicMembershipRecord::Started {
+        client: client.clone(),
+        epoch: session.attached.unwrap().0,
+        revision: Position::START,
+        subscriptions: vec![StoredSubscription {
+            filter: TopicFilter::from_static("group"),
+            options: SubscriptionOptions {
+                qos: QOS1,
+                ..SubscriptionOptions::default()
+            },
+            id: None,
+            since: vec![(partition, Position::START)],
+            basis: Basis::Membership(QOS1),
+        }],
+    }));
+    assert!(node.cluster.commit(&client, joined).await.unwrap());
+    // This holds the session's floor.
+    let mut topics = (0..).map(|number| format!("chat/{number}"));
+    let is_beside =
+        |it: &String| magpie_state::partition_of(it, node.cluster.partitions()) == partition;
+    let beside = topics.find(is_beside).unwrap();
+    phone.subscribe(&beside, QOS1).await;
+    writer.publish(&beside, QOS1, "unacknowledged").await;
+    phone.next_unacknowledged().await;
+
+    writer.publish("group", QOS1, "skipped").await;
+    phone.subscribe("group", QOS1).await;
+    join(&node, "ann", "group").await;
+    writer.publish("group", QOS1, "after the join").await;
+    assert_eq!(text(&phone.next().await), "after the join");
+    phone.disconnect(ReasonCode::Success, None).await;
+
+    writer.publish("group", QOS1, "while offline").await;
     let mut phone = connect(&node, "ann").await;
     assert_eq!(
         phone.next_payloads(2).await,

@@ -5,7 +5,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use magpie_codec::{Text, TopicFilter};
 use magpie_state::{
-    ClientId, MembershipChange, Position, Record, TopicMembership, TopicMembershipRecord, Version,
+    ClientId, MembershipChange, PartitionId, Position, Record, TopicMembership,
+    TopicMembershipRecord, Version, partitions_of,
 };
 
 use crate::api::Cluster;
@@ -24,6 +25,19 @@ impl Cluster {
     #[must_use]
     pub fn has_unfiltered_tails(&self) -> bool {
         self.inner.interest.are_all_local(self.partitions())
+    }
+
+    /// How far this node's tails have come in the partitions that `filter` can match, including the messages that they have filtered out.
+    #[must_use]
+    pub fn tail_positions(&self, filter: &TopicFilter) -> Vec<(PartitionId, Position)> {
+        let tails = &self.parts().tails;
+        let position = |partition: PartitionId| {
+            let index = *tails[usize::from(partition.0)].passed.borrow();
+            (partition, Position::end_of(index))
+        };
+        partitions_of(filter, self.partitions())
+            .map(position)
+            .collect()
     }
 
     /// Adds, changes and removes topic memberships. When this returns, the changes are in effect on every stored session, and on the
