@@ -12,7 +12,7 @@
 //! | `sinks` | the leader | delivers the backlogs of sinks, which are stored like history |
 //! | `export` | any complete replica | serves backups |
 
-mod completeness;
+pub(crate) mod completeness;
 mod expiry;
 pub(crate) mod export;
 mod lead;

@@ -55,6 +55,7 @@ pub use backlog::fetch::{Fetch, Fetched};
 pub use backup::{Backup, BackupError, BackupStatus};
 pub use config::timing::Timing;
 pub use config::{Config, ConfigError, RetentionRule};
+pub use history::completeness::HistoryRange;
 pub use history::read::{HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection};
 pub use history::sinks::status::SinkStatus;
 pub use history::window::HistoryWindow;

@@ -6,6 +6,32 @@ use magpie_state::partition::{HistoryExtent, HistoryGap};
 use magpie_state::{HistoryRule, Position};
 
 use super::window::HistoryWindow;
+use crate::proto;
+
+/// The messages that one rule keeps in a partition, of those that match it.
+#[derive(Debug, Clone)]
+pub struct HistoryRange {
+    /// The rule's id.
+    pub rule: u64,
+    /// They are above this position.
+    pub above: Position,
+    /// They were published at or after this time, in Unix milliseconds.
+    pub from_ms: u64,
+    /// The messages above the first position of a pair, and up to the second, may be lost.
+    pub gaps: Vec<(Position, Position)>,
+}
+
+impl HistoryRange {
+    pub(super) fn decode(range: &proto::HistoryRange) -> Self {
+        let gaps = range.gaps.chunks_exact(2);
+        Self {
+            rule: range.rule,
+            above: Position(range.above),
+            from_ms: range.from_ms,
+            gaps: gaps.map(|it| (Position(it[0]), Position(it[1]))).collect(),
+        }
+    }
+}
 
 /// The messages that history may lack, for some topics of one partition.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,6 +58,18 @@ impl Completeness {
             floor: (expired.iter().map(|it| it.upto)).fold(extent.last_missing, Position::max),
             floor_ms: extent.kept_from_ms(rule).max(expired_ms),
             gaps,
+        }
+    }
+
+    /// The [`HistoryRange`] of the rule that this was made [of](Self::of_rule).
+    pub(super) fn range(&self, rule: &HistoryRule, now_ms: u64) -> proto::HistoryRange {
+        proto::HistoryRange {
+            rule: rule.id,
+            above: self.floor.0,
+            from_ms: expired_ms(rule, now_ms),
+            gaps: (self.gaps.iter())
+                .flat_map(|it| [it.above.0, it.upto.0])
+                .collect(),
         }
     }
 

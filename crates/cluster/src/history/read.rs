@@ -12,7 +12,7 @@ use magpie_history::{
 use magpie_state::{LogMessage, PartitionId, Position};
 use tonic::Status;
 
-use super::completeness::{Completeness, expired_ms};
+use super::completeness::{Completeness, HistoryRange, expired_ms};
 use super::repair::cursor_at;
 use super::window::HistoryWindow;
 use super::{archive_of, blocking, follow, unavailable};
@@ -57,6 +57,8 @@ pub struct HistorySelection {
     pub only_count: bool,
     /// The reader's permission: each message is in one of these windows.
     pub windows: Vec<HistoryWindow>,
+    /// If not empty, only the rules with these ids count, and the page has their [`ranges`](HistoryPage::ranges).
+    pub rules: Vec<u64>,
 }
 
 /// The result of one selection.
@@ -78,6 +80,8 @@ pub struct HistoryPage {
     pub crosses_gap: bool,
     /// No message from this time on is missing, neither below the floor nor in a gap. In Unix milliseconds.
     pub complete_from_ms: u64,
+    /// For those of the selection's [`rules`](HistorySelection::rules) that are in force. A replica of release 0.3.0 sends none, and counts all rules.
+    pub ranges: Vec<HistoryRange>,
 }
 
 impl HistorySelection {
@@ -95,6 +99,7 @@ impl HistorySelection {
             limit,
             only_count: false,
             windows: vec![HistoryWindow::ALL],
+            rules: Vec::new(),
         }
     }
 
@@ -116,6 +121,7 @@ impl HistorySelection {
             limit: self.limit,
             only_count: self.only_count,
             windows: self.windows.iter().map(HistoryWindow::encode).collect(),
+            rules: self.rules.clone(),
         }
     }
 }
@@ -186,6 +192,7 @@ fn decode(partition: PartitionId, page: proto::HistoryPage, upto: Position) -> O
         upto,
         floor: page.floor.map(|floor| (Position(floor), page.floor_ms)),
         crosses_gap: page.crosses_gap,
+        ranges: page.ranges.iter().map(HistoryRange::decode).collect(),
         // Release 0.3.0 sends only the floor.
         complete_from_ms: page.complete_from_ms.max(page.floor_ms),
     })
@@ -242,6 +249,7 @@ impl Reader {
         let rules: Vec<_> = self
             .rules
             .iter()
+            .filter(|it| wanted.rules.is_empty() || wanted.rules.contains(&it.rule.id))
             .filter(|it| it.rule.filter.overlaps(&filter))
             .collect();
         let views: Vec<View> = rules.iter().map(|it| it.series.view()).collect();
@@ -256,8 +264,12 @@ impl Reader {
                 Completeness::of_rule(&it.rule, &it.extent, self.now_ms),
             )
         });
-        let Some(mut completeness) = Completeness::of_filter(&filter, &Vec::from_iter(of_rules))
-        else {
+        let of_rules: Vec<_> = of_rules.collect();
+        let asked = rules.iter().zip(&of_rules).take(wanted.rules.len());
+        let ranges = asked
+            .map(|(it, (_, of_rule))| of_rule.range(&it.rule, self.now_ms))
+            .collect();
+        let Some(mut completeness) = Completeness::of_filter(&filter, &of_rules) else {
             return Ok(proto::HistoryPage::default());
         };
         let windows: Vec<_> = wanted.windows.iter().map(HistoryWindow::decode).collect();
@@ -308,9 +320,8 @@ impl Reader {
         };
         let after = wanted.after.as_ref().map(|it| (&it.topic[..], it.position));
         let mut span = Span {
-            above: wanted
-                .above
-                .max(HistoryWindow::around(&windows).start_in(&views)),
+            above: (windows.iter().map(|it| it.start_in(&views)).min())
+                .map_or(u64::MAX, |start| start.max(wanted.above)),
             upto: wanted.upto.min(self.upto),
         };
         let next = if wanted.is_newest_first {
@@ -349,6 +360,7 @@ impl Reader {
             floor_ms: completeness.floor_ms,
             crosses_gap: completeness.has_gap_in(span, wanted.from_ms, &windows),
             complete_from_ms: completeness.complete_from_ms(),
+            ranges,
         })
     }
 }

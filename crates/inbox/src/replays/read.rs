@@ -62,7 +62,7 @@ pub struct ReplayPage {
     pub upto: Position,
     /// Tells the client that messages before this page may be missing; from [`ReplayPart::notice`].
     pub notice: Option<LogMessage>,
-    /// The messages that history kept during this read, for each rule that overlaps the filter.
+    /// The messages that history kept during this read, for each of the replay's rules.
     pub kept: Vec<Kept>,
 }
 
@@ -77,13 +77,17 @@ pub struct Kept {
     pub from_ms: u64,
     /// They expire at this age.
     pub retention_ms: u64,
+    /// The messages above the first position of a pair, and up to the second, may be lost.
+    pub gaps: Vec<(Position, Position)>,
 }
 
 impl Kept {
-    /// Whether the rule reaches back to a message, and still does at `now_ms`.
+    /// Whether the rule has a message of its topics, and still does at `now_ms`.
     pub(super) fn reaches(&self, position: Position, published_ms: u64, now_ms: u64) -> bool {
         let from_ms = self.from_ms.max(now_ms.saturating_sub(self.retention_ms));
-        position > self.above && published_ms >= from_ms
+        let is_lost =
+            (self.gaps.iter()).any(|(above, upto)| *above < position && position <= *upto);
+        position > self.above && published_ms >= from_ms && !is_lost
     }
 }
 

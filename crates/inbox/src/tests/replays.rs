@@ -188,6 +188,7 @@ fn page_of(world: &World, part: &ReplayPart, most: usize, floor: Position) -> Re
             above: floor,
             from_ms: 0,
             retention_ms: u64::MAX,
+            gaps: Vec::new(),
         }],
     }
 }

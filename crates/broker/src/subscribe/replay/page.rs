@@ -1,6 +1,8 @@
 //! Reads one page of a replay, and decides whether its client has to be told of a gap.
 
-use magpie_cluster::{Cluster, Error, HistoryPage, HistorySelection, HistoryWindow};
+use std::time::Duration;
+
+use magpie_cluster::{Cluster, Error, HistoryPage, HistoryRange, HistorySelection, HistoryWindow};
 use magpie_codec::{Message, TopicFilter, TopicName};
 use magpie_inbox::{Kept, ReplayPage, ReplayPart};
 use magpie_state::{HistoryRule, PartitionId, Position, ReplayOldest, ReplayWindow};
@@ -11,6 +13,10 @@ use crate::context::NodeContext;
 
 /// The topic on which a client learns that its replay may lack messages. While the prefix is reserved, no client can subscribe or publish to it.
 const GAP_TOPIC: &str = "$from/gap";
+/// The pause between reads while a partition and this node disagree on the history rules.
+const RULES_PAUSE: Duration = Duration::from_millis(50);
+/// The most reads until they agree.
+const RULES_READS_MAX: usize = 100;
 
 /// A notice that the replay of `filter` from `start` may lack messages.
 pub(crate) fn gap_notice(
@@ -42,10 +48,12 @@ pub(super) async fn probe(
 ) -> Result<(Vec<Kept>, ReplayOldest), Error> {
     let nothing = HistorySelection {
         upto: Position::START,
-        ..HistorySelection::new(part.filter.clone(), 1)
+        ..selection(part, 1)
     };
-    let page = read_one(cluster, part.cursor.partition, nothing).await?;
-    Ok(kept_by(&cluster.history_rules(), part, &page))
+    let (page, rules) = read_with_rules(cluster, part, nothing).await?;
+    let kept = kept_by(&rules, &page);
+    let oldest = oldest_of(&kept, &page);
+    Ok((kept, oldest))
 }
 
 pub(super) async fn read(
@@ -53,20 +61,14 @@ pub(super) async fn read(
     part: &ReplayPart,
     limit: u32,
 ) -> Result<ReplayPage, Error> {
-    let selection = selection(part, limit);
-    let mut page = read_one(&node.cluster, part.cursor.partition, selection).await?;
-    let rules = node.cluster.history_rules();
-    // The topics of a newer rule were delivered live.
+    let (mut page, rules) = read_with_rules(&node.cluster, part, selection(part, limit)).await?;
+    // The topics of any other rule are delivered live.
     page.messages
         .retain(|it| has_rule(&rules, &part.rules, &it.message.topic));
-    let has_all_rules = part
-        .rules
-        .iter()
-        .all(|id| rules.iter().any(|it| it.id == *id));
-    let (kept, oldest) = kept_by(&rules, part, &page);
-    let is_complete = has_all_rules
+    let kept = kept_by(&rules, &page);
+    let is_complete = rules.len() == part.rules.len()
         && !page.crosses_gap
-        && page.floor.is_some_and(|it| !begins_below(part, it, oldest));
+        && (page.floor).is_some_and(|floor| !begins_below(part, floor, oldest_of(&kept, &page)));
     let notice = (!is_complete).then(|| {
         let complete_from_ms = page.floor.map(|_| page.complete_from_ms);
         let replay = (&part.filter, part.start.as_str());
@@ -81,29 +83,65 @@ pub(super) async fn read(
     })
 }
 
-fn kept_by(
-    rules: &[HistoryRule],
+/// Also returns those of the replay's rules that still exist. Waits while one of them is being added or removed, and the partition lacks it.
+async fn read_with_rules(
+    cluster: &Cluster,
     part: &ReplayPart,
-    page: &HistoryPage,
-) -> (Vec<Kept>, ReplayOldest) {
-    let now_ms = clock::wall_ms();
-    let rules = rules.iter().filter(|it| it.filter.overlaps(&part.filter));
-    let kept = rules.filter_map(|rule| {
-        let ((above, floor_ms), retention_ms) =
-            (page.floor?, rule.retention_s.saturating_mul(1000));
-        Some(Kept {
+    selection: HistorySelection,
+) -> Result<(HistoryPage, Vec<HistoryRule>), Error> {
+    for _ in 0..RULES_READS_MAX {
+        let page = read_one(cluster, part.cursor.partition, selection.clone()).await?;
+        let mut rules = cluster.history_rules();
+        rules.retain(|it| part.rules.contains(&it.id));
+        if rules.iter().all(|it| range_of(it, &page).is_some()) {
+            return Ok((page, rules));
+        }
+        tokio::time::sleep(RULES_PAUSE).await;
+    }
+    Err(Error::NotProposed(
+        "a partition has not taken the history rules yet",
+    ))
+}
+
+/// `None` if the rule is not in force in the page's partition.
+fn range_of(rule: &HistoryRule, page: &HistoryPage) -> Option<HistoryRange> {
+    if !page.ranges.is_empty() {
+        return page.ranges.iter().find(|it| it.rule == rule.id).cloned();
+    }
+    // A replica of release 0.3.0 reports one floor for all rules.
+    let (above, floor_ms) = page.floor?;
+    Some(HistoryRange {
+        rule: rule.id,
+        above,
+        from_ms: floor_ms.min(clock::wall_ms().saturating_sub(retention_ms(rule))),
+        gaps: Vec::new(),
+    })
+}
+
+const fn retention_ms(rule: &HistoryRule) -> u64 {
+    rule.retention_s.saturating_mul(1000)
+}
+
+fn kept_by(rules: &[HistoryRule], page: &HistoryPage) -> Vec<Kept> {
+    let kept = rules.iter().filter_map(|rule| {
+        range_of(rule, page).map(|range| Kept {
             filter: rule.filter.clone(),
-            above,
-            from_ms: floor_ms.min(now_ms.saturating_sub(retention_ms)),
-            retention_ms,
+            above: range.above,
+            from_ms: range.from_ms,
+            retention_ms: retention_ms(rule),
+            gaps: range.gaps,
         })
     });
-    let kept: Vec<_> = kept.collect();
-    let oldest = ReplayOldest {
-        floors: page.floor.map_or(0, |(above, _)| above.0),
+    kept.collect()
+}
+
+/// The page's own floor counts too, because it includes the expired messages that the read has passed.
+fn oldest_of(kept: &[Kept], page: &HistoryPage) -> ReplayOldest {
+    let floors = (kept.iter().map(|it| it.above)).chain(page.floor.map(|(floor, _)| floor));
+    ReplayOldest {
+        floors: floors.fold(0, |sum, it| it.0.wrapping_add(sum)),
         from_ms: kept.iter().map(|it| it.from_ms).min().unwrap_or(0),
-    };
-    (kept, oldest)
+    }
 }
 
 /// Whether a page begins where history may lack messages that the client may read. History now begins at `oldest`.
@@ -140,6 +178,7 @@ pub(super) fn selection(part: &ReplayPart, limit: u32) -> HistorySelection {
         from_ms: part.from_ms.max(terms.oldest.map_or(0, |it| it.from_ms)),
         after: part.cursor.after.clone(),
         windows: windows.collect(),
+        rules: part.rules.clone(),
         ..HistorySelection::new(part.filter.clone(), limit)
     }
 }

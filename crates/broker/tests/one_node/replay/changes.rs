@@ -145,6 +145,46 @@ async fn queued_messages_from_before_a_rule_was_in_force_are_delivered() {
 }
 
 #[tokio::test]
+async fn each_rule_of_a_wildcard_has_its_own_floor() {
+    let node = TestNode::start().await;
+    let partition_of = |topic: &str| magpie_state::partition_of(topic, node.cluster.partitions());
+    let [new, live] = ["new", "live"].map(|level| {
+        let mut topics = (0..).map(|number| format!("chat/{level}/{number}"));
+        topics
+            .find(|it| partition_of(it) == partition_of("chat/a"))
+            .unwrap()
+    });
+    let topics = ["chat/a", &new];
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    let proposed_ms = wall_ms();
+    keep(&node, "chat/a").await;
+    // The replay does not take the place of these first messages, so it makes no difference if they arrive before the SUBACK.
+    queue_for(&node, "chat/#").await;
+    write(&mut writer, &[&live], 0..WINDOW).await;
+    write(&mut writer, &topics, 0..20).await;
+    set_rule(&node, "chat/new/#", 1 << 30, proposed_ms).await;
+    write(&mut writer, &topics, 20..40).await;
+    let mut reader = resume_with(&node, "$from/all/chat/#").await;
+    expect(&mut reader, &[&live], 0..WINDOW).await;
+    expect(&mut reader, &topics, 0..40).await;
+    reader.hears_nothing().await;
+}
+
+#[tokio::test]
+async fn a_rule_that_is_added_between_two_steps_is_no_gap() {
+    let node = TestNode::start().await;
+    keep(&node, "chat/a").await;
+    let mut writer = TestClient::connect(node.address, "writer").await;
+    write(&mut writer, &["chat/a"], 0..1100).await;
+    let mut reader = connect(&node, Greeting::default(), false).await;
+    reader.subscribe("$from/all/chat/#", QOS1).await;
+    expect(&mut reader, &["chat/a"], 0..1).await;
+    keep(&node, "chat/#").await;
+    expect(&mut reader, &["chat/a"], 1..1100).await;
+    reader.hears_nothing().await;
+}
+
+#[tokio::test]
 async fn a_resumed_replay_delivers_the_queued_messages_that_history_has_dropped() {
     let (node, mut writer) = start().await;
     write(&mut writer, &["chat/a"], 0..1100).await;
