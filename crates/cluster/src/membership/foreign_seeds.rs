@@ -157,7 +157,9 @@ impl Membership {
             Relation::OtherCluster | Relation::Copy => true,
             Relation::Predecessor => said.is_ready == Some(true),
             // Release 0.3.0 does not say whether it is ready, but would have been registered or fenced by now.
-            Relation::Unregistered => said.is_ready.unwrap_or(now - since > self.down_after()),
+            Relation::Unregistered => said
+                .is_ready
+                .unwrap_or_else(|| now - since > self.down_after()),
         };
         let outsider = Outsider {
             seed: ForeignSeed {

@@ -99,7 +99,7 @@ impl Inbox {
                     is_withdrawn
                 };
                 self.freed += step.withdraw(&mut self.batch, replay, partition, is_withdrawn);
-                lacking = lacking.or(lacks.then_some(partition));
+                lacking = lacking.or_else(|| lacks.then_some(partition));
             }
             if let Some(partition) = lacking
                 && let Some(grant) = Grant::of(session.subscription(&replay.filter).copied())
