@@ -26,7 +26,7 @@ pub struct Reloaded {
 pub struct FileProblem {
     /// The setting that names the file.
     pub setting: String,
-    /// What is wrong with it.
+    /// The cause of the failure.
     pub message: String,
 }
 

@@ -10,7 +10,6 @@ use magpie_session::{Delivery, Session, SubscriptionState};
 use magpie_state::{ClientId, LogMessage, PartitionId, Position, partitions_of};
 
 use crate::grant::{Grant, Now};
-use crate::inbox::Inbox;
 use crate::origin::{Origin, Positions, position_in};
 
 /// Changes of one subscription that are remembered. With more, the oldest messages come under the options that followed.
@@ -29,16 +28,12 @@ struct Timeline {
     earlier: Vec<(SubscriptionState, Positions)>,
 }
 
-impl Inbox {
-    /// Where a subscription began, unless the session has long read past that.
-    #[must_use]
-    pub fn start_of(&self, filter: &TopicFilter) -> Option<&[(PartitionId, Position)]> {
-        let since = &self.history.recent.get(filter)?.since;
+impl History {
+    pub(crate) fn start_of(&self, filter: &TopicFilter) -> Option<&[(PartitionId, Position)]> {
+        let since = &self.recent.get(filter)?.since;
         (!since.is_empty()).then_some(since)
     }
-}
 
-impl History {
     pub(crate) fn begin(&mut self, filter: &TopicFilter, since: Positions) {
         let earlier = Vec::new();
         let timeline = Timeline { since, earlier };

@@ -337,6 +337,12 @@ impl Inbox {
         self.remove_replay(filter);
     }
 
+    /// Where a subscription began, unless the session has long read past that.
+    #[must_use]
+    pub fn start_of(&self, filter: &TopicFilter) -> Option<&[(PartitionId, Position)]> {
+        self.history.start_of(filter)
+    }
+
     /// Drops the unsent messages that match one of the `ended` filters, and no subscription that `session` still has. They count as done.
     pub fn withdraw_unsubscribed(
         &mut self,

@@ -8,11 +8,11 @@ use magpie_cluster::history_dir;
 use magpie_state::partition::Split;
 use magpie_state::{ClusterId, PARTITIONS_MAX, PartitionId};
 
-/// What to do with a directory whose log, store or identity is damaged.
+/// The advice for a directory whose log, store or identity is damaged.
 const DAMAGE_ADVICE: &str = "Do not delete the directory. If the other nodes are ready, replace this node. Otherwise restore from the other nodes' \
                              directories or a backup, and leave this one out: follow docs/guides/recovery.md";
 
-/// What to do with a directory whose history files are damaged or missing.
+/// The advice for a directory whose history files are damaged or missing.
 const HISTORY_ADVICE: &str = "Keep the directory. When its node starts, it copies missing history from the other replicas. For a restore, add \
                                   the other nodes' directories or a backup, which make up for it";
 

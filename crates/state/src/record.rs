@@ -80,7 +80,7 @@ pub enum Record {
         /// changes nothing, and is named in [`Outcome::foreign`](crate::partition::Outcome::foreign).
         owner: Option<Text>,
         /// The epoch of the only connection that this attach may take over; epoch 0 stands for none. If the client has another one, the attach
-        /// changes nothing and is named in [`Outcome::conflicting`](crate::partition::Outcome::conflicting). `None` takes over any. Since version 5.
+        /// changes nothing and is named in [`Outcome::conflicting`](crate::partition::Outcome::conflicting). `None` takes over any. Since data format 5.
         replaces: Option<Epoch>,
     },
     /// A connection is gone.

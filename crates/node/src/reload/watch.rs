@@ -15,7 +15,7 @@ const RETRY_CHECKS: u64 = 12;
 /// The settings of a part with the contents of their files; `None` if a file cannot be read.
 pub(super) type Contents = Vec<(&'static str, Option<Vec<u8>>)>;
 
-/// What is known of the files of one part. It has no `Debug`, because it holds keys.
+/// The last known contents of the files of one part. It has no `Debug`, because it holds keys.
 pub(super) struct Watch {
     in_use: Contents,
     seen: Contents,

@@ -57,7 +57,7 @@ pub struct ReplayCursor {
     pub is_last: bool,
     /// The most messages of the page that begins here, if it belongs to the open step; otherwise 0.
     pub open: u32,
-    /// The messages that the replay has promised. Since version 5.
+    /// The messages that the replay has promised. Since data format 5.
     pub terms: ReplayTerms,
 }
 
@@ -84,7 +84,7 @@ pub enum ReplayChange {
         /// The cursors that have changed, each with the number of its replay. A later entry wins.
         cursors: Vec<(u32, ReplayCursor)>,
     },
-    /// [Ends](Replay::end) the replays with these numbers, whose subscriptions stay. Each is removed once it is finished. Since version 5.
+    /// [Ends](Replay::end) the replays with these numbers, whose subscriptions stay. Each is removed once it is finished. Since data format 5.
     End(Vec<u32>),
 }
 

@@ -1,4 +1,4 @@
-//! The conditional attach of version 5.
+//! The conditional attach of data format 5.
 
 use super::*;
 
