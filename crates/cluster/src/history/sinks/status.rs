@@ -101,16 +101,19 @@ pub(crate) async fn collect(membership: &Membership) -> Vec<SinkStatus> {
     sinks.into_iter().map(status_of).collect()
 }
 
-/// Reports the sinks of the local replica.
+/// Reports the sinks of the local replica, if it leads.
 pub(crate) async fn serve(
     groups: &Groups,
     request: proto::SinkStatusRequest,
 ) -> Result<proto::SinkStatusReply, Status> {
     let archive = archive_of(groups, request.partition)?;
+    // A former leader that is catching up would report an earlier moment, at which the backlog may have been empty.
+    let index = archive.group.read_index().await;
+    let index = index.map_err(|_| Status::unavailable("this replica does not lead"))?;
+    follow(&archive, index).await?;
     let (revision, sinks) = archive
         .group
         .with_state(|state| (state.sinks_revision(), state.sinks().to_vec()));
-    follow(&archive, archive.group.applied()).await?;
     let measure_all = move || Ok(sinks.iter().map(|sink| report_on(&archive, sink)).collect());
     let sinks = blocking(measure_all).await.map_err(unavailable)?;
     Ok(proto::SinkStatusReply { revision, sinks })
@@ -130,6 +133,9 @@ fn report_on(archive: &Archive, sink: &SinkProgress) -> proto::SinkReport {
     let notes = note(archive, sink.id, |notes| notes.clone());
     let series = archive.store.series(sink.series_id());
     let (buffered, view) = (series.buffered_bytes() as u64, series.view());
+    // The progress must be at least as new as the view, which lacks the messages that were delivered meanwhile.
+    let newer = (archive.group).with_state(|state| state.sink(sink.id).cloned());
+    let sink = newer.as_ref().unwrap_or(sink);
     // An unchanged backlog is not read again every second.
     let state = (
         sink.cursor.clone(),
