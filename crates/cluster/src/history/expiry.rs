@@ -111,6 +111,8 @@ fn for_each(
 
 #[cfg(test)]
 mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
     use magpie_history::Store;
 
     use super::*;
