@@ -31,7 +31,7 @@ impl StoppedDataDir {
             return Err(Error::UnfinishedRestore { path });
         }
         let format = File::open(format).map_err(Error::io(
-            "open its file FORMAT, which every data directory has",
+            "open it as a data directory with a file FORMAT",
             path,
         ))?;
         // A copy may lack the lock file. No node runs on it then, because a node creates one.

@@ -62,7 +62,7 @@ fn gap_bytes_do_not_change_and_raise_a_state_to_version_5() {
         bytes_max: 2,
         now_ms: 3,
     };
-    rules.apply(set).unwrap();
+    rules.apply(set).expect("a valid rule");
     let mut partition = PartitionState::default();
     partition.apply(
         1,
