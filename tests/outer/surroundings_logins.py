@@ -78,8 +78,7 @@ def audience(magpie):
     with Login(magpie).with_secret() as login:
         log = login.node.log.read_text()
         check("jwt_audience" in log, f"the log does not warn:\n{log}")
-        environment = login.node.environment
-    checked = subprocess.run([str(magpie), "check-config"], env=environment, capture_output=True, text=True, check=False)
+        checked = subprocess.run([str(magpie), "check-config"], env=login.node.environment, capture_output=True, text=True, check=False)
     check(checked.returncode == 0 and "jwt_audience" in checked.stderr, f"check-config does not warn: {checked}")
 
 
