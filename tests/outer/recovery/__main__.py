@@ -18,6 +18,8 @@ from report import Suite
 
 # Each case takes the options of the suite.
 CASES = {**offline.CASES, **formats.CASES, **under_load.CASES, **runbook.CASES}
+# These take a minute each, for which the default run has no time. The binary's tests restore to more partitions without a load.
+LONG = ("of five", "restored to 32")
 
 
 def main():
@@ -33,8 +35,7 @@ def main():
     options.random = suite.random
     repeated = list(under_load.CASES.items()) * 2 if options.long else []
     for name, case in [*CASES.items(), *repeated]:
-        # Five nodes take a minute, for which the default run has no time.
-        if options.only in name and (options.long or options.only or "of five" not in name):
+        if options.only in name and (options.long or options.only or not any(words in name for words in LONG)):
             suite.step(name, case, options)
     return suite.end()
 
