@@ -32,11 +32,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::backup_slot::BackupSlot;
 use crate::api::query_handler::QueryHandlerSlot;
-use crate::backlog::erasure::recent::RecentErasures;
 use crate::direct::forwarder::Forwarder;
 use crate::direct::link::Links;
 use crate::direct::link::retained_flush::RetainedFlush;
 use crate::direct::routes::Routes;
+use crate::erasure::recent::RecentErasures;
 use crate::membership::Membership;
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;

@@ -2,9 +2,7 @@
 //!
 //! [`fetch`] reads them. [`retention`] deletes those that no session needs, which it learns from [`undelivered`]. [`retention_rules`] and
 //! [`session_limit`] enforce the limits on age and size; [`eviction`] deletes messages for a limit and counts the loss.
-//! [`erasure`] deletes them on request.
 
-pub(crate) mod erasure;
 mod eviction;
 pub(crate) mod fetch;
 pub(crate) mod retention;

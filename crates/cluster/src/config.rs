@@ -3,7 +3,6 @@
 //! The caller builds a [`Config`] and passes it to [`Cluster::start`](crate::Cluster::start). This module does not parse the configuration
 //! file, flags or environment variables.
 
-mod erasure;
 mod push;
 pub(crate) mod timing;
 

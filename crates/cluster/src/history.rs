@@ -6,21 +6,17 @@
 //! | `expiry` | the leader | chooses the floors |
 //! | `maintain` | every replica | merges and deletes runs |
 //! | `repair` | every replica | fills holes from other replicas |
-//! | `scrub` | every node | clears the disk of erased messages |
 //! | `read` | any complete replica | serves pages and counts |
 //! | `completeness` | any complete replica | works out which messages a reader may miss |
-//! | `sinks` | the leader | delivers the backlogs of sinks, which are stored like history |
 //! | `export` | any complete replica | serves backups |
 
 pub(crate) mod completeness;
 mod expiry;
 pub(crate) mod export;
 mod lead;
-mod maintain;
+pub(crate) mod maintain;
 pub(crate) mod read;
 pub(crate) mod repair;
-mod scrub;
-pub(crate) mod sinks;
 pub(crate) mod window;
 
 use std::sync::Arc;
@@ -42,33 +38,21 @@ use completeness::Completeness;
 /// The background work on history. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct History {
-    config: Arc<Config>,
-    groups: Groups,
-    membership: Membership,
-    /// One merge or copy runs at a time on a node, which bounds their disk space and their effect on the log's writes.
-    rewrites: Arc<Semaphore>,
+    pub(crate) config: Arc<Config>,
+    pub(crate) groups: Groups,
+    pub(crate) membership: Membership,
+    /// One merge, copy or scrub runs at a time on a node, which bounds their disk space and their effect on the log's writes.
+    pub(crate) rewrites: Arc<Semaphore>,
 }
 
 impl History {
     /// Runs for each replica on this node, until `stop`.
-    pub(crate) async fn run(
-        config: Arc<Config>,
-        groups: Groups,
-        membership: Membership,
-        stop: CancellationToken,
-    ) {
-        let this = Self {
-            config,
-            groups,
-            membership,
-            rewrites: Arc::new(Semaphore::new(1)),
-        };
-        let lead = |partition, group| this.clone().lead(partition, group);
-        let maintain = |partition, _| this.clone().maintain(partition);
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        let lead = |partition, group| self.clone().lead(partition, group);
+        let maintain = |partition, _| self.clone().maintain(partition);
         tokio::join!(
-            stop.run_until_cancelled(this.scrub()),
-            this.groups.tend(&stop, lead),
-            this.groups.tend(&stop, maintain)
+            self.groups.tend(&stop, lead),
+            self.groups.tend(&stop, maintain)
         );
     }
 
@@ -111,7 +95,7 @@ pub(crate) async fn serve_status(
     })
 }
 
-fn archive_of(groups: &Groups, partition: u32) -> Result<Arc<Archive>, Status> {
+pub(crate) fn archive_of(groups: &Groups, partition: u32) -> Result<Arc<Archive>, Status> {
     let partition: PartitionId = partition_id(partition)?;
     let archive = groups.archive(partition);
     archive.ok_or_else(|| {
@@ -120,7 +104,7 @@ fn archive_of(groups: &Groups, partition: u32) -> Result<Arc<Archive>, Status> {
 }
 
 /// Waits until the replica has applied and archived a log index.
-async fn follow(archive: &Archive, index: u64) -> Result<(), Status> {
+pub(crate) async fn follow(archive: &Archive, index: u64) -> Result<(), Status> {
     archive
         .group
         .wait_applied(index)
@@ -129,12 +113,12 @@ async fn follow(archive: &Archive, index: u64) -> Result<(), Status> {
     archive.follow(index).await.map_err(unavailable)
 }
 
-fn unavailable(error: impl ToString) -> Status {
+pub(crate) fn unavailable(error: impl ToString) -> Status {
     Status::unavailable(error.to_string())
 }
 
 /// Runs file operations on a blocking thread.
-async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, magpie_history::Error> + Send + 'static,
 ) -> Result<T, magpie_history::Error> {
     let done = magpie_task::spawn_blocking(work).await;

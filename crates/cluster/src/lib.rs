@@ -11,8 +11,10 @@
 //! | `start` | builds the parts, runs them, and stops them |
 //! | `services`, `operator`, `backup` | gRPC servers for other nodes; operators' queries; backups |
 //! | `api` | the [`Cluster`] handle, which no module below names |
+//! | `erasure` | the removal of erased messages from logs, stores and files |
 //! | `sessions`, `share`, `backlog`, `retained`, `direct` | takeovers and wills; share groups; queued messages; retained messages; the direct class |
-//! | `history` | message history: floors, merges, repair and reads; sinks |
+//! | `sinks` | the delivery of messages to webhooks and Kafka |
+//! | `history` | message history: floors, merges, repair and reads |
 //! | `tail` | committed messages on their way out of a partition |
 //! | `membership` | formation, failure detection, placement, readiness, upgrades |
 //! | `stream` | records on their way into a partition |
@@ -28,6 +30,7 @@ mod backlog;
 mod backup;
 mod config;
 mod direct;
+mod erasure;
 mod history;
 mod index;
 mod interface;
@@ -41,6 +44,7 @@ mod retained;
 mod services;
 mod sessions;
 mod share;
+mod sinks;
 mod start;
 mod status;
 mod stream;
@@ -57,7 +61,6 @@ pub use config::timing::Timing;
 pub use config::{Config, ConfigError, RetentionRule};
 pub use history::completeness::HistoryRange;
 pub use history::read::{HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection};
-pub use history::sinks::status::SinkStatus;
 pub use history::window::HistoryWindow;
 pub use interface::attachment::{Attach, Attached, Detach, Handover};
 pub use interface::error::{Error, Readiness};
@@ -80,6 +83,7 @@ pub use retained::read::{RetainedItem, RetainedPage};
 pub use retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
 pub use sessions::topic_memberships::MembershipOutcome;
 pub use share::{AssignedMessage, AssignmentTail};
+pub use sinks::status::SinkStatus;
 pub use status::{
     ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, MemberStatus, PartitionContents,
     SecretMatch, SecretRefusals, StartError, Status, Upgrade, UpgradeBlocker, ZoneStatus,

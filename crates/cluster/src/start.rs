@@ -28,8 +28,8 @@ use crate::direct::forwarder::Forwarder;
 use crate::direct::link::Links;
 use crate::direct::link::retained_flush::RetainedFlush;
 use crate::direct::routes::Routes;
+use crate::erasure::Eraser;
 use crate::history::History;
-use crate::history::sinks::Sinks;
 use crate::membership::identity_file::{IdentityFile, check_log, check_required_cluster};
 use crate::membership::{Membership, MembershipParts};
 use crate::partitions::groups::Groups;
@@ -49,6 +49,7 @@ use crate::sessions::takeover::{Takeover, TakeoverParts};
 use crate::sessions::topic_memberships::TopicMemberships;
 use crate::sessions::{push, queued_events};
 use crate::share::{self, ShareParts};
+use crate::sinks::Sinks;
 use crate::status::fatal_switch::FatalSwitch;
 use crate::stream::{Stream, StreamParts};
 use crate::tail::barrier::{AdaptiveTimeout, TailBarrier};
@@ -504,12 +505,20 @@ async fn run(
         membership: parts.membership.clone(),
     };
     magpie_task::spawn(retention.run(stop.clone()));
-    magpie_task::spawn(History::run(
-        Arc::clone(&parts.config),
-        parts.groups.clone(),
-        parts.membership.clone(),
-        stop.clone(),
-    ));
+    let history = History {
+        config: Arc::clone(&parts.config),
+        groups: parts.groups.clone(),
+        membership: parts.membership.clone(),
+        rewrites: Arc::new(tokio::sync::Semaphore::new(1)),
+    };
+    let eraser = Eraser {
+        config: Arc::clone(&parts.config),
+        groups: parts.groups.clone(),
+        membership: parts.membership.clone(),
+        rewrites: Arc::clone(&history.rewrites),
+    };
+    magpie_task::spawn(history.run(stop.clone()));
+    magpie_task::spawn(eraser.run(stop.clone()));
     let (groups, membership) = (parts.groups.clone(), parts.membership.clone());
     magpie_task::spawn(Sinks::run(groups, membership, stop.clone()));
     magpie_task::spawn(expiry::run(

@@ -1,6 +1,6 @@
-//! Keeps the log filters of release 0.2.0 working. A log target is a module path, so it changes when a module moves.
+//! Keeps the log filters of earlier releases working. A log target is a module path, so it changes when a module moves.
 
-/// The modules of 0.2.0 that log and have moved, with their present paths.
+/// The modules of earlier releases that log and have moved, with their present paths.
 #[rustfmt::skip]
 const MOVED: &[(&str, &str)] = &[
     ("magpie::start", "magpie_node::lifecycle"),
@@ -17,8 +17,11 @@ const MOVED: &[(&str, &str)] = &[
     ("magpie_broker::renewal", "magpie_broker::auth::rehash"),
     ("magpie_broker::shares", "magpie_broker::delivery::share_groups"),
     ("magpie_broker::tail", "magpie_broker::delivery::tail"),
+    ("magpie_cluster::backlog::erasure", "magpie_cluster::erasure::lead"),
     ("magpie_cluster::fatal", "magpie_cluster::status::fatal_switch"),
     ("magpie_cluster::fetch", "magpie_cluster::backlog::fetch"),
+    ("magpie_cluster::history::scrub", "magpie_cluster::erasure::scrub"),
+    ("magpie_cluster::history::sinks", "magpie_cluster::sinks"),
     ("magpie_cluster::identity_file", "magpie_cluster::membership::identity_file"),
     ("magpie_cluster::link_service", "magpie_cluster::services::links"),
     ("magpie_cluster::membership::compare", "magpie_cluster::membership::consistency_check"),

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::Cluster;
-use crate::backlog::erasure::{completed_by, measure};
+use crate::erasure::lead::{completed_by, measure};
 use crate::partitions::query::{RetryPause, partition_id};
 use crate::stream::Done;
 use crate::{Error, proto};

@@ -11,8 +11,8 @@ use magpie_state::{
 };
 
 use super::Cluster;
-use crate::history::sinks::status;
 use crate::partitions::query::RetryPause;
+use crate::sinks::status;
 use crate::{Error, SinkStatus};
 
 const NAME_BYTES_MAX: usize = 64;

@@ -116,10 +116,8 @@ impl Retention {
     pub(crate) async fn run(self, stop: CancellationToken) {
         let retain = |partition, group| self.clone().run_partition(partition, group);
         let limit = |partition, group| self.clone().limit_session_bytes(partition, group);
-        let erase = |partition, group| self.clone().lead_erasures(partition, group);
         tokio::join!(
             self.groups.tend(&stop, retain),
-            self.groups.tend(&stop, erase),
             self.groups.tend(&stop, limit)
         );
     }
@@ -202,7 +200,7 @@ impl Retention {
 }
 
 /// Trims the log up to the applied index `settled`, keeping the messages that are still needed. Counts the batches of young messages.
-pub(super) async fn trim(
+pub(crate) async fn trim(
     partition: PartitionId,
     group: &Partition,
     index: &PartitionIndex,
@@ -287,7 +285,7 @@ fn in_steps(
 }
 
 /// Checks at most `batches` of the kept messages above `swept`, and deletes those that no session needs any more.
-pub(super) async fn sweep(
+pub(crate) async fn sweep(
     partition: PartitionId,
     group: &Partition,
     index: &PartitionIndex,

@@ -44,7 +44,7 @@ pub(super) struct Completeness {
 }
 
 /// The time before which the messages of a rule have expired.
-pub(super) const fn expired_ms(rule: &HistoryRule, now_ms: u64) -> u64 {
+pub(crate) const fn expired_ms(rule: &HistoryRule, now_ms: u64) -> u64 {
     now_ms.saturating_sub(rule.retention_s.saturating_mul(1000))
 }
 

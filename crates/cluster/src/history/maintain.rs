@@ -113,7 +113,7 @@ impl History {
 }
 
 /// Deletes the series of removed rules and sinks, and the runs below the floors.
-pub(super) fn collect_garbage(archive: &Archive) -> Result<(), Error> {
+pub(crate) fn collect_garbage(archive: &Archive) -> Result<(), Error> {
     // In this order, a series that appears in between has a rule.
     let (ids, rules) = (archive.store.ids(), archive.all());
     let mut removed = ids

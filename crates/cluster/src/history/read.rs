@@ -374,7 +374,7 @@ fn before(entry: &Entry<'_>, is_newest_first: bool) -> proto::HistoryCursor {
 }
 
 /// The range of topics in which a filter's matches are.
-pub(super) fn topics_of(filter: &TopicFilter) -> Topics<'_> {
+pub(crate) fn topics_of(filter: &TopicFilter) -> Topics<'_> {
     let text = filter.filter();
     match text.split_once(['+', '#']) {
         None => Topics::Exact(text.as_bytes()),

@@ -37,8 +37,8 @@ questions! {
     HistoryCopyRequest -> HistoryCopyReply: history_copy, crate::history::repair::serve;
     HistoryExportRequest -> HistoryExportReply: history_export, crate::history::export::serve;
     HistoryStatusRequest -> HistoryStatusReply: history_status, crate::history::serve_status;
-    SinkStatusRequest -> SinkStatusReply: sink_status, crate::history::sinks::status::serve;
-    ErasureStatusRequest -> ErasureStatusReply: erasure_status, crate::backlog::erasure::serve_status;
+    SinkStatusRequest -> SinkStatusReply: sink_status, crate::sinks::status::serve;
+    ErasureStatusRequest -> ErasureStatusReply: erasure_status, crate::erasure::lead::serve_status;
     NeededRequest -> NeededReply: needed, crate::backlog::undelivered::serve;
     FetchRequest -> FetchReply: fetch, crate::backlog::fetch::serve;
     WeighRequest -> WeighReply: weigh, crate::backlog::session_size::serve;

@@ -9,8 +9,9 @@ use std::time::Duration;
 use magpie_state::Position;
 use tokio::time::Instant;
 
-use super::maintain::collect_garbage;
-use super::{History, blocking};
+use super::Eraser;
+use crate::history::blocking;
+use crate::history::maintain::collect_garbage;
 use crate::partitions::archive::Archive;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -23,7 +24,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// A replica whose log and checkpoint no longer have the messages of the erasures up to a position.
 type Ready = (Arc<Archive>, Position);
 
-impl History {
+impl Eraser {
     /// Never returns.
     pub(super) async fn scrub(&self) {
         let (mut ready_since, mut pause) = (None, IDLE_LOOK_EVERY);

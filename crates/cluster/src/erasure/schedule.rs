@@ -8,7 +8,7 @@ use magpie_failpoint::wall_ms;
 use magpie_state::partition::{ERASURE_BYTES_MAX, PartitionState, PendingErasure};
 use magpie_state::{Erasure, Position};
 
-use super::Config;
+use crate::Config;
 
 impl Config {
     /// The start of the period that contains a time, in Unix milliseconds.

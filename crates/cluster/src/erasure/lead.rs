@@ -1,10 +1,8 @@
-//! The part of a partition's leader in an erasure. ADR 26 has the whole procedure.
+//! The part of a partition's leader in an erasure.
 //!
 //! When a batch of erasures is due, the leader trims the log past it, deletes the kept messages that it names, and *releases* it. Each
-//! replica then clears its disk (`history::scrub`). The leader *forgets* the batch when all members of the Raft group have done so. A member
+//! replica then clears its disk (`scrub`). The leader *forgets* the batch when all members of the Raft group have done so. A member
 //! that is down delays only that last step.
-
-pub(crate) mod recent;
 
 use std::time::Duration;
 
@@ -14,8 +12,9 @@ use magpie_state::{NodeId, PartitionId, Position};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::retention::{Retention, sweep, trim};
-use super::undelivered::UndeliveredQuery;
+use super::Eraser;
+use crate::backlog::retention::{sweep, trim};
+use crate::backlog::undelivered::UndeliveredQuery;
 use crate::partitions::groups::Groups;
 use crate::partitions::leader_gauges::LeaderGauges;
 use crate::partitions::query::{QueryContext, partition_id};
@@ -33,9 +32,9 @@ const OUTBOX_LOOK_EVERY: Duration = Duration::from_millis(20);
 
 const GAUGES: [&str; 2] = ["magpie_erasures_pending", "magpie_erasure_overdue_seconds"];
 
-impl Retention {
+impl Eraser {
     /// Never returns.
-    pub(super) async fn lead_erasures(self, partition: PartitionId, group: Partition) {
+    pub(super) async fn lead(self, partition: PartitionId, group: Partition) {
         let (mut gauges, mut due_since) = (None, None);
         loop {
             if gauges.is_none() {

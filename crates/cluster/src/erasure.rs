@@ -1,0 +1,43 @@
+//! Removes erased messages from logs, stores and files. Readers hide them from the commit of the erasure on. ADR 26 has the procedure.
+//!
+//! | module | runs on | job |
+//! |---|---|---|
+//! | `recent` | every node | hides messages that are already on their way to a client |
+//! | `schedule` | a partition's leader | decides when a batch of erasures is due |
+//! | `lead` | a partition's leader | releases a batch, and forgets it when all replicas are done |
+//! | `scrub` | every node | clears the disk |
+
+pub(crate) mod lead;
+pub(crate) mod recent;
+mod schedule;
+mod scrub;
+
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use crate::Config;
+use crate::membership::Membership;
+use crate::partitions::groups::Groups;
+
+/// The background work on erasures. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Eraser {
+    pub(crate) config: Arc<Config>,
+    pub(crate) groups: Groups,
+    pub(crate) membership: Membership,
+    /// Keeps merges and copies of history files away during a scrub.
+    pub(crate) rewrites: Arc<Semaphore>,
+}
+
+impl Eraser {
+    /// Runs until `stop`.
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        let lead = |partition, group| self.clone().lead(partition, group);
+        tokio::join!(
+            stop.run_until_cancelled(self.scrub()),
+            self.groups.tend(&stop, lead)
+        );
+    }
+}
