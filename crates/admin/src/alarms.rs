@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 mod counters;
-mod membership;
+mod nodes;
 mod sinks;
 mod zones;
 
@@ -87,7 +87,7 @@ pub(crate) fn of_node(
     now_s: u64,
 ) -> Vec<Alarm> {
     let mut alarms = of_cluster(status);
-    alarms.extend(membership::of_secrets(status));
+    alarms.extend(nodes::of_secrets(status));
     let mut raise = |severity, text: String| {
         alarms.push(Alarm {
             severity,
@@ -242,7 +242,7 @@ fn of_cluster(status: &Status) -> Vec<Alarm> {
             partition => format!("Partition {partition} has no leader, and accepts no QoS 1 or 2 messages: start the nodes that are down"),
         },
     }));
-    alarms.extend(membership::of_replicas(&status.under_replicated));
+    alarms.extend(nodes::of_replicas(&status.under_replicated));
     alarms.extend(zones::of_zones(status));
     alarms
 }

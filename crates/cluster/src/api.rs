@@ -32,12 +32,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::backup_slot::BackupSlot;
 use crate::api::query_handler::QueryHandlerSlot;
+use crate::control::ControlPlane;
 use crate::direct::forwarder::Forwarder;
 use crate::direct::link::Links;
 use crate::direct::link::retained_flush::RetainedFlush;
 use crate::direct::routes::Routes;
 use crate::erasure::recent::RecentErasures;
-use crate::membership::Membership;
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
 use crate::partitions::query::{QueryContext, ReadContext};
@@ -66,7 +66,7 @@ pub struct Cluster {
 pub(crate) struct Subsystems {
     pub(crate) config: Arc<Config>,
     pub(crate) life: NodeLife,
-    pub(crate) membership: Membership,
+    pub(crate) control: ControlPlane,
     pub(crate) tls: Option<Arc<NodeTls>>,
     pub(crate) routes: Routes,
     pub(crate) links: Links,
@@ -140,7 +140,7 @@ impl Cluster {
     pub fn fatal(&self) -> BoxFuture<'_, Fatal> {
         Box::pin(async move {
             match self.inner.fatal.tripped().await {
-                Fatal::Disk(why) if self.inner.membership.has_found_no_room() => Fatal::Full(why),
+                Fatal::Disk(why) if self.inner.control.has_found_no_room() => Fatal::Full(why),
                 cause => cause,
             }
         })
@@ -160,20 +160,20 @@ impl Cluster {
     pub fn set_secrets(&self, first: &str, second: Option<&str>) {
         let secret = |text: &str| Secret::new(text.as_bytes());
         self.inner
-            .membership
+            .control
             .set_secrets(secret(first), second.map(secret));
     }
 
     /// The disk space that this node's checkpoints take.
     #[must_use]
     pub fn store_usage(&self) -> magpie_storage::StoreUsage {
-        self.inner.membership.store_usage()
+        self.inner.control.store_usage()
     }
 
     /// The status for operators: members, Raft groups, and this node's role in them.
     #[must_use]
     pub fn status(&self) -> Status {
-        let mut status = self.inner.membership.status();
+        let mut status = self.inner.control.status();
         if let Some(formed) = self.inner.formed.get() {
             for group in &mut status.groups {
                 let partition = group.group.parse::<usize>().ok();
@@ -187,26 +187,26 @@ impl Cluster {
     /// Why this ready node does not count towards the majorities of its Raft groups yet. After the first `None`, it stays `None`.
     #[must_use]
     pub fn sync_objection(&self) -> Option<String> {
-        self.inner.membership.sync_objection()
+        self.inner.control.sync_objection()
     }
 
     /// Why stopping this node now would cost a Raft group its majority.
     #[must_use]
     pub fn stop_objection(&self) -> Option<String> {
-        self.inner.membership.stop_objection()
+        self.inner.control.stop_objection()
     }
 
     /// Whether the cluster has reached `version`, so that this node may write data in that format. Costs one atomic load; once true, it
     /// stays true. See [`Version`].
     #[must_use]
     pub fn allows(&self, version: Version) -> bool {
-        self.inner.membership.allows(version)
+        self.inner.control.allows(version)
     }
 
     /// The data format that the cluster writes, and what blocks an upgrade to the next one.
     #[must_use]
     pub fn upgrade_status(&self) -> Upgrade {
-        self.inner.membership.upgrade_status()
+        self.inner.control.upgrade_status()
     }
 
     /// Upgrades the cluster to the newest data format that every member can read. Returns when the upgrade has taken effect, or after a
@@ -215,7 +215,7 @@ impl Cluster {
     /// # Errors
     /// [`Error::Refused`] with what blocks the upgrade.
     pub fn upgrade(&self) -> BoxFuture<'_, Result<Upgrade, Error>> {
-        Box::pin(async move { self.inner.membership.upgrade().await })
+        Box::pin(async move { self.inner.control.upgrade().await })
     }
 
     /// Cancels an [`upgrade`](Self::upgrade) that is prepared and has not taken effect.
@@ -223,18 +223,18 @@ impl Cluster {
     /// # Errors
     /// [`Error::Refused`] if there is no such upgrade.
     pub fn cancel_upgrade(&self) -> BoxFuture<'_, Result<Upgrade, Error>> {
-        Box::pin(async move { self.inner.membership.cancel_upgrade().await })
+        Box::pin(async move { self.inner.control.cancel_upgrade().await })
     }
 
     /// Sets the load that this node reports to the others.
     pub fn tell_load(&self, load: Load) {
-        self.inner.membership.tell_load(load);
+        self.inner.control.tell_load(load);
     }
 
     /// The load of each member that is up and has answered in the last few seconds, this node first.
     #[must_use]
     pub fn loads(&self) -> Vec<NodeLoad> {
-        self.inner.membership.loads()
+        self.inner.control.loads()
     }
 
     /// Messages queued or unacknowledged on the links to other nodes.
@@ -246,13 +246,13 @@ impl Cluster {
     /// Transfers Raft leaderships to other nodes, so that stopping this node interrupts no client. Takes at most `deadline`.
     pub fn hand_over(&self, deadline: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.inner.membership.hand_over(deadline).await;
+            self.inner.control.hand_over(deadline).await;
         })
     }
 
     /// Undoes [`hand_over`](Self::hand_over): the node becomes ready and accepts leaderships again.
     pub fn undrain(&self) {
-        self.inner.membership.undrain();
+        self.inner.control.undrain();
     }
 
     /// Stops the groups and the listeners; the log is synced when this returns.
@@ -268,19 +268,19 @@ impl Cluster {
     /// # Errors
     /// [`Error::Refused`] with the reason.
     pub fn remove_member(&self, node: NodeId, force: bool) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { self.inner.membership.remove_member(node, force).await })
+        Box::pin(async move { self.inner.control.remove_member(node, force).await })
     }
 
     /// The access policy that this node has applied last. It is compiled before watchers are woken.
     #[must_use]
     pub fn policy(&self) -> watch::Receiver<Arc<Policy>> {
-        self.inner.membership.policy()
+        self.inner.control.policy()
     }
 
     /// Resolves when [`policy`](Self::policy) has every change that was committed more than `age_max` before this call. It asks the control group at
     /// most once per `age_max`, and does not resolve without a quorum.
     pub fn confirm_policy(&self, age_max: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(self.inner.membership.confirm_policy(age_max))
+        Box::pin(self.inner.control.confirm_policy(age_max))
     }
 
     /// Changes users, ACL rules or bans in the whole cluster. When this returns, the change is committed and, unless the local replica lags
@@ -289,7 +289,7 @@ impl Cluster {
     /// # Errors
     /// [`Error::Refused`] with the reason; [`Error::NotProposed`], [`Error::Unknown`] (safe to retry), [`Error::Stopping`].
     pub fn change_access(&self, change: Change) -> BoxFuture<'_, Result<Changed, Error>> {
-        Box::pin(async move { self.inner.membership.change_access(change).await })
+        Box::pin(async move { self.inner.control.change_access(change).await })
     }
 
     /// Derives a key for one purpose. It is the same on all nodes, and secret outside the cluster. It changes when the cluster secret is
@@ -308,7 +308,7 @@ impl Cluster {
     /// The part of a message id that distinguishes this cluster from others.
     #[must_use]
     pub fn mark(&self) -> ClusterMark {
-        self.inner.membership.mark()
+        self.inner.control.mark()
     }
 
     /// Number of partitions, fixed when the cluster is created.
@@ -323,13 +323,13 @@ impl Cluster {
     /// Watches whether this node may accept clients.
     #[must_use]
     pub fn readiness(&self) -> watch::Receiver<Readiness> {
-        self.inner.membership.readiness()
+        self.inner.control.readiness()
     }
 
     /// Whether this node is a cluster of one with a seed in another cluster. It must then refuse all clients and messages.
     #[must_use]
     pub fn is_split_off(&self) -> bool {
-        self.inner.membership.is_split_off()
+        self.inner.control.is_split_off()
     }
 
     /// The partition of a Topic Name.
@@ -505,7 +505,7 @@ impl Cluster {
 
     /// The context for queries to partitions.
     pub(crate) fn asking(&self) -> QueryContext<'_> {
-        self.inner.membership.asking()
+        self.inner.control.asking()
     }
 
     fn read_context(&self) -> ReadContext<'_> {

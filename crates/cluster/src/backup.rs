@@ -108,14 +108,14 @@ impl Cluster {
                     "recording the time of a backup needs data format 4; run `magpie ctl upgrade`";
                 return Err(Error::Refused(why.to_owned()));
             }
-            let membership = &self.inner.membership;
+            let control = &self.inner.control;
             let command = ControlCommand::RecordBackup { started_ms };
-            let (index, answer) = membership.propose(command).await?;
+            let (index, answer) = control.propose(command).await?;
             if let ControlAnswer::Refused(why) = answer {
                 return Err(Error::Refused(why));
             }
             // The command is committed, so a slow local apply is not an error.
-            let applied = membership.wait_applied(index);
+            let applied = control.wait_applied(index);
             let _ = tokio::time::timeout(self.inner.publish_deadline, applied).await;
             Ok(())
         })
@@ -126,7 +126,7 @@ impl Cluster {
     pub fn backup_status(&self) -> BackupStatus {
         let slot = &self.inner.backup;
         BackupStatus {
-            last_ms: self.inner.membership.state(ControlState::last_backup_ms),
+            last_ms: self.inner.control.state(ControlState::last_backup_ms),
             pinned: slot.pinned.load(Ordering::Relaxed),
             spool_bytes: slot.spool_bytes.load(Ordering::Relaxed),
         }

@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::Config;
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
 
 /// The background work on erasures. Cheap to clone.
@@ -26,7 +26,7 @@ use crate::partitions::groups::Groups;
 pub(crate) struct Eraser {
     pub(crate) config: Arc<Config>,
     pub(crate) groups: Groups,
-    pub(crate) membership: Membership,
+    pub(crate) control: ControlPlane,
     /// Keeps merges and copies of history files away during a scrub.
     pub(crate) rewrites: Arc<Semaphore>,
 }

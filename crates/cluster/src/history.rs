@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::Config;
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 use crate::partitions::archive::Archive;
 use crate::partitions::groups::Groups;
 use crate::partitions::query::partition_id;
@@ -40,7 +40,7 @@ use completeness::Completeness;
 pub(crate) struct History {
     pub(crate) config: Arc<Config>,
     pub(crate) groups: Groups,
-    pub(crate) membership: Membership,
+    pub(crate) control: ControlPlane,
     /// One merge, copy or scrub runs at a time on a node, which bounds their disk space and their effect on the log's writes.
     pub(crate) rewrites: Arc<Semaphore>,
 }
@@ -60,7 +60,7 @@ impl History {
     fn share_of(&self, bytes: u64) -> u64 {
         bytes
             / u64::from(
-                self.membership
+                self.control
                     .state(|state| state.settings().partitions.max(1)),
             )
     }

@@ -1,4 +1,4 @@
-//! What holds the nodes together: membership, the ordered stream into each partition, its tail back to every node,
+//! What holds the nodes together: the control plane, the ordered stream into each partition, its tail back to every node,
 //! and the peer links of the direct class.
 //!
 //! The broker talks to one [`Cluster`] handle, and never learns whether a leader, a replica or a subscriber is local. It does not know
@@ -16,7 +16,7 @@
 //! | `sinks` | the delivery of messages to webhooks and Kafka |
 //! | `history` | message history: floors, merges, repair and reads |
 //! | `tail` | committed messages on their way out of a partition |
-//! | `membership` | formation, failure detection, placement, readiness, upgrades |
+//! | `control` | formation, failure detection, placement, readiness, upgrades |
 //! | `stream` | records on their way into a partition |
 //! | `partitions`, `index` | local replicas, leaders and queries; a replica's messages by topic |
 //! | `interface`, `status`, `config`, `proto` | plain data |
@@ -29,12 +29,12 @@ mod api;
 mod backlog;
 mod backup;
 mod config;
+mod control;
 mod direct;
 mod erasure;
 mod history;
 mod index;
 mod interface;
-mod membership;
 mod operator;
 mod partitions;
 #[cfg(test)]
@@ -59,6 +59,8 @@ pub use backlog::fetch::{Fetch, Fetched};
 pub use backup::{Backup, BackupError, BackupStatus};
 pub use config::timing::Timing;
 pub use config::{Config, ConfigError, RetentionRule};
+pub use control::identity_file::StoredIdentity;
+pub use control::{Load, NodeLoad};
 pub use history::completeness::HistoryRange;
 pub use history::read::{HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryPage, HistorySelection};
 pub use history::window::HistoryWindow;
@@ -72,8 +74,6 @@ pub use interface::subscribe::{ShareMember, Watch};
 pub use magpie_rpc::TlsFiles;
 pub use magpie_storage::holder as data_dir_holder;
 pub use magpie_task::OpaqueArc;
-pub use membership::identity_file::StoredIdentity;
-pub use membership::{Load, NodeLoad};
 pub use operator::fan_out::NodeReply;
 pub use operator::inspect::WaitingMessages;
 pub use operator::scan::OfflineSubscription;

@@ -23,7 +23,7 @@ use magpie_rpc::Channels;
 use magpie_state::NodeId;
 use tokio_util::sync::CancellationToken;
 
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
 use crate::partitions::query::QueryContext;
@@ -41,7 +41,7 @@ pub(crate) struct ShareParts {
     pub(crate) channels: Channels,
     pub(crate) feeds: Feeds,
     /// Reports which nodes are reachable.
-    pub(crate) membership: Membership,
+    pub(crate) control: ControlPlane,
     /// The most unfinished messages that one member may have in one partition.
     pub(crate) window: usize,
     /// The number of partitions in the cluster.

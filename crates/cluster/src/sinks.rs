@@ -27,7 +27,7 @@ use magpie_state::partition::{PartitionCommand, PartitionState, SinkCommand};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
 use crate::partitions::replica_task::{Partition, propose};
 use deliver::Delivery;
@@ -40,24 +40,24 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub(crate) struct Sinks {
     groups: Groups,
-    membership: Membership,
+    control: ControlPlane,
     outlets: watch::Receiver<Arc<Outlets>>,
 }
 
 impl Sinks {
     /// Runs until `stop`.
-    pub(crate) async fn run(groups: Groups, membership: Membership, stop: CancellationToken) {
+    pub(crate) async fn run(groups: Groups, control: ControlPlane, stop: CancellationToken) {
         let (current, outlets) = watch::channel(Arc::default());
         let this = Self {
             groups,
-            membership,
+            control,
             outlets,
         };
         let lead = |partition, group| this.clone().tend(partition, group);
         tokio::select! {
             () = this.groups.tend(&stop, lead) => {}
-            () = outlet::follow(&this.membership, current) => {}
-            () = budget::watch(&this.groups, &this.membership) => {}
+            () = outlet::follow(&this.control, current) => {}
+            () = budget::watch(&this.groups, &this.control) => {}
         }
     }
 

@@ -1,6 +1,6 @@
 //! Starts and stops a node's cluster subsystems. This module only wires them together; it holds no protocol rules.
 //!
-//! Storage, the gRPC services and membership start first. Streams, tails and read indexes follow once the cluster has formed, because they
+//! Storage, the gRPC services and the control plane start first. Streams, tails and read indexes follow once the cluster has formed, because they
 //! need the number of partitions.
 
 use std::sync::{Arc, OnceLock};
@@ -24,14 +24,14 @@ use crate::api::backup_slot::BackupSlot;
 use crate::api::query_handler::QueryHandlerSlot;
 use crate::api::{Cluster, DirectFilters, Formed, Subsystems, TailSlot};
 use crate::backlog::retention::Retention;
+use crate::control::identity_file::{IdentityFile, check_log, check_required_cluster};
+use crate::control::{ControlParts, ControlPlane};
 use crate::direct::forwarder::Forwarder;
 use crate::direct::link::Links;
 use crate::direct::link::retained_flush::RetainedFlush;
 use crate::direct::routes::Routes;
 use crate::erasure::Eraser;
 use crate::history::History;
-use crate::membership::identity_file::{IdentityFile, check_log, check_required_cluster};
-use crate::membership::{Membership, MembershipParts};
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
 use crate::partitions::read_index::{self, ReadIndexParts, ReadIndexes};
@@ -89,7 +89,7 @@ struct Parts {
     channels: Channels,
     feeds: Feeds,
     interest: Interest,
-    membership: Membership,
+    control: ControlPlane,
     events: mpsc::Sender<Event>,
     sent: OutboxProgress,
     fatal: FatalSwitch,
@@ -148,7 +148,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
             )
         })
     };
-    let membership = Membership::start(MembershipParts {
+    let control = ControlPlane::start(ControlParts {
         config: Arc::clone(&config),
         identity_file: disk.identity_file.clone(),
         identity: Arc::clone(&disk.identity),
@@ -177,7 +177,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         channels: channels.clone(),
         feeds,
         interest: interest.clone(),
-        membership: membership.clone(),
+        control: control.clone(),
         events,
         sent: OutboxProgress::default(),
         fatal: fatal.clone(),
@@ -198,20 +198,20 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
             retained_wait: config.retained_wait(),
             routes: Routes::start(
                 life,
-                membership.clone(),
+                control.clone(),
                 channels,
                 config.route_linger,
                 stop.clone(),
             ),
             forwarder: Forwarder {
                 node: life.node,
-                membership: membership.clone(),
+                control: control.clone(),
                 leaders: leaders.clone(),
                 links: links.clone(),
                 quorum_lost_after: config.quorum_lost_after,
                 redirects: Arc::default(),
             },
-            membership,
+            control,
             links,
             identity: Arc::clone(&disk.identity),
             interest,
@@ -299,12 +299,12 @@ impl Parts {
         let partitions = PartitionService {
             groups: self.groups.clone(),
             feeds: self.feeds.clone(),
-            membership: self.membership.clone(),
+            control: self.control.clone(),
             stop: self.stop.clone(),
         };
         let links = LinkService::new(
             self.life.node,
-            self.membership.clone(),
+            self.control.clone(),
             self.events.clone(),
             cluster.clone(),
             self.stop.clone(),
@@ -338,7 +338,7 @@ impl Parts {
                 serve_operators(cluster.clone()),
                 guard.members(),
             ));
-        let (formation, members) = self.membership.services();
+        let (formation, members) = self.control.services();
         guarded.add_service(formation).add_service(members)
     }
 
@@ -374,7 +374,7 @@ impl Parts {
         let streams: Vec<Stream> = partitions()
             .map(|partition| Stream::start(partition, streams.clone()))
             .collect();
-        self.membership.lead_through(streams.clone());
+        self.control.lead_through(streams.clone());
         let read_indexes: Vec<_> = partitions()
             .map(|partition| ReadIndexes::start(partition, reads.clone()))
             .collect();
@@ -384,7 +384,7 @@ impl Parts {
             self.stop.clone(),
         ));
         let topic_memberships = Arc::new(TopicMemberships {
-            membership: self.membership.clone(),
+            control: self.control.clone(),
             groups: self.groups.clone(),
             channels: self.channels.clone(),
             streams: streams.clone(),
@@ -400,7 +400,7 @@ impl Parts {
         magpie_task::spawn(Arc::clone(&topic_memberships).run());
         magpie_task::spawn(denied::run(
             self.groups.clone(),
-            self.membership.clone(),
+            self.control.clone(),
             streams.clone(),
             self.stop.clone(),
         ));
@@ -412,7 +412,7 @@ impl Parts {
                 .collect(),
             read_indexes,
             barrier: TailBarrier {
-                membership: self.membership.clone(),
+                control: self.control.clone(),
                 channels: self.channels.clone(),
                 passed: tails.iter().map(|tail| tail.passed.clone()).collect(),
                 timeout: AdaptiveTimeout::default(),
@@ -422,7 +422,7 @@ impl Parts {
             takeover: Takeover::new(TakeoverParts {
                 life: self.life,
                 streams: streams.clone(),
-                membership: self.membership.clone(),
+                control: self.control.clone(),
                 groups: self.groups.clone(),
                 leaders: self.leaders.clone(),
                 channels: self.channels.clone(),
@@ -443,7 +443,7 @@ impl Parts {
             leaders: self.leaders.clone(),
             channels: self.channels.clone(),
             feeds: self.feeds.clone(),
-            membership: self.membership.clone(),
+            control: self.control.clone(),
             window: self.config.share_window,
             partitions,
             stop: self.stop.clone(),
@@ -502,32 +502,32 @@ async fn run(
     let retention = Retention {
         config: Arc::clone(&parts.config),
         groups: parts.groups.clone(),
-        membership: parts.membership.clone(),
+        control: parts.control.clone(),
     };
     magpie_task::spawn(retention.run(stop.clone()));
     let history = History {
         config: Arc::clone(&parts.config),
         groups: parts.groups.clone(),
-        membership: parts.membership.clone(),
+        control: parts.control.clone(),
         rewrites: Arc::new(tokio::sync::Semaphore::new(1)),
     };
     let eraser = Eraser {
         config: Arc::clone(&parts.config),
         groups: parts.groups.clone(),
-        membership: parts.membership.clone(),
+        control: parts.control.clone(),
         rewrites: Arc::clone(&history.rewrites),
     };
     magpie_task::spawn(history.run(stop.clone()));
     magpie_task::spawn(eraser.run(stop.clone()));
-    let (groups, membership) = (parts.groups.clone(), parts.membership.clone());
-    magpie_task::spawn(Sinks::run(groups, membership, stop.clone()));
+    let (groups, control) = (parts.groups.clone(), parts.control.clone());
+    magpie_task::spawn(Sinks::run(groups, control, stop.clone()));
     magpie_task::spawn(expiry::run(
-        parts.membership.clone(),
+        parts.control.clone(),
         parts.groups.clone(),
         stop.clone(),
     ));
     let follow = async {
-        let mut settings = parts.membership.settings();
+        let mut settings = parts.control.settings();
         if let Ok(known) = settings.wait_for(Option::is_some).await
             && let Some(known) = &*known
         {
@@ -588,10 +588,10 @@ async fn keep_reserve(dir: &Arc<DataDir>) {
 
 /// Follows the control state: updates the direct filters, and drops the links to nodes that are down or removed.
 async fn follow_control(cluster: &Cluster, parts: &Parts) {
-    let mut applied = parts.membership.applied();
+    let mut applied = parts.control.applied();
     loop {
         applied.mark_unchanged();
-        let (direct, gone) = parts.membership.state(|state| {
+        let (direct, gone) = parts.control.state(|state| {
             let linked: Vec<_> = cluster
                 .inner
                 .links

@@ -1,6 +1,6 @@
 //! Status reports for operators, and the errors that stop a node or prevent its start.
 //!
-//! Membership fills in the reports and the HTTP API serializes them, so their field names are a public interface.
+//! The control plane fills in the reports and the HTTP API serializes them, so their field names are a public interface.
 
 pub(crate) mod fatal_switch;
 

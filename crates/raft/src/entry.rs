@@ -11,7 +11,7 @@ use openraft::alias;
 use openraft::vote::leader_id_std;
 use parking_lot::Mutex;
 
-use super::membership_codec;
+use super::members_codec;
 use super::proposal::Completion;
 
 /// openraft's type parameters. All groups share them, because [`Command`] and [`Reply`] hide the state machine's types.
@@ -129,7 +129,7 @@ pub(super) fn encode(entry: Entry) -> (u64, Bytes) {
         Payload::Blank => ((BLANK << KIND_SHIFT) | term, Bytes::new()),
         Payload::Membership(membership) => (
             (MEMBERSHIP << KIND_SHIFT) | term,
-            membership_codec::encode(&membership),
+            members_codec::encode(&membership),
         ),
     }
 }
@@ -140,7 +140,7 @@ pub(super) fn decode(index: u64, tag: u64, payload: Bytes) -> Result<Entry, BadE
         NORMAL => Payload::Normal(Command(payload)),
         BLANK => Payload::Blank,
         MEMBERSHIP => Payload::Membership(
-            membership_codec::decode(&payload).ok_or_else(|| bad("invalid membership"))?,
+            members_codec::decode(&payload).ok_or_else(|| bad("invalid membership"))?,
         ),
         _ => return Err(bad("unknown kind")),
     };

@@ -9,7 +9,7 @@ use openraft::raft::{
 use tonic::Status;
 
 use super::entry::{self, LogId, SnapshotMeta, StoredMembership, Types, Vote};
-use super::{membership_codec, proto};
+use super::{members_codec, proto};
 
 pub(super) fn vote(vote: &Vote) -> proto::Vote {
     proto::Vote {
@@ -200,9 +200,7 @@ pub(super) fn snapshot_meta(meta: &SnapshotMeta) -> proto::SnapshotMeta {
         applied: meta.last_log_id.as_ref().map(log_id),
         membership: Some(proto::StoredMembership {
             log_id: meta.last_membership.log_id().as_ref().map(log_id),
-            membership: Some(membership_codec::to_proto(
-                meta.last_membership.membership(),
-            )),
+            membership: Some(members_codec::to_proto(meta.last_membership.membership())),
         }),
     }
 }
@@ -214,7 +212,7 @@ pub(super) fn to_snapshot_meta(meta: proto::SnapshotMeta) -> Option<SnapshotMeta
         last_log_id: meta.applied.map(to_log_id),
         last_membership: StoredMembership::new(
             stored.log_id.map(to_log_id),
-            membership_codec::from_proto(stored.membership?)?,
+            members_codec::from_proto(stored.membership?)?,
         ),
     })
 }

@@ -80,7 +80,7 @@ impl Cluster {
     fn reader(&self, partition: PartitionId) -> Reader<'_> {
         Reader {
             context: self.read_context(),
-            membership: &self.inner.membership,
+            control: &self.inner.control,
             partition,
         }
     }

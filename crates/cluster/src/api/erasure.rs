@@ -75,13 +75,9 @@ impl Cluster {
                 partitions: partitions.iter().map(|it| it.0.into()).collect(),
                 positions: positions.iter().map(|it| it.0).collect(),
             };
-            let membership = &self.inner.membership;
-            let hidden = membership.on_every_node(|node| self.hide_on(node, request.clone()));
-            let hidden = timeout(
-                membership.down_after() + self.inner.publish_deadline,
-                hidden,
-            )
-            .await;
+            let control = &self.inner.control;
+            let hidden = control.on_every_node(|node| self.hide_on(node, request.clone()));
+            let hidden = timeout(control.down_after() + self.inner.publish_deadline, hidden).await;
             metrics::counter!("magpie_erasures_total").increment(1);
             hidden.map_err(|_| {
                 Error::Unknown(
@@ -115,7 +111,7 @@ impl Cluster {
                 magpie_task::tick(LOOK_EVERY).await;
                 let mut reports = self.erasure_reports().await?;
                 reports.retain(|it| it.status.forgotten < target(it));
-                let mut reachable = self.inner.membership.reachable_others();
+                let mut reachable = self.inner.control.reachable_others();
                 reachable.push(self.node_id());
                 let is_stuck = |it: &Report| {
                     it.status.released >= target(it)
@@ -340,7 +336,7 @@ impl Cluster {
         let name = |node: &NodeId| {
             let known = self
                 .inner
-                .membership
+                .control
                 .state(|state| state.members().get(node).map(|it| it.name.clone()));
             known.unwrap_or_else(|| node.to_string())
         };

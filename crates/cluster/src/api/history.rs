@@ -47,7 +47,7 @@ impl Cluster {
     /// Whether this node knows any history rule. Costs one atomic load.
     #[must_use]
     pub fn has_history_rules(&self) -> bool {
-        self.inner.membership.has_history_rules()
+        self.inner.control.has_history_rules()
     }
 
     /// The place in the log that a message id names. `partition` is where the caller reads; `None` accepts an id of any partition. The
@@ -76,7 +76,7 @@ impl Cluster {
     #[must_use]
     pub fn history_rules(&self) -> Vec<HistoryRule> {
         self.inner
-            .membership
+            .control
             .state(|state| state.history().rules.clone())
     }
 
@@ -98,14 +98,14 @@ impl Cluster {
                 let why = "history needs data format 4: run `magpie ctl upgrade` once all nodes have this version";
                 return Err(Error::Refused(why.to_owned()));
             }
-            let membership = &self.inner.membership;
-            let index = match membership.propose(ControlCommand::History(change)).await? {
+            let control = &self.inner.control;
+            let index = match control.propose(ControlCommand::History(change)).await? {
                 (_, ControlAnswer::Refused(why)) => return Err(Error::Refused(why)),
                 (index, _) => index,
             };
             let in_force = async {
-                membership.wait_applied(index).await;
-                self.history_status(membership.state(|state| state.history().revision))
+                control.wait_applied(index).await;
+                self.history_status(control.state(|state| state.history().revision))
                     .await
             };
             let done = tokio::time::timeout(self.inner.publish_deadline, in_force).await;
@@ -117,7 +117,7 @@ impl Cluster {
     /// The free space that this node's disk lacks for all history rules and sinks to use their whole budgets, if it lacks any.
     #[must_use]
     pub fn history_disk_shortfall(&self) -> Option<u64> {
-        let (membership, groups) = (&self.inner.membership, &self.inner.groups);
+        let (control, groups) = (&self.inner.control, &self.inner.groups);
         let rules = self.history_rules().into_iter().map(|it| it.bytes_max);
         let budgets = rules.chain(self.sinks().into_iter().map(|it| it.bytes_max));
         let share = budgets.fold(0, u64::saturating_add) / u64::from(self.partitions().max(1));
@@ -131,7 +131,7 @@ impl Cluster {
                 .map(|it| it.series.view().runs().map(|run| run.bytes).sum::<u64>());
             share.saturating_sub(sizes.sum())
         });
-        let disk = rustix::fs::statvfs(&membership.config().data_dir).ok()?;
+        let disk = rustix::fs::statvfs(&control.config().data_dir).ok()?;
         let needed = growth.fold(DISK_RESERVE_BYTES, u64::saturating_add);
         needed.checked_sub(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
@@ -142,7 +142,7 @@ impl Cluster {
     /// [`Error::NotProposed`] if a partition does not respond.
     pub fn history_usage(&self) -> BoxFuture<'_, Result<Vec<HistoryUsage>, Error>> {
         Box::pin(async move {
-            let rules = self.inner.membership.state(|state| state.history().clone());
+            let rules = self.inner.control.state(|state| state.history().clone());
             if rules.rules.is_empty() {
                 return Ok(Vec::new());
             }
@@ -184,7 +184,7 @@ impl Cluster {
             let index = index.ok_or(Error::NotProposed(
                 "history cannot be read: the partition has no leader",
             ))?;
-            let reading = read::read(&self.inner.membership, partition, index, selections);
+            let reading = read::read(&self.inner.control, partition, index, selections);
             let pages = tokio::time::timeout(self.inner.publish_deadline, reading).await;
             pages.map_err(|_| {
                 Error::NotProposed("history cannot be read: no reachable replica has this range")

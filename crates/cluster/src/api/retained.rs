@@ -100,7 +100,7 @@ impl Cluster {
     /// that begins afterwards receives them only as retained messages.
     pub fn retained_arrived(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let others = self.inner.membership.reachable_others();
+            let others = self.inner.control.reachable_others();
             if !self.inner.arrivals.wait(&others).await {
                 count_given_up();
             }
@@ -120,7 +120,7 @@ impl Cluster {
                 .collect();
             partitions.sort_unstable();
             partitions.dedup();
-            let others = self.inner.membership.reachable_others();
+            let others = self.inner.control.reachable_others();
             let here = self.settle_here(&partitions, filters);
             let elsewhere = others
                 .into_iter()

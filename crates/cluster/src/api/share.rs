@@ -20,7 +20,7 @@ impl Cluster {
         let inner = &self.inner;
         AssignmentTail::new(
             partition,
-            inner.membership.clone(),
+            inner.control.clone(),
             inner.feeds.clone(),
             inner.publish_deadline,
             inner.stop.clone(),

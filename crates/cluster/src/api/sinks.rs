@@ -73,8 +73,8 @@ impl Cluster {
     /// The sinks as this node knows them, oldest first.
     #[must_use]
     pub fn sinks(&self) -> Vec<Sink> {
-        let membership = &self.inner.membership;
-        membership.state(|state| state.sinks().sinks.clone())
+        let control = &self.inner.control;
+        control.state(|state| state.sinks().sinks.clone())
     }
 
     /// The destination of a sink, with its secrets.
@@ -86,7 +86,7 @@ impl Cluster {
     /// The sinks with their progress, as the partitions' leaders report it.
     #[must_use]
     pub fn sink_status(&self) -> BoxFuture<'_, Vec<SinkStatus>> {
-        Box::pin(status::collect(&self.inner.membership))
+        Box::pin(status::collect(&self.inner.control))
     }
 
     /// Checks a sink as [`add_sink`](Self::add_sink) does, without any request.
@@ -185,8 +185,8 @@ impl Cluster {
     }
 
     fn sink_named(&self, name: &str) -> Option<Sink> {
-        let membership = &self.inner.membership;
-        membership.state(|state| state.sinks().named(name).cloned())
+        let control = &self.inner.control;
+        control.state(|state| state.sinks().named(name).cloned())
     }
 
     fn change_sink<'a>(
@@ -196,21 +196,21 @@ impl Cluster {
     ) -> Changed<'a> {
         Box::pin(async move {
             // The sink may have been added through another node a moment ago.
-            self.inner.membership.catch_up().await?;
+            self.inner.control.catch_up().await?;
             let sink = self.sink_named(name).ok_or(SinkError::NotFound)?;
             self.change_sinks(change(sink.id)).await
         })
     }
 
     async fn change_sinks(&self, change: SinkChange) -> Result<(), SinkError> {
-        let membership = &self.inner.membership;
-        let index = match membership.propose(ControlCommand::Sinks(change)).await? {
+        let control = &self.inner.control;
+        let index = match control.propose(ControlCommand::Sinks(change)).await? {
             (_, ControlAnswer::Refused(why)) => return Err(Error::Refused(why).into()),
             (index, _) => index,
         };
         let in_force = async {
-            membership.wait_applied(index).await;
-            let revision = membership.state(|state| state.sinks().revision);
+            control.wait_applied(index).await;
+            let revision = control.state(|state| state.sinks().revision);
             join_all((0..self.partitions()).map(|it| self.has_sinks(it, revision))).await;
         };
         let done = tokio::time::timeout(self.inner.publish_deadline, in_force).await;
@@ -221,7 +221,7 @@ impl Cluster {
     /// Resolves when a partition has at least this revision of the sinks.
     async fn has_sinks(&self, partition: u16, revision: u64) {
         let mut again = RetryPause::new(&self.inner.leaders);
-        while (status::report(&self.inner.membership, partition).await)
+        while (status::report(&self.inner.control, partition).await)
             .is_none_or(|it| it.revision < revision)
         {
             again.pause().await;
@@ -237,7 +237,7 @@ impl Cluster {
             );
             return Err(invalid("dead_letter_topic", why));
         };
-        let direct = (self.inner.membership).state(|state| state.settings().direct_filters.clone());
+        let direct = (self.inner.control).state(|state| state.settings().direct_filters.clone());
         let is_in = |filters: &[String]| {
             let mut filters = filters
                 .iter()
@@ -245,7 +245,7 @@ impl Cluster {
             filters.any(|filter| filter.matches(&topic))
         };
         // A push event about a dead letter could be rejected, and become a dead letter in turn.
-        if is_in(&direct) || is_in(&self.inner.membership.config().push_filters) {
+        if is_in(&direct) || is_in(&self.inner.control.config().push_filters) {
             let why =
                 "the dead-letter topic must match neither direct_filters nor cluster.push_filters";
             return Err(invalid("dead_letter_topic", why));

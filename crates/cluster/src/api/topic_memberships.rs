@@ -17,7 +17,7 @@ impl Cluster {
     /// Whether any user may have a topic membership. It becomes true on all nodes before the first one is added, and stays true.
     #[must_use]
     pub fn uses_topic_memberships(&self) -> bool {
-        *self.inner.membership.uses_topic_memberships().borrow()
+        *self.inner.control.uses_topic_memberships().borrow()
     }
 
     /// Whether this node's tails offer all replicated messages. Otherwise some offer only those of the filters whose

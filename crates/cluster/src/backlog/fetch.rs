@@ -11,8 +11,8 @@ use magpie_state::{LogMessage, NodeId, PartitionId, Position, Record};
 use tonic::Status;
 
 use crate::Error;
+use crate::control::ControlPlane;
 use crate::index::{self, PartitionIndex, Records};
-use crate::membership::Membership;
 use crate::partitions::groups::{Groups, group_of};
 use crate::partitions::query::{ReadContext, here_or_leader, partition_id};
 use crate::proto;
@@ -97,7 +97,7 @@ impl Selection<'_> {
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
     pub(crate) context: ReadContext<'a>,
-    pub(crate) membership: &'a Membership,
+    pub(crate) control: &'a ControlPlane,
     pub(crate) partition: PartitionId,
 }
 
@@ -150,7 +150,7 @@ impl<'a> Reader<'a> {
         let (partition, asking) = (self.partition, self.context.asking);
         let leader = asking.leaders.leader(group_of(partition));
         let placed = self
-            .membership
+            .control
             .state(|state| state.placement().get(&partition).cloned());
         let mut nodes = placed.unwrap_or_default();
         nodes.retain(|node| Some(*node) != leader);
@@ -168,7 +168,7 @@ impl<'a> Reader<'a> {
     }
 
     async fn until_unreachable(self, node: NodeId) {
-        while self.membership.reachable_others().contains(&node) {
+        while self.control.reachable_others().contains(&node) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }

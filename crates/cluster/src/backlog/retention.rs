@@ -26,8 +26,8 @@ use super::eviction::{self, Eviction, Limit, by_topic, excess};
 use super::retention_rules::{self, Ages};
 use crate::Config;
 use crate::backlog::undelivered::UndeliveredQuery;
+use crate::control::ControlPlane;
 use crate::index::{PartitionIndex, Waiting};
-use crate::membership::Membership;
 use crate::partitions::groups::Groups;
 use crate::partitions::leader_gauges::LeaderGauges;
 use crate::partitions::replica_task::{Partition, propose};
@@ -60,7 +60,7 @@ const SIZES: [&str; 4] = [
 pub(crate) struct Retention {
     pub(crate) config: Arc<Config>,
     pub(crate) groups: Groups,
-    pub(crate) membership: Membership,
+    pub(crate) control: ControlPlane,
 }
 
 /// The state that a leader carries between rounds.
@@ -154,9 +154,9 @@ impl Retention {
         round: &mut Round,
     ) -> Option<()> {
         let index = self.groups.index(partition)?;
-        let partitions = self.membership.settings().borrow().as_ref()?.partitions;
+        let partitions = self.control.settings().borrow().as_ref()?.partitions;
         let undelivered_query = UndeliveredQuery {
-            asking: self.membership.asking(),
+            asking: self.control.asking(),
             partitions,
             awaits_reports: false,
         };

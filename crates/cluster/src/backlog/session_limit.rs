@@ -36,7 +36,7 @@ impl Retention {
         group: &Partition,
     ) -> Option<()> {
         let limit = self.config.session_bytes_max;
-        let partitions = self.membership.settings().borrow().as_ref()?.partitions;
+        let partitions = self.control.settings().borrow().as_ref()?.partitions;
         if self
             .bytes_held(partitions)
             .is_some_and(|held| held <= limit)
@@ -44,7 +44,7 @@ impl Retention {
             return Some(());
         }
         let size_query = SessionSizeQuery {
-            asking: self.membership.asking(),
+            asking: self.control.asking(),
             partitions,
         };
         let mut next = Some(0);

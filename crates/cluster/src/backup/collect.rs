@@ -97,8 +97,8 @@ impl Attempt<'_> {
     async fn pin_control(&mut self) -> Result<(), BackupError> {
         // This command changes nothing and is known to every release. Its index serves as a read index.
         let partitions = Vec::new();
-        let membership = &self.cluster.inner.membership;
-        let proposed = membership.propose(ControlCommand::Founded { partitions });
+        let control = &self.cluster.inner.control;
+        let proposed = control.propose(ControlCommand::Founded { partitions });
         let Ok((index, _)) = proposed.await else {
             return Err(self.unavailable("the control group has no quorum".to_owned()));
         };
@@ -111,7 +111,7 @@ impl Attempt<'_> {
     /// Copies the pinned rows into a new spool file, one group after the other, and checks the outbox numbers.
     async fn copy(&mut self, chosen: &Chosen) -> Result<Collected, BackupError> {
         let (cluster, progress) = (self.cluster, self.progress);
-        let header = cluster.inner.membership.state(|state| Header {
+        let header = cluster.inner.control.state(|state| Header {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             data_format: state.version(),
             cluster: state.cluster().unwrap_or_default(),

@@ -126,13 +126,13 @@ impl Export {
         partition: PartitionId,
         request: HistoryExportRequest,
     ) -> Result<HistoryExportReply, BackupError> {
-        let (membership, deadline) = (&self.cluster.inner.membership, Instant::now() + RETRY_FOR);
+        let (control, deadline) = (&self.cluster.inner.control, Instant::now() + RETRY_FOR);
         while Instant::now() < deadline {
-            let placed = membership.state(|state| state.placement().get(&partition).cloned());
+            let placed = control.state(|state| state.placement().get(&partition).cloned());
             let mut replicas = placed.unwrap_or_default();
             replicas.sort_by_key(|node| *node != self.source);
             for node in replicas {
-                let asking = membership.asking();
+                let asking = control.asking();
                 if let Some(reply) = asking.node(node, request.clone(), ANSWER_WITHIN).await {
                     self.source = node;
                     return Ok(reply);

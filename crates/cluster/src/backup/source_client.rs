@@ -43,7 +43,7 @@ enum Link {
 impl Sources {
     /// Opens a source on every reachable node that supports backups.
     pub(super) async fn open(cluster: &Cluster) -> Result<Self, BackupError> {
-        let mut nodes = cluster.inner.membership.reachable_others();
+        let mut nodes = cluster.inner.control.reachable_others();
         nodes.push(cluster.node_id());
         // All coordinators use the same order, so exactly one of two concurrent backups succeeds.
         nodes.sort_unstable();

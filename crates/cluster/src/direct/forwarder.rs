@@ -12,8 +12,8 @@ use magpie_state::control::ControlState;
 use magpie_state::{NodeId, NodeLife, Version};
 use smallvec::SmallVec;
 
+use crate::control::ControlPlane;
 use crate::direct::link::{Links, Targets};
-use crate::membership::Membership;
 use crate::partitions::groups::CONTROL;
 use crate::partitions::leaders::Leaders;
 use crate::{Direct, DirectOutcome, ShareTarget};
@@ -22,7 +22,7 @@ use crate::{Direct, DirectOutcome, ShareTarget};
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     pub(crate) node: NodeId,
-    pub(crate) membership: Membership,
+    pub(crate) control: ControlPlane,
     pub(crate) leaders: Leaders,
     pub(crate) links: Links,
     /// After this long without a confirmed control leader, the route table may be stale.
@@ -50,7 +50,7 @@ impl Forwarder {
             }
             return;
         }
-        let routed = self.membership.state(|state| {
+        let routed = self.control.state(|state| {
             let others = state.members().len() > 1;
             let routed = messages.into_iter().filter(|_| others).map(|message| {
                 let targets = self.targets(state, &message);
@@ -84,7 +84,7 @@ impl Forwarder {
 
     /// Chooses a node for each share group that matches `topic`, a reachable one if possible.
     pub(crate) fn choose_shares(&self, topic: &TopicName) -> SmallVec<[ShareTarget; 1]> {
-        self.membership.state(|state| {
+        self.control.state(|state| {
             let mut chosen = SmallVec::new();
             state.routes().for_each_share(topic, |route| {
                 let node = route.pick(|node| self.is_reachable(state, node));
@@ -107,11 +107,11 @@ impl Forwarder {
         share: &ShareTarget,
         topic: &TopicName,
     ) -> Option<ShareTarget> {
-        if !self.membership.allows(Version::FOURTH) {
+        if !self.control.allows(Version::FOURTH) {
             return None;
         }
         let mut chosen = None;
-        self.membership.state(|state| {
+        self.control.state(|state| {
             let is_candidate = |node| {
                 node != self.node
                     && !share.declined_by.contains(&node)
@@ -137,7 +137,7 @@ impl Forwarder {
         node == self.node
             || state.members().get(&node).is_some_and(|member| {
                 let incarnation = member.incarnation;
-                self.membership.is_reachable(NodeLife { node, incarnation })
+                self.control.is_reachable(NodeLife { node, incarnation })
             })
     }
 }

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 use crate::proto;
 
 /// Maximum number of changes in one command.
@@ -37,7 +37,7 @@ pub(crate) struct Routes {
 
 struct RouteAnnouncer {
     life: NodeLife,
-    membership: Membership,
+    control: ControlPlane,
     channels: Channels,
     linger: Duration,
     table: Mutex<Table>,
@@ -76,14 +76,14 @@ struct Route {
 impl Routes {
     pub(crate) fn start(
         life: NodeLife,
-        membership: Membership,
+        control: ControlPlane,
         channels: Channels,
         linger: Duration,
         stop: CancellationToken,
     ) -> Self {
         let inner = RouteAnnouncer {
             life,
-            membership,
+            control,
             channels,
             linger,
             table: Mutex::default(),
@@ -252,7 +252,7 @@ impl Routes {
             incarnation,
             changes: changes.to_vec(),
         };
-        match self.inner.membership.propose(command).await {
+        match self.inner.control.propose(command).await {
             Ok((index, ControlAnswer::Done)) => Some((index, Vec::new())),
             Ok((index, ControlAnswer::RoutesRefused { ordinals })) => Some((index, ordinals)),
             Ok((_, answer)) => {
@@ -299,7 +299,7 @@ impl Routes {
     /// Resolves when every other live member has applied an index of the control log.
     async fn applied_everywhere(&self, index: u64) {
         let ours = self.inner.life.node;
-        let others: Vec<NodeId> = self.inner.membership.state(|state| {
+        let others: Vec<NodeId> = self.inner.control.state(|state| {
             let live = state
                 .members()
                 .values()
@@ -315,7 +315,7 @@ impl Routes {
             let _ = client.applied(proto::AppliedRequest { index }).await;
         });
         futures::future::join_all(asked).await;
-        self.inner.membership.wait_applied(index).await;
+        self.inner.control.wait_applied(index).await;
     }
 }
 

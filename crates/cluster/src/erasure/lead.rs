@@ -79,9 +79,9 @@ impl Eraser {
         due_since: Instant,
     ) -> Option<u64> {
         let index = self.groups.index(partition)?;
-        let partitions = self.membership.settings().borrow().as_ref()?.partitions;
+        let partitions = self.control.settings().borrow().as_ref()?.partitions;
         let query = UndeliveredQuery {
-            asking: self.membership.asking(),
+            asking: self.control.asking(),
             partitions,
             // Acknowledged messages go as well: a push event among them may quote an erased one.
             awaits_reports: due_since.elapsed() < REPORTED_WITHIN,
@@ -113,8 +113,7 @@ impl Eraser {
         if progress.released == progress.forgotten {
             return None;
         }
-        let completed =
-            completed_by(self.membership.asking(), partition, group.members().all()).await;
+        let completed = completed_by(self.control.asking(), partition, group.members().all()).await;
         let upto = completed.into_iter().map(|(_, upto)| upto).min()??;
         let upto = Some(upto.min(progress.released)).filter(|upto| *upto > progress.forgotten)?;
         propose(group, &PartitionCommand::ForgetErasures { upto }).await

@@ -97,7 +97,7 @@ impl Eraser {
         if rewritten.is_empty() {
             return result;
         }
-        self.membership.scrub_disk().await?;
+        self.control.scrub_disk().await?;
         let replicas = rewritten.len();
         for (archive, upto) in rewritten {
             let recorded = blocking(move || archive.store.set_erased(upto.0)).await;

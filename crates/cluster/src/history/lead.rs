@@ -22,13 +22,13 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
 impl History {
     pub(super) async fn lead(self, partition: PartitionId, group: Partition) {
-        let mut control = self.membership.applied();
+        let mut control = self.control.applied();
         loop {
-            let revision = self.membership.state(|state| state.history().revision);
+            let revision = self.control.state(|state| state.history().revision);
             // The next round repeats a proposal that failed.
             if revision > 0 && group.is_leader() {
                 if revision > group.with_state(PartitionState::history_revision) {
-                    let rules = self.membership.state(|state| state.history().clone());
+                    let rules = self.control.state(|state| state.history().clone());
                     self.copy_rules(partition, &group, rules).await;
                 }
                 self.raise_floors(partition, &group).await;
@@ -138,7 +138,7 @@ impl History {
         if is_known {
             return Some(());
         }
-        let command = match self.membership.allows(Version::FIFTH) {
+        let command = match self.control.allows(Version::FIFTH) {
             true => HistoryCommand::Drop {
                 rule,
                 floor,
@@ -155,6 +155,6 @@ impl History {
 
     /// The wall clock. A node whose clock is wrong is not ready, and must not expire anything.
     fn trusted_now_ms(&self) -> Option<u64> {
-        (*self.membership.readiness().borrow() == Readiness::Ready).then(wall_ms)
+        (*self.control.readiness().borrow() == Readiness::Ready).then(wall_ms)
     }
 }

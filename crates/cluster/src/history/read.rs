@@ -17,7 +17,7 @@ use super::repair::cursor_at;
 use super::window::HistoryWindow;
 use super::{archive_of, blocking, follow, unavailable};
 use crate::Error;
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 use crate::partitions::archive::{RuleSeries, archived_of};
 use crate::partitions::groups::{Groups, group_of};
 use crate::partitions::query::RetryPause;
@@ -128,7 +128,7 @@ impl HistorySelection {
 
 /// Asks the local replica, then the others, until one has the range. `index` is a read index. The caller sets the deadline.
 pub(crate) async fn read(
-    membership: &Membership,
+    control: &ControlPlane,
     partition: PartitionId,
     index: u64,
     selections: &[HistorySelection],
@@ -138,13 +138,13 @@ pub(crate) async fn read(
         index,
         selections: selections.iter().map(HistorySelection::encode).collect(),
     };
-    let asking = membership.asking();
+    let asking = control.asking();
     let mut again = RetryPause::new(asking.leaders);
     loop {
         let mut replicas = vec![asking.node];
         replicas.extend(asking.leaders.leader(group_of(partition)));
         replicas.extend(
-            membership
+            control
                 .state(|state| state.placement().get(&partition).cloned())
                 .unwrap_or_default(),
         );

@@ -43,7 +43,7 @@ impl History {
         rule: &AnySeries,
         span: Span,
     ) -> Result<(), Error> {
-        let this = self.membership.node();
+        let this = self.control.node();
         let mut last_donor = None;
         'holes: while let Some(&hole) = rule.series.view().holes(span).first() {
             let mut members: Vec<NodeId> = archive.group.members().all().collect();
@@ -77,7 +77,7 @@ impl History {
     async fn record_gap(&self, archive: &Archive, of: &AnySeries, hole: Span) -> bool {
         let rule = of.spec.id;
         // A sink's destination cannot be notified; the alarm reports its loss.
-        if SinkProgress::sink_of_series(rule).is_some() || !self.membership.allows(Version::FIFTH) {
+        if SinkProgress::sink_of_series(rule).is_some() || !self.control.allows(Version::FIFTH) {
             return true;
         }
         let next_ms = of.series.view().earliest_ms_above(hole.upto);
@@ -110,7 +110,7 @@ impl History {
         };
         let mut fill = None;
         loop {
-            let asking = self.membership.asking();
+            let asking = self.control.asking();
             let reply = asking.node(donor, request.clone(), PAGE_WITHIN).await;
             let Some(reply) = reply.filter(|_| self.free_bytes() >= FREE_BYTES_MIN) else {
                 return Ok(Copied::Failed);

@@ -270,7 +270,7 @@ fn a_snapshot_brings_the_messages_that_wait() {
     let first = replicas.first();
     let (voters, learners) = ([NodeId(1)].into(), [NodeId(2)].into());
     first
-        .block_on(first.group.change_membership(&voters, &learners))
+        .block_on(first.group.change_members(&voters, &learners))
         .unwrap();
     let applied = first.group.applied();
     let second = &replicas.running[&2];

@@ -47,7 +47,7 @@ impl Cluster {
     /// most three seconds. Members that are down have no clients, and are skipped.
     pub fn ask_all<'a>(&'a self, kind: &'a str, question: Bytes) -> BoxFuture<'a, Vec<NodeReply>> {
         Box::pin(async move {
-            let mut members = self.inner.membership.state(|state| {
+            let mut members = self.inner.control.state(|state| {
                 let up = state.members().values();
                 let up = up.filter(|member| member.state == MemberState::Up);
                 up.map(|member| (member.id, member.name.clone()))
@@ -118,7 +118,7 @@ impl Cluster {
     /// A member's name, or its id if it is not a member.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> String {
-        self.inner.membership.state(|state| {
+        self.inner.control.state(|state| {
             let member = state.members().get(&node);
             member.map_or_else(|| node.to_string(), |member| member.name.clone())
         })
@@ -126,13 +126,12 @@ impl Cluster {
 
     /// Whether a member answered a recent ping.
     fn is_heard(&self, node: NodeId) -> bool {
-        let membership = &self.inner.membership;
-        let incarnation = membership.state(|state| {
+        let control = &self.inner.control;
+        let incarnation = control.state(|state| {
             let member = state.members().get(&node);
             member.map(|member| member.incarnation)
         });
-        incarnation
-            .is_some_and(|incarnation| membership.is_reachable(NodeLife { node, incarnation }))
+        incarnation.is_some_and(|incarnation| control.is_reachable(NodeLife { node, incarnation }))
     }
 
     /// Runs a query on this node, with bounded concurrency.

@@ -1,6 +1,6 @@
 //! The registry of the Raft groups that have a replica on this node.
 //!
-//! Membership adds and removes replicas according to the placement. The data path looks them up here.
+//! The control plane adds and removes replicas according to the placement. The data path looks them up here.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};

@@ -1,6 +1,6 @@
 //! This node's view of the leader of every Raft group, including groups without a local replica.
 //!
-//! Membership updates it. Streams, tails and queries use it to route requests, and readiness depends on its confirmations.
+//! The control plane updates it. Streams, tails and queries use it to route requests, and readiness depends on its confirmations.
 
 use std::collections::HashMap;
 use std::sync::Arc;

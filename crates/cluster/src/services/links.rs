@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::Cluster;
+use crate::control::ControlPlane;
 use crate::direct::link::{frame, spawn_link_task};
-use crate::membership::Membership;
 use crate::{Event, proto};
 
 /// Capacity of the queue of outgoing acknowledgements.
@@ -31,7 +31,7 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct LinkService {
     node: NodeId,
-    membership: Membership,
+    control: ControlPlane,
     events: mpsc::Sender<Event>,
     cluster: Cluster,
     /// The last sequence number received from each node's latest incarnation. The inner lock is held while a frame is delivered, because a
@@ -66,14 +66,14 @@ impl Received {
 impl LinkService {
     pub(crate) fn new(
         node: NodeId,
-        membership: Membership,
+        control: ControlPlane,
         events: mpsc::Sender<Event>,
         cluster: Cluster,
         stop: CancellationToken,
     ) -> Self {
         Self {
             node,
-            membership,
+            control,
             events,
             cluster,
             taken: Arc::default(),
@@ -170,7 +170,7 @@ impl proto::links_server::Links for LinkService {
         request: Request<proto::AppliedRequest>,
     ) -> Result<Response<proto::AppliedReply>, Status> {
         let index = request.into_inner().index;
-        match tokio::time::timeout(APPLIED_WITHIN, self.membership.wait_applied(index)).await {
+        match tokio::time::timeout(APPLIED_WITHIN, self.control.wait_applied(index)).await {
             Ok(()) => Ok(Response::new(proto::AppliedReply {})),
             Err(_) => Err(Status::deadline_exceeded(
                 "the control log is not yet applied up to that index",

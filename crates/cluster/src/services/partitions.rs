@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
 use crate::partitions::query::{Query, partition_id};
 use crate::proto;
@@ -31,7 +31,7 @@ pub(crate) struct PartitionService {
     pub(crate) groups: Groups,
     pub(crate) feeds: Feeds,
     /// Decides which nodes may send a partition's outbox, and which incarnations are over.
-    pub(crate) membership: Membership,
+    pub(crate) control: ControlPlane,
     pub(crate) stop: CancellationToken,
 }
 
@@ -250,7 +250,7 @@ impl PartitionService {
                     Ok(None) | Err(_) => return,
                 },
             };
-            if !stream.is_outbox() && self.membership.is_over(stream) {
+            if !stream.is_outbox() && self.control.is_over(stream) {
                 // Another partition may already have reassigned this incarnation's sessions, so none of its batches may commit any more.
                 return;
             }
@@ -297,7 +297,7 @@ impl PartitionService {
     /// The stream identity of a partition's outbox, if `sender` may lead that partition.
     fn outbox_of(&self, source: u32, sender: NodeId) -> Option<NodeLife> {
         let source = partition_id(source).ok()?;
-        self.membership
+        self.control
             .may_lead(source, sender)
             .then(|| NodeLife::outbox(source))
     }

@@ -13,7 +13,7 @@ use magpie_state::partition::{PartitionState, StoredSession};
 use magpie_state::{ClientId, PartitionId, Record, Version};
 use tokio_util::sync::CancellationToken;
 
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
 use crate::partitions::replica_task::Partition;
 use crate::stream::Stream;
@@ -24,13 +24,13 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Checks the partitions that this node leads, until the node stops. `streams` is indexed by partition.
 pub(crate) async fn run(
     groups: Groups,
-    membership: Membership,
+    control: ControlPlane,
     streams: Vec<Stream>,
     stop: CancellationToken,
 ) {
     let tend = |partition: PartitionId, group| {
         tend(
-            membership.clone(),
+            control.clone(),
             streams[usize::from(partition.0)].clone(),
             group,
         )
@@ -38,8 +38,8 @@ pub(crate) async fn run(
     groups.tend(&stop, tend).await;
 }
 
-async fn tend(membership: Membership, stream: Stream, group: Partition) {
-    let mut policies = membership.policy();
+async fn tend(control: ControlPlane, stream: Stream, group: Partition) {
+    let mut policies = control.policy();
     let mut has_named = (None, false);
     loop {
         let policy = Arc::clone(&policies.borrow_and_update());
@@ -49,7 +49,7 @@ async fn tend(membership: Membership, stream: Stream, group: Partition) {
                 denied_names(&policy).next().is_some(),
             );
         }
-        if has_named.1 && group.is_leader() && membership.allows(Version::THIRD) {
+        if has_named.1 && group.is_leader() && control.allows(Version::THIRD) {
             for record in suspensions(&group, &policy) {
                 // The record is refused if the client has connected meanwhile, which checks the ACL itself. The next round retries a failure.
                 let _ = stream.commit(&[record]).await;

@@ -72,7 +72,7 @@ struct Push {
 
 impl Push {
     fn is_allowed(&self) -> bool {
-        self.parts.membership.allows(Version::FOURTH)
+        self.parts.control.allows(Version::FOURTH)
     }
 
     async fn warn_of_old_format(&self) {
@@ -183,9 +183,9 @@ impl Leader<'_> {
                 tokio::time::sleep(LOOK_EVERY).await;
                 continue;
             };
-            let policy = Arc::clone(&parts.membership.policy().borrow());
+            let policy = Arc::clone(&parts.control.policy().borrow());
             page.retain_permitted(&policy, wall_ms());
-            let mark = parts.membership.mark();
+            let mark = parts.control.mark();
             let events = event::compose(self.partition, mark, rest, page, bytes_max);
             let Place { message, client } = events.next;
             (rest, after) = (&rest[message..], client);

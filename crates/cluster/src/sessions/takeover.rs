@@ -49,7 +49,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
 use crate::sessions::outbox::OutboxProgress;
@@ -86,7 +86,7 @@ pub(crate) struct TakeoverParts {
     pub(crate) life: NodeLife,
     /// Indexed by partition.
     pub(crate) streams: Vec<Stream>,
-    pub(crate) membership: Membership,
+    pub(crate) control: ControlPlane,
     pub(crate) groups: Groups,
     pub(crate) leaders: Leaders,
     pub(crate) channels: Channels,
@@ -388,13 +388,9 @@ impl Takeover {
 
     /// Returns when an incarnation is over and every leader has had time to learn that. Such a leader refuses the incarnation's batches.
     async fn wait_until_over(&self, life: NodeLife) {
-        let membership = &self.inner.parts.membership;
-        let mut applied = membership.applied();
-        if applied
-            .wait_for(|_| membership.is_over(life))
-            .await
-            .is_err()
-        {
+        let control = &self.inner.parts.control;
+        let mut applied = control.applied();
+        if applied.wait_for(|_| control.is_over(life)).await.is_err() {
             // The node is stopping.
             std::future::pending::<()>().await;
         }
@@ -405,7 +401,7 @@ impl Takeover {
     async fn supersede_until_gone(&self, client: ClientId, epoch: Epoch, holder: NodeLife) {
         let parts = &self.inner.parts;
         loop {
-            if parts.membership.state(|state| state.is_over(holder)) {
+            if parts.control.state(|state| state.is_over(holder)) {
                 return;
             }
             if self

@@ -28,7 +28,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
 use crate::partitions::query::{here_or_leader, partition_id};
 use crate::partitions::read_index::ReadIndexes;
@@ -58,7 +58,7 @@ pub enum MembershipOutcome {
 
 /// This node's access to the topic memberships.
 pub(crate) struct TopicMemberships {
-    pub(crate) membership: Membership,
+    pub(crate) control: ControlPlane,
     pub(crate) groups: Groups,
     pub(crate) channels: Channels,
     /// Indexed by partition.
@@ -107,17 +107,17 @@ impl TopicMemberships {
             return Ok(());
         }
         let (index, _) = self
-            .membership
+            .control
             .propose(ControlCommand::UseTopicMemberships)
             .await?;
-        self.membership.wait_applied(index).await;
+        self.control.wait_applied(index).await;
         let applied = |node| async move {
             let mut links =
                 proto::links_client::LinksClient::new(self.channels.to(node, Purpose::Waiting));
-            node == self.membership.node()
+            node == self.control.node()
                 || links.applied(proto::AppliedRequest { index }).await.is_ok()
         };
-        self.membership.on_every_node(applied).await;
+        self.control.on_every_node(applied).await;
         self.is_enabled_everywhere.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -217,7 +217,7 @@ impl TopicMemberships {
             confirmed: true,
             ..Default::default()
         };
-        let asking = self.membership.asking();
+        let asking = self.control.asking();
         while asking
             .leader(partition, request.clone(), ANSWER_WITHIN)
             .await
@@ -272,7 +272,7 @@ impl TopicMemberships {
     ) -> Result<(Position, Vec<TopicMembership>), Error> {
         request.partition = u32::from(partition.0);
         request.at_least = self.read_index(partition).await?;
-        let (asking, request) = (self.membership.asking(), &request);
+        let (asking, request) = (self.control.asking(), &request);
         let here = || async move {
             let served = serve(&self.groups, request.clone());
             tokio::time::timeout(LOCAL_WITHIN, served).await.ok()?.ok()

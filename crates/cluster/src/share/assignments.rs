@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
 use crate::backlog::fetch::Reader;
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 use crate::partitions::groups::group_of;
 use crate::partitions::query::ReadContext;
 use crate::partitions::replica_task::Partition;
@@ -38,7 +38,7 @@ const OPEN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Reads the assignments of one partition for this node's connections.
 pub struct AssignmentTail {
-    membership: Membership,
+    control: ControlPlane,
     feeds: Feeds,
     /// The timeout for each fetch of messages.
     deadline: Duration,
@@ -61,13 +61,13 @@ pub struct AssignedMessage {
 impl AssignmentTail {
     pub(crate) fn new(
         partition: PartitionId,
-        membership: Membership,
+        control: ControlPlane,
         feeds: Feeds,
         deadline: Duration,
         stop: CancellationToken,
     ) -> Self {
         Self {
-            membership,
+            control,
             feeds,
             deadline,
             stop,
@@ -100,8 +100,8 @@ impl AssignmentTail {
 
     /// Returns the next assignments, and the log index up to which they are complete.
     async fn read(&mut self) -> Option<(Vec<Dealt>, u64)> {
-        let membership = self.membership.clone();
-        let groups = membership.asking().groups;
+        let control = self.control.clone();
+        let groups = control.asking().groups;
         let partition = self.partition;
         let mut replicas_changed = groups.changed();
         loop {
@@ -109,7 +109,7 @@ impl AssignmentTail {
             if let Some(group) = groups.current(partition) {
                 self.remote = None;
                 tokio::select! {
-                    dealt = next_assignments(&group, membership.life(), self.after) => return Some(dealt),
+                    dealt = next_assignments(&group, control.life(), self.after) => return Some(dealt),
                     () = group.stopped() => {}
                     _ = replicas_changed.changed() => {}
                 }
@@ -130,7 +130,7 @@ impl AssignmentTail {
     }
 
     async fn read_remote(&mut self) -> Option<(Vec<Dealt>, u64)> {
-        let asking = self.membership.asking();
+        let asking = self.control.asking();
         let group = group_of(self.partition);
         if self.remote.is_none() {
             let leader = asking.leaders.leader(group);
@@ -165,7 +165,7 @@ impl AssignmentTail {
         wanted.sort_unstable();
         wanted.dedup();
         // The feed does not know of erasures, so messages that precede one are fetched.
-        let replica = self.membership.asking().groups.current(self.partition);
+        let replica = self.control.asking().groups.current(self.partition);
         let erased = replica.map_or(Position(u64::MAX), |it| {
             it.with_state(PartitionState::newest_erasure)
         });
@@ -193,13 +193,13 @@ impl AssignmentTail {
     /// Fetches as many of these messages as fit into one response, to bound memory. Connections fetch the rest when they have capacity.
     async fn fetch(&self, positions: &[Position]) -> Vec<LogMessage> {
         let context = ReadContext {
-            asking: self.membership.asking(),
+            asking: self.control.asking(),
             stop: &self.stop,
             deadline: self.deadline,
         };
         let reader = Reader {
             context,
-            membership: &self.membership,
+            control: &self.control,
             partition: self.partition,
         };
         loop {

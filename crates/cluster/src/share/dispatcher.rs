@@ -234,7 +234,7 @@ impl Dispatcher {
 
     /// Finds the groups that have messages to assign and an available member.
     fn find_work(&mut self) -> Vec<GroupWork> {
-        let (window, membership) = (self.parts.window, &self.parts.membership);
+        let (window, control) = (self.parts.window, &self.parts.control);
         let mut all_offline = Vec::new();
         let round = self.group.with_state(|state| {
             let returned = state.share_groups_with_returned().map(ShareGroup::id);
@@ -246,7 +246,7 @@ impl Dispatcher {
                 }
                 let reachable = with_capacity(group, window).filter_map(|(member, capacity)| {
                     let at = member.at()?;
-                    membership.is_reachable(at.life).then_some(AvailableMember {
+                    control.is_reachable(at.life).then_some(AvailableMember {
                         member: member.id(),
                         capacity,
                     })

@@ -8,7 +8,7 @@ use magpie_state::SinkChange;
 use magpie_state::control::ControlCommand;
 
 use super::status::{self, SinkStatus};
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
@@ -23,12 +23,12 @@ const GAUGES: [&str; 7] = [
     "magpie_sink_suspended",
 ];
 
-pub(super) async fn watch(groups: &Groups, membership: &Membership) {
+pub(super) async fn watch(groups: &Groups, control: &ControlPlane) {
     let mut previous: Vec<SinkStatus> = Vec::new();
     loop {
         magpie_task::tick(ROUND_EVERY).await;
         let sinks = match groups.control().is_some_and(|it| it.is_leader()) {
-            true => status::collect(membership).await,
+            true => status::collect(control).await,
             false => Vec::new(),
         };
         for name in previous.iter().map(|it| &it.sink.name) {
@@ -52,7 +52,7 @@ pub(super) async fn watch(groups: &Groups, membership: &Membership) {
                 let revision = sink.revision;
                 let command = ControlCommand::Sinks(SinkChange::Suspend { revision });
                 // If this fails, further growth repeats it.
-                let _ = membership.propose(command).await;
+                let _ = control.propose(command).await;
             }
         }
         previous = sinks;

@@ -192,7 +192,7 @@ impl<'a> Delivery<'a> {
             archive: Arc::clone(&self.archive),
             outlet: Arc::clone(self.outlet),
             partition: self.partition,
-            mark: self.sinks.membership.mark(),
+            mark: self.sinks.control.mark(),
             cursor: self.cursor.clone(),
             batch_max,
         };
@@ -217,7 +217,7 @@ impl<'a> Delivery<'a> {
             tokio::time::sleep(RETRY_AFTER).await;
             (!self.outlet.is_closed()).then_some(())?;
         }
-        let all = (self.sinks.membership).state(|state| state.sinks().sinks.clone());
+        let all = (self.sinks.control).state(|state| state.sinks().sinks.clone());
         let letter = dead_letter::of(
             &self.outlet.sink,
             &all,
@@ -263,7 +263,7 @@ impl<'a> Delivery<'a> {
         self.note_error(reason);
         self.commit_messages().await?;
         // If this fails, the next attempt meets the same refusal.
-        let _ = self.sinks.membership.propose(command).await;
+        let _ = self.sinks.control.propose(command).await;
         self.outlet.sleep(BACKOFF_MAX).await;
         Some(())
     }

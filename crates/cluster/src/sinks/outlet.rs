@@ -11,7 +11,7 @@ use magpie_state::partition::SinkRules;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 
 /// The most partitions of a node that send to one sink at the same time. It bounds the connections, and the pages in memory.
 const SENDERS_MAX: usize = 16;
@@ -72,11 +72,11 @@ impl Outlet {
 }
 
 /// Keeps `current` equal to the control group's sinks.
-pub(super) async fn follow(membership: &Membership, current: watch::Sender<Arc<Outlets>>) {
-    let mut control = membership.applied();
+pub(super) async fn follow(control: &ControlPlane, current: watch::Sender<Arc<Outlets>>) {
+    let mut applied = control.applied();
     loop {
         let known = Arc::clone(&current.borrow());
-        let changed = membership.state(|state| {
+        let changed = control.state(|state| {
             (state.sinks().revision > known.rules.revision).then(|| state.sinks().clone())
         });
         if let Some(sinks) = changed {
@@ -101,7 +101,7 @@ pub(super) async fn follow(membership: &Membership, current: watch::Sender<Arc<O
         }
         drop(known);
         tokio::time::sleep(LOOK_PAUSE).await;
-        if control.changed().await.is_err() {
+        if applied.changed().await.is_err() {
             return;
         }
     }

@@ -10,8 +10,8 @@ use magpie_state::partition::{SinkCursor, SinkProgress};
 use magpie_state::{PartitionId, Position, Sink};
 use tonic::Status;
 
+use crate::control::ControlPlane;
 use crate::history::{archive_of, blocking, follow, unavailable};
-use crate::membership::Membership;
 use crate::partitions::archive::Archive;
 use crate::partitions::groups::Groups;
 use crate::partitions::sink_notes::{Backlog, SinkNotes};
@@ -53,26 +53,26 @@ pub struct SinkStatus {
 
 /// Asks the leader of a partition once.
 pub(crate) async fn report(
-    membership: &Membership,
+    control: &ControlPlane,
     partition: u16,
 ) -> Option<proto::SinkStatusReply> {
     let request = proto::SinkStatusRequest {
         partition: partition.into(),
     };
-    let asking = membership.asking();
+    let asking = control.asking();
     asking
         .leader(PartitionId(partition), request, REPORT_WITHIN)
         .await
 }
 
 /// The status of all sinks.
-pub(crate) async fn collect(membership: &Membership) -> Vec<SinkStatus> {
+pub(crate) async fn collect(control: &ControlPlane) -> Vec<SinkStatus> {
     let (sinks, partitions) =
-        membership.state(|state| (state.sinks().sinks.clone(), state.settings().partitions));
+        control.state(|state| (state.sinks().sinks.clone(), state.settings().partitions));
     if sinks.is_empty() {
         return Vec::new();
     }
-    let replies = join_all((0..partitions).map(|partition| report(membership, partition))).await;
+    let replies = join_all((0..partitions).map(|partition| report(control, partition))).await;
     let now_ms = wall_ms();
     let status_of = |sink: Sink| {
         let reported = replies.iter().flatten().flat_map(|reply| &reply.sinks);

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::membership::Membership;
+use crate::control::ControlPlane;
 use crate::proto;
 
 /// A node that keeps lagging gets this fraction of `will_wait`. An outbox sends nothing during the wait, and would fill up.
@@ -28,7 +28,7 @@ const WARN_EVERY: Duration = Duration::from_secs(30);
 /// Waits for the tails of all nodes to pass an index.
 #[derive(Clone)]
 pub(crate) struct TailBarrier {
-    pub(crate) membership: Membership,
+    pub(crate) control: ControlPlane,
     pub(crate) channels: Channels,
     /// The index that this node's tail has passed, for each partition.
     pub(crate) passed: Vec<watch::Receiver<u64>>,
@@ -89,16 +89,16 @@ impl TailBarrier {
         index: u64,
         has_will: bool,
     ) {
-        let members: Vec<_> = self.membership.state(|state| {
+        let members: Vec<_> = self.control.state(|state| {
             let up = state.members().values();
             let up = up.filter(|it| it.state == MemberState::Up);
             up.map(|it| (it.id, it.incarnation, it.name.clone()))
                 .collect()
         });
-        let will_wait = self.membership.will_wait();
+        let will_wait = self.control.will_wait();
         let waits = members.into_iter().map(async |(node, incarnation, name)| {
             let passed = self.passed_on(node, partition, index);
-            let has_passed = self.membership.is_reachable(NodeLife { node, incarnation })
+            let has_passed = self.control.is_reachable(NodeLife { node, incarnation })
                 && self.timeout.run(node, will_wait, passed).await == Some(true);
             (!has_passed).then_some(name)
         });
@@ -111,7 +111,7 @@ impl TailBarrier {
 
     /// Returns false if the node cannot be asked.
     async fn passed_on(&self, node: NodeId, partition: PartitionId, index: u64) -> bool {
-        if node == self.membership.node() {
+        if node == self.control.node() {
             self.passed_here(partition, index).await;
             return true;
         }

@@ -9,7 +9,7 @@ use magpie_state::{ClusterId, NodeId};
 
 use super::harness::{Nodes, SOON, eventually, quick, steady};
 use crate::proto::{self, raft_client::RaftClient};
-use crate::{Config, MembershipError, ProposeError, ReadError};
+use crate::{Config, MembersError, ProposeError, ReadError};
 
 #[test]
 fn commands_commit_on_the_leader_and_reach_all() {
@@ -167,8 +167,8 @@ fn members_change_one_by_one() {
     let first = nodes.node(1);
     let all: BTreeSet<_> = (1..=3).map(NodeId).collect();
     let change = eventually("a change", || {
-        match first.block_on(first.group.change_membership(&all, &BTreeSet::new())) {
-            Err(MembershipError::InProgress) => None,
+        match first.block_on(first.group.change_members(&all, &BTreeSet::new())) {
+            Err(MembersError::InProgress) => None,
             outcome => Some(outcome),
         }
     });
@@ -185,7 +185,7 @@ fn members_change_one_by_one() {
         .block_on(
             second
                 .group
-                .change_membership(&two, &BTreeSet::from([NodeId(1)])),
+                .change_members(&two, &BTreeSet::from([NodeId(1)])),
         )
         .unwrap();
     let members = second.group.members();

@@ -17,7 +17,7 @@ use tonic::{Code, Request, Status};
 
 use super::harness::{GROUP, Node, Nodes, SOON, Tally, eventually, steady};
 use super::peer::{self, PEER};
-use crate::MembershipError;
+use crate::MembersError;
 use crate::driver::Driver;
 use crate::entry::{Command, Entry, LogId, Membership, Payload, SnapshotMeta, Types, Vote, log_id};
 use crate::log_store::LogStore;
@@ -310,7 +310,7 @@ fn a_leader_changes_no_members_before_its_first_commit() {
         node.group.metrics().since_quorum
     });
     let refused = node.block_on(node.group.add_learner(NodeId(2)));
-    assert_eq!(refused, Err(MembershipError::InProgress));
+    assert_eq!(refused, Err(MembersError::InProgress));
     assert!(node.group.members().learners.is_empty());
 }
 
@@ -324,7 +324,7 @@ fn the_group_continues_after_a_failed_transfer() {
     let within = Duration::from_millis(200);
     let leader = nodes.leader();
     let refused = leader.block_on(leader.group.transfer_leader(gone, within));
-    assert!(matches!(refused, Err(MembershipError::Refused(_))));
+    assert!(matches!(refused, Err(MembersError::Refused(_))));
     nodes.put("b", "2");
     // The same holds when the caller stops waiting.
     let leader = nodes.leader();

@@ -59,12 +59,12 @@ impl Takeover {
     }
 
     async fn until_unreachable(&self, holder: NodeLife, began: Instant) {
-        let membership = &self.inner.parts.membership;
+        let control = &self.inner.parts.control;
         // The attach may have been delayed by a network partition, after which the pings take a moment to succeed again.
-        if began.elapsed() >= Attach::GIVES_UP_AFTER && !membership.is_over(holder) {
+        if began.elapsed() >= Attach::GIVES_UP_AFTER && !control.is_over(holder) {
             tokio::time::sleep(CONFIRM_WITHIN).await;
         }
-        while membership.is_reachable(holder) {
+        while control.is_reachable(holder) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }

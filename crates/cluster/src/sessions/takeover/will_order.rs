@@ -62,7 +62,7 @@ impl Takeover {
         match is_led {
             // The whole attach has a deadline.
             true => FINISH_WITHIN
-                .max(parts.membership.will_wait() + COMMIT_WITHIN)
+                .max(parts.control.will_wait() + COMMIT_WITHIN)
                 .min(parts.deadline / 2),
             false => Duration::ZERO,
         }

@@ -78,7 +78,7 @@ impl TopicMemberships {
 
     /// Waits until the cluster uses topic memberships.
     async fn until_used(&self, group: &Partition) {
-        let mut is_used = self.membership.uses_topic_memberships().subscribe();
+        let mut is_used = self.control.uses_topic_memberships().subscribe();
         while !*is_used.borrow_and_update() {
             // The control group of a restored cluster may be older than its partitions.
             if group.with_state(PartitionState::topic_membership_count) > 0 {
@@ -105,7 +105,7 @@ impl TopicMemberships {
         });
         if join_all(sent).await.into_iter().all(|is_sent| is_sent) {
             for users in users.chunks(USERS_MAX) {
-                self.membership
+                self.control
                     .on_every_node(|node| self.update_node(node, users))
                     .await;
             }
@@ -121,7 +121,7 @@ impl TopicMemberships {
 
     /// Returns whether the node has updated the connections of these users.
     async fn update_node(&self, node: NodeId, users: &[Text]) -> bool {
-        if node == self.membership.node() {
+        if node == self.control.node() {
             return self.update_connections(users.to_vec()).await;
         }
         let channel = self.channels.to(node, Purpose::Waiting);

@@ -1,0 +1,305 @@
+//! The periodic tasks of the control group's leader: it commits the cluster's formation, declares unresponsive members down, keeps the
+//! voters in step with the members, places partitions, and drives data format upgrades.
+//!
+//! Each step is derived from the replicated state and is idempotent, so a new leader needs no handover.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use magpie_raft::{Members, RaftGroup};
+use magpie_state::control::{ControlCommand, ControlState, Member, MemberState, Zones, plan};
+use magpie_state::{NodeId, NodeLife, PartitionId};
+use tokio::time::Instant;
+
+use super::ControlPlane;
+use super::failure_detector::FailureDetector;
+use super::formation::voter_count;
+use crate::partitions::groups::{CONTROL, group_of};
+
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// The timeout of a membership change. The next round checks its outcome.
+const CHANGE_WITHIN: Duration = Duration::from_secs(5);
+
+impl ControlPlane {
+    /// Runs the leader's tasks whenever this node leads, until it stops.
+    pub(super) async fn lead_control(self) {
+        let mut applied = self.applied();
+        // `Some` only while this node leads.
+        let mut detector: Option<FailureDetector> = None;
+        let mut repeated = None;
+        loop {
+            match self.inner.groups.control() {
+                Some(control) if control.is_leader() => {
+                    let detector = detector.get_or_insert_with(FailureDetector::new);
+                    tokio::select! {
+                        () = self.inner.stop.cancelled() => return,
+                        () = self.lead_once(control, detector, &mut repeated) => {}
+                    }
+                }
+                _ => detector = None,
+            }
+            tokio::select! {
+                () = self.inner.stop.cancelled() => return,
+                _ = applied.changed() => {}
+                () = magpie_task::tick(LOOK_EVERY) => {}
+            }
+        }
+    }
+
+    async fn lead_once(
+        &self,
+        control: &RaftGroup<ControlState>,
+        detector: &mut FailureDetector,
+        repeated: &mut Option<Instant>,
+    ) {
+        // Applies everything committed so far before acting on the state.
+        let Ok(index) = control.read_index().await else {
+            return;
+        };
+        if control.wait_applied(index).await.is_err() {
+            return;
+        }
+        if self.state(|state| state.cluster().is_none()) {
+            if let Some(founding) = self.inner.file.founding() {
+                self.command(ControlCommand::Form {
+                    cluster: founding.cluster,
+                    settings: founding.settings,
+                    members: founding.members,
+                    version: founding.version,
+                })
+                .await;
+            }
+            return;
+        }
+        self.declare_down(detector).await;
+        if self.record_zones().await {
+            self.keep_voters(control).await;
+            self.place_partitions().await;
+        }
+        self.lead_versions(repeated).await;
+    }
+
+    /// Proposes one step. If it fails, the next round derives it again.
+    async fn command(&self, command: ControlCommand) -> bool {
+        self.propose(command).await.is_ok()
+    }
+
+    async fn declare_down(&self, detector: &mut FailureDetector) {
+        let lives: Vec<NodeLife> = self.state(|state| {
+            let up = state.members().values();
+            let up =
+                up.filter(|member| member.state == MemberState::Up && member.id != self.node());
+            up.map(|member| NodeLife {
+                node: member.id,
+                incarnation: member.incarnation,
+            })
+            .collect()
+        });
+        let (peers, config) = (&self.inner.peers, &self.inner.config);
+        let heard = |life| peers.heard(life);
+        let asks_since = peers.asks_since(config.quorum_lost_after);
+        // By then a node without a confirmed leader has disconnected its clients; see `watch_readiness`.
+        let grace = config.down_after / 2 + config.quorum_lost_after;
+        for life in detector.unresponsive(&lives, heard, asks_since, grace, config.down_after) {
+            tracing::warn!(node = %life.node, life = %life.incarnation, "member declared down");
+            let NodeLife { node, incarnation } = life;
+            self.command(ControlCommand::Down { node, incarnation })
+                .await;
+        }
+    }
+
+    /// Makes one Raft membership change that brings the control group closer to the cluster's member list.
+    async fn keep_voters(&self, control: &RaftGroup<ControlState>) {
+        let members: Vec<Member> = self.state(|state| state.members().values().cloned().collect());
+        let now = control.members();
+        let metrics = control.metrics();
+        let caught_up = |node| node == self.node() || metrics.has_caught_up(node);
+        let spread = self.state(|state| {
+            Spread::new(&members, state.zones(), state.settings().replication_factor)
+        });
+        let next = next_members(&members, &spread, &now, self.node(), caught_up);
+        let Some((voters, learners)) = next else {
+            return;
+        };
+        tracing::info!(
+            ?voters,
+            ?learners,
+            "changing the members of the control group"
+        );
+        let change = control.change_members(&voters, &learners);
+        match tokio::time::timeout(CHANGE_WITHIN, change).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => {
+                tracing::info!(%error, "membership change of the control group failed")
+            }
+            Err(_) => tracing::info!("membership change of the control group timed out"),
+        }
+    }
+
+    async fn place_partitions(&self) {
+        let founded: Vec<PartitionId> = self.state(|state| {
+            let led = self
+                .inner
+                .peers
+                .led_within(self.inner.config.quorum_lost_after);
+            let founding = state.founders().keys();
+            founding
+                .filter(|partition| led.contains(&group_of(**partition)))
+                .copied()
+                .collect()
+        });
+        if !founded.is_empty() {
+            self.command(ControlCommand::Founded {
+                partitions: founded,
+            })
+            .await;
+        }
+        loop {
+            let Some((partition, replicas)) = self.state(plan) else {
+                return;
+            };
+            let is_new = self.state(|state| !state.placement().contains_key(&partition));
+            if !is_new && !self.is_settled() {
+                return;
+            }
+            tracing::info!(%partition, ?replicas, "placing a partition");
+            let is_placed = self
+                .command(ControlCommand::Place {
+                    partition,
+                    replicas,
+                })
+                .await;
+            if !is_placed || !is_new {
+                return;
+            }
+        }
+    }
+
+    /// Whether every partition's group has the members that its placement names, so that the next replica may move.
+    fn is_settled(&self) -> bool {
+        let age = self.inner.config.quorum_lost_after;
+        self.state(|state| {
+            let is_member = |node: &NodeId| state.members().contains_key(node);
+            state.founders().is_empty()
+                && state.placement().iter().all(|(partition, replicas)| {
+                    let wanted: BTreeSet<_> = replicas.iter().copied().filter(is_member).collect();
+                    let report = self.inner.peers.report_of(group_of(*partition));
+                    report.is_some_and(|report| {
+                        let voters = report.members.voters.into_iter().filter(is_member);
+                        report.asked.elapsed() <= age
+                            && !report.members.is_joint
+                            && voters.collect::<BTreeSet<_>>() == wanted
+                    })
+                })
+        })
+    }
+
+    /// Whether the control group's leader was confirmed recently, so that the local state is not far behind.
+    pub(super) fn has_control(&self) -> bool {
+        let age = self.inner.config.quorum_lost_after;
+        self.inner.leaders.confirmed_within(CONTROL, age)
+    }
+}
+
+/// How the control group's voters are spread over zones.
+struct Spread {
+    zones: Zones,
+    /// The wanted number of voters.
+    voters: usize,
+    per_zone_max: usize,
+}
+
+impl Spread {
+    fn new(members: &[Member], zones: &Zones, replication_factor: u8) -> Self {
+        let ids = members.iter().map(|member| member.id).collect();
+        let minority = |voters: usize| voters.saturating_sub(1) / 2;
+        let survives = |voters| zones.per_zone_max(&ids, voters) <= minority(voters);
+        let usual = voter_count(members.len());
+        // With zones of 3, 1 and 1 nodes, three voters survive the loss of any zone, and five do not. Five stay if partitions tolerate two
+        // failed nodes.
+        let is_fewer_better =
+            usual > 3 && replication_factor < 5 && !survives(usual) && survives(3);
+        let voters = if is_fewer_better { 3 } else { usual };
+        Self {
+            zones: zones.clone(),
+            voters,
+            per_zone_max: zones.per_zone_max(&ids, voters).max(minority(voters)),
+        }
+    }
+
+    /// The first `count` candidates, skipping those in a full zone while others are left. A voter that is down thus keeps its zone's place,
+    /// unless that would leave no majority up.
+    fn choose(&self, candidates: &[&Member], count: usize) -> BTreeSet<NodeId> {
+        let (mut chosen, mut skipped) = (Vec::<&Member>::new(), Vec::new());
+        for member in candidates {
+            let earlier = chosen.iter().map(|member| member.id);
+            match self.zones.count_with(member.id, earlier) < self.per_zone_max {
+                true => chosen.push(member),
+                false => skipped.push(*member),
+            }
+        }
+        chosen.append(&mut skipped);
+        let up = chosen.iter().take(count);
+        let up = up.filter(|member| member.state == MemberState::Up);
+        let order = match up.count() * 2 > count {
+            true => chosen.as_slice(),
+            false => candidates,
+        };
+        order.iter().take(count).map(|member| member.id).collect()
+    }
+}
+
+/// The next voters and learners of the control group, or `None` if no change is due.
+///
+/// Every member joins the group as a learner, and may vote once it has caught up. Voters are chosen in this order: the leader, members that
+/// are up before those that are down, and current voters before new ones.
+fn next_members(
+    members: &[Member],
+    spread: &Spread,
+    now: &Members,
+    leader: NodeId,
+    caught_up: impl Fn(NodeId) -> bool,
+) -> Option<(BTreeSet<NodeId>, BTreeSet<NodeId>)> {
+    let ids: BTreeSet<NodeId> = members.iter().map(|member| member.id).collect();
+    let in_group: BTreeSet<NodeId> = now.all().collect();
+    let newcomers: BTreeSet<NodeId> = ids.difference(&in_group).copied().collect();
+    if !newcomers.is_empty() {
+        let learners = now.learners.union(&newcomers).copied().collect();
+        return Some((now.voters.clone(), learners));
+    }
+    let can_vote = |member: &&Member| {
+        let is_up = member.state == MemberState::Up;
+        now.voters.contains(&member.id) || (is_up && caught_up(member.id))
+    };
+    let mut candidates: Vec<&Member> = members.iter().filter(can_vote).collect();
+    candidates.sort_by_key(|member| {
+        let is_down = member.state == MemberState::Down;
+        let is_new = !now.voters.contains(&member.id);
+        (member.id != leader, is_down, is_new, member.id)
+    });
+    let wanted = spread.voters;
+    let is_catching_up = |member: &Member| {
+        member.state == MemberState::Up && !now.voters.contains(&member.id) && !caught_up(member.id)
+    };
+    if candidates.len() < wanted && members.iter().any(is_catching_up) {
+        return None;
+    }
+    // There are too few candidates if a member is down and never voted. An even count would only enlarge the quorum.
+    let count = match candidates.len() {
+        few if few < wanted => voter_count(few).max(1),
+        _ => wanted,
+    };
+    let voters = spread.choose(&candidates, count);
+    if candidates.len() < wanted && voters.len() <= now.voters.intersection(&ids).count() {
+        // The change gains no voter, so it is only needed to drop a removed member or to leave a joint configuration.
+        if now.voters.is_subset(&ids) && in_group.is_subset(&ids) && !now.is_joint {
+            return None;
+        }
+    }
+    let learners: BTreeSet<NodeId> = ids.difference(&voters).copied().collect();
+    let is_same = voters == now.voters && learners == now.learners && !now.is_joint;
+    (!is_same && !voters.is_empty()).then_some((voters, learners))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,405 @@
+//! Data format versions: which format this node may write, and how the cluster upgrades ("raises") it.
+//!
+//! `magpie_state::control::raise` has the rules and the safety argument. Here, each member keeps its data directory in step with the state
+//! ([`keep_format`](ControlPlane::keep_format)), any node may begin an upgrade ([`upgrade`](ControlPlane::upgrade)), and the control group's
+//! leader completes it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use magpie_raft::RaftGroup;
+use magpie_state::control::{ControlAnswer, ControlCommand, MemberState, Raise};
+use magpie_state::partition::{PartitionCommand, PartitionState};
+use magpie_state::{NodeId, Version};
+use tokio::time::Instant;
+
+use super::ControlPlane;
+use crate::control::identity_file::draw;
+use crate::partitions::replica_task::propose;
+use crate::{Error, Fatal, Upgrade, UpgradeBlocker};
+
+/// The pause before another attempt to write the format.
+const PAUSE: Duration = Duration::from_millis(500);
+/// The interval at which the preparation is proposed again, in case a member that could confirm has missed it.
+const REPEAT_EVERY: Duration = Duration::from_secs(2);
+/// How long an operator's request waits for the upgrade to complete.
+const RAISED_WITHIN: Duration = Duration::from_secs(8);
+
+/// Version state that can be read without locking the control state.
+#[derive(Default)]
+pub(super) struct Versions {
+    /// The cluster's data format.
+    current: Arc<AtomicU32>,
+    /// The upgrade attempt that this node has confirmed; 0 for none.
+    confirmed: AtomicU64,
+}
+
+impl Versions {
+    /// A handle to the cluster's data format, for code that holds no `ControlPlane`.
+    pub(super) fn current(&self) -> Arc<AtomicU32> {
+        Arc::clone(&self.current)
+    }
+}
+
+/// The versions that a member reported.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct SupportedVersions {
+    /// The newest data format that it can read.
+    pub(super) newest: Version,
+    /// The upgrade attempt that it has confirmed.
+    pub(super) confirmed: u64,
+    /// The release that it runs.
+    pub(super) release: String,
+}
+
+impl SupportedVersions {
+    /// Reads the fields of a ping reply. Release 0.1.0 leaves them empty.
+    pub(super) fn of(newest: u32, confirmed: u64, release: &str) -> Self {
+        Self {
+            newest: Version(newest).max(Version::FIRST),
+            confirmed,
+            release: match release {
+                "" => String::from("0.1.0"),
+                release => release.to_owned(),
+            },
+        }
+    }
+}
+
+impl ControlPlane {
+    /// Whether the cluster has reached a data format, so that this node may write its features. Costs one atomic load.
+    pub(crate) fn allows(&self, version: Version) -> bool {
+        self.inner.versions.current.load(Ordering::Relaxed) >= version.0
+    }
+
+    /// The newest data format that this node can read.
+    pub(super) fn newest(&self) -> Version {
+        self.inner.identity.newest
+    }
+
+    /// Caches the data format of the applied control state.
+    pub(super) fn follow_version(&self) {
+        let version = self.state(|state| state.version());
+        let current = &self.inner.versions.current;
+        current.store(version.0, Ordering::Relaxed);
+    }
+
+    /// The versions that this node reports.
+    pub(super) fn supported_versions(&self) -> SupportedVersions {
+        SupportedVersions {
+            newest: self.newest(),
+            confirmed: self.inner.versions.confirmed.load(Ordering::Relaxed),
+            release: String::from(env!("CARGO_PKG_VERSION")),
+        }
+    }
+
+    /// The versions that each member last reported; `None` if it has not responded since this node started.
+    pub(super) fn member_versions(&self) -> Vec<(NodeId, Option<SupportedVersions>)> {
+        let members: Vec<NodeId> = self.state(|state| state.members().keys().copied().collect());
+        let supported_versions = |node| match node == self.node() {
+            true => Some(self.supported_versions()),
+            false => self.inner.peers.supported_versions(node),
+        };
+        let members = members.into_iter();
+        members
+            .map(|node| (node, supported_versions(node)))
+            .collect()
+    }
+
+    /// Keeps the data directory's format mark in step with the cluster's, until the node stops.
+    pub(super) async fn keep_format(self) {
+        let mut applied = self.applied();
+        loop {
+            applied.mark_unchanged();
+            let is_done = self.match_format().await;
+            let again = async {
+                match is_done {
+                    true => std::future::pending().await,
+                    false => tokio::time::sleep(PAUSE).await,
+                }
+            };
+            tokio::select! {
+                () = self.inner.stop.cancelled() => return,
+                _ = applied.changed() => {}
+                () = again => {}
+            }
+        }
+    }
+
+    /// Updates the format mark. Returns false if a retry is needed.
+    async fn match_format(&self) -> bool {
+        // Read before the state, because the log replay may advance in between.
+        let is_current = self.is_policy_current();
+        let (is_formed, version, raise) = self.state(|state| {
+            let is_formed = state.cluster().is_some();
+            (is_formed, state.version(), state.raise())
+        });
+        if !is_formed {
+            return true;
+        }
+        let wanted = raise.map_or(version, |raise| raise.to);
+        if version > self.newest() {
+            let why = version.refuses(self.newest());
+            self.inner.fatal.trip(Fatal::Newer(why));
+            return true;
+        }
+        if wanted > self.newest() {
+            // This node runs an older release than the prepared upgrade needs. The upgrade waits until it runs a newer one.
+            return true;
+        }
+        let format = self.inner.file.format();
+        if format > wanted {
+            // While the log is replayed after a start, the state is older than what this node has confirmed.
+            if !is_current {
+                return false;
+            }
+            // Withdraws the confirmation before the mark is lowered.
+            self.inner.versions.confirmed.store(0, Ordering::Relaxed);
+        }
+        if format != wanted {
+            let file = self.inner.file.clone();
+            let written = magpie_task::spawn_blocking(move || file.set_format(wanted)).await;
+            if let Ok(Err(error)) = &written {
+                tracing::warn!(%error, "cannot record the data format in the data directory");
+            }
+            if !matches!(written, Ok(Ok(()))) {
+                return false;
+            }
+            tracing::info!(format = %wanted, "data format of the data directory changed");
+        }
+        let attempt = raise.map_or(0, |raise| raise.attempt);
+        self.inner
+            .versions
+            .confirmed
+            .store(attempt, Ordering::Relaxed);
+        true
+    }
+
+    /// The cluster's data format, and what blocks the next upgrade.
+    pub(crate) fn upgrade_status(&self) -> Upgrade {
+        let (version, raise) = self.state(|state| (state.version(), state.raise()));
+        let member_versions = self.member_versions();
+        // The newest format that any member supports.
+        let best = member_versions
+            .iter()
+            .flat_map(|(_, supported_versions)| supported_versions);
+        let best = best
+            .map(|supported_versions| supported_versions.newest)
+            .max()
+            .unwrap_or(version);
+        let to = raise.map_or(best, |raise| raise.to);
+        if to <= version {
+            return Upgrade {
+                format: version.0,
+                ..Upgrade::default()
+            };
+        }
+        let age = self.inner.config.quorum_lost_after;
+        let answers = |node| {
+            self.inner
+                .peers
+                .supported_versions_within(node, age)
+                .is_some()
+        };
+        let waits_for = member_versions
+            .into_iter()
+            .filter_map(|(node, supported_versions)| {
+                let why = match (&supported_versions, raise) {
+                    (None, _) => String::from("has not answered"),
+                    (Some(supported_versions), _) if supported_versions.newest < to => {
+                        format!("runs magpie {}, which is older", supported_versions.release)
+                    }
+                    (Some(supported_versions), Some(raise))
+                        if supported_versions.confirmed != raise.attempt =>
+                    {
+                        String::from("has not confirmed yet")
+                    }
+                    (Some(_), None) if node != self.node() && !answers(node) => {
+                        String::from("does not answer")
+                    }
+                    _ => return None,
+                };
+                let (name, is_down) = self.state(|state| {
+                    let member = state.members().get(&node);
+                    member.map_or_else(Default::default, |member| {
+                        (member.name.clone(), member.state == MemberState::Down)
+                    })
+                });
+                let why = match is_down {
+                    true => format!("is down, and {why}"),
+                    false => why,
+                };
+                Some(UpgradeBlocker {
+                    id: node.to_string(),
+                    name,
+                    why,
+                })
+            });
+        Upgrade {
+            format: version.0,
+            to: Some(to.0),
+            prepared: raise.is_some(),
+            waits_for: waits_for.collect(),
+        }
+    }
+
+    /// Upgrades the cluster to the newest data format that all members can read. Returns when that is done, or after [`RAISED_WITHIN`].
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with what blocks the upgrade; those of [`propose`](Self::propose).
+    pub(crate) async fn upgrade(&self) -> Result<Upgrade, Error> {
+        let status = self.upgrade_status();
+        let Some(to) = status.to else {
+            return Err(Error::Refused(format!(
+                "the cluster writes data format {}, and no node knows a newer one",
+                status.format
+            )));
+        };
+        if !status.prepared {
+            let Some(raise) = self.possible()? else {
+                let why = status.waits_for.iter();
+                let why: Vec<_> = why.map(UpgradeBlocker::to_string).collect();
+                return Err(Error::Refused(format!(
+                    "data format {to} has to wait: {}",
+                    why.join("; ")
+                )));
+            };
+            self.prepare(raise).await?;
+        }
+        let raised = async {
+            let mut applied = self.applied();
+            while self.state(|state| state.raise().is_some()) && applied.changed().await.is_ok() {}
+        };
+        let _ = tokio::time::timeout(RAISED_WITHIN, raised).await;
+        Ok(self.upgrade_status())
+    }
+
+    /// Cancels an upgrade that is prepared but not complete.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if there is none; those of [`propose`](Self::propose).
+    pub(crate) async fn cancel_upgrade(&self) -> Result<Upgrade, Error> {
+        let (index, answer) = self.propose(ControlCommand::CancelRaise).await?;
+        if let ControlAnswer::Refused(why) = answer {
+            return Err(Error::Refused(why));
+        }
+        let within = self.inner.config.publish_deadline;
+        let _ = tokio::time::timeout(within, self.wait_applied(index)).await;
+        Ok(self.upgrade_status())
+    }
+
+    /// An upgrade to the newest format that every member has recently reported, or `None` if that is not newer than the current one. No
+    /// member may run 0.1.0, which would skip the upgrade's commands.
+    fn possible(&self) -> Result<Option<Raise>, Error> {
+        let (version, members) = self.state(|state| {
+            let members: Vec<NodeId> = state.members().keys().copied().collect();
+            (state.version(), members)
+        });
+        let age = self.inner.config.quorum_lost_after;
+        let newest = |node: NodeId| match node == self.node() {
+            true => self.newest(),
+            false => {
+                let supported_versions = self.inner.peers.supported_versions_within(node, age);
+                supported_versions.map_or(Version::FIRST, |supported_versions| {
+                    supported_versions.newest
+                })
+            }
+        };
+        let to = members.into_iter().map(newest).min().unwrap_or(version);
+        if to <= version {
+            return Ok(None);
+        }
+        let attempt = draw().map_err(|error| Error::Refused(error.to_string()))?;
+        Ok(Some(Raise {
+            to,
+            // 0 stands for none.
+            attempt: attempt.max(1),
+        }))
+    }
+
+    async fn prepare(&self, raise: Raise) -> Result<(), Error> {
+        tracing::info!(format = %raise.to, "preparing a new data format");
+        match self.propose(ControlCommand::PrepareRaise(raise)).await? {
+            (index, ControlAnswer::Done) => {
+                let within = self.inner.config.publish_deadline;
+                let _ = tokio::time::timeout(within, self.wait_applied(index)).await;
+                Ok(())
+            }
+            (_, ControlAnswer::Refused(why)) => Err(Error::Refused(why)),
+            (_, answer) => Err(Error::Refused(format!("{answer:?}"))),
+        }
+    }
+
+    /// On the control group's leader: begins an upgrade once all members have supported it for `upgrade_after`, and completes one that all
+    /// have confirmed.
+    pub(super) async fn lead_versions(&self, repeated: &mut Option<Instant>) {
+        let Some(raise) = self.state(|state| state.raise()) else {
+            if self.is_auto_upgrade_due()
+                && let Ok(Some(raise)) = self.possible()
+            {
+                // The next round checks the outcome.
+                let _ = self.prepare(raise).await;
+            }
+            return;
+        };
+        let member_versions = self.member_versions();
+        let has_confirmed = |supported_versions: &Option<SupportedVersions>| {
+            supported_versions
+                .as_ref()
+                .is_some_and(|it| it.confirmed == raise.attempt)
+        };
+        if member_versions
+            .iter()
+            .all(|(_, supported_versions)| has_confirmed(supported_versions))
+        {
+            let confirmed = member_versions.into_iter().map(|(node, _)| node).collect();
+            let command = ControlCommand::Raise { raise, confirmed };
+            if let Ok((_, ControlAnswer::Done)) = self.propose(command).await {
+                tracing::info!(format = %raise.to, "the cluster writes a new data format");
+            }
+            return;
+        }
+        // Does not repeat the preparation for an unreachable member: that could undo a cancellation just as it commits.
+        let age = self.inner.config.quorum_lost_after;
+        let could = |node: NodeId| {
+            let supported_versions = self.inner.peers.supported_versions_within(node, age);
+            node == self.node() || supported_versions.is_some_and(|it| it.newest >= raise.to)
+        };
+        let mut late = member_versions
+            .iter()
+            .filter(|(_, supported_versions)| !has_confirmed(supported_versions));
+        let since = repeated.get_or_insert_with(Instant::now);
+        if since.elapsed() > REPEAT_EVERY && late.any(|(node, _)| could(*node)) {
+            *since = Instant::now();
+            let _ = self.propose(ControlCommand::PrepareRaise(raise)).await;
+        }
+    }
+
+    /// Whether this node supports a newer format, and every member has been up for `upgrade_after`.
+    fn is_auto_upgrade_due(&self) -> bool {
+        let newest = self.newest();
+        if self.state(|state| state.version() >= newest) {
+            return false;
+        }
+        let members: Vec<NodeId> = self.state(|state| state.members().keys().copied().collect());
+        let wanted = self.inner.config.upgrade_after.as_secs();
+        let age = self.inner.config.quorum_lost_after;
+        members.into_iter().all(|node| {
+            let uptime_s = match node == self.node() {
+                true => Some(self.own_load().uptime_s),
+                false => self.inner.peers.uptime_s(node, age),
+            };
+            uptime_s.is_some_and(|uptime_s| uptime_s >= wanted)
+        })
+    }
+
+    /// On a partition's leader: propagates the cluster's data format to the partition's state.
+    pub(super) async fn raise_partition(&self, group: &RaftGroup<PartitionState>) {
+        let to = self.state(|state| state.version());
+        if group.with_state(PartitionState::version) < to {
+            // The next round retries on failure.
+            let _ = propose(group, &PartitionCommand::Raise { to }).await;
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! Membership changes, elections and leadership transfer of one group.
+//!
+//! This module only carries out changes. `cluster` decides which nodes should be members and which should lead.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use magpie_state::{NodeId, StateMachine};
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use openraft::{ChangeMembers, Precondition};
+use tracing::Instrument as _;
+
+use super::entry::{self, Membership, Vote};
+use super::group::RaftGroup;
+
+/// The members of a group.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Members {
+    /// The voting members. During joint consensus, the union of the old and the new set.
+    pub voters: BTreeSet<NodeId>,
+    /// The members that replicate the log without voting.
+    pub learners: BTreeSet<NodeId>,
+    /// Whether the group is in joint consensus, which needs a majority of both the old and the new voters.
+    pub is_joint: bool,
+    /// Index of the entry that set this membership; 0 if the group was never initialized.
+    pub index: u64,
+}
+
+impl Members {
+    pub(super) fn new(membership: &Membership, index: Option<u64>) -> Self {
+        Self {
+            voters: membership.voter_ids().map(NodeId).collect(),
+            learners: membership.learner_ids().map(NodeId).collect(),
+            is_joint: membership.get_joint_config().len() > 1,
+            index: index.unwrap_or(0),
+        }
+    }
+
+    /// Voters and learners.
+    pub fn all(&self) -> impl Iterator<Item = NodeId> {
+        self.voters.union(&self.learners).copied()
+    }
+}
+
+/// Why a membership change or leadership transfer failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MembersError {
+    /// This node is not the leader.
+    #[error("this node is not the leader of the group")]
+    NotLeader {
+        /// The leader, if one is known.
+        leader: Option<NodeId>,
+    },
+    /// Another change is in progress, or the leader has not yet committed an entry in its term. Retry later.
+    #[error("another membership change is in progress")]
+    InProgress,
+    /// The change is invalid, or the transfer did not complete. Contains the reason.
+    #[error("{0}")]
+    Refused(String),
+    /// The change may have been committed, in whole or in part. Check [`RaftGroup::members`].
+    #[error("the outcome of the membership change is unknown")]
+    Unknown,
+    /// The group is stopped.
+    #[error("the group is stopped")]
+    Stopped,
+}
+
+impl<M: StateMachine> RaftGroup<M> {
+    /// The effective membership, which may not be committed yet.
+    #[must_use]
+    pub fn members(&self) -> Members {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let stored = &metrics.membership_config;
+        let index = stored.log_id().as_ref().map(|id| id.index);
+        Members::new(stored.membership(), index)
+    }
+
+    /// Bootstraps the group with these voters. Only one node may ever do so for a group. It has no effect on a replica that is already
+    /// initialized.
+    ///
+    /// # Errors
+    /// [`MembersError::Refused`] if this node is not among the voters; [`MembersError::Stopped`].
+    pub async fn initialize(&self, voters: &BTreeSet<NodeId>) -> Result<(), MembersError> {
+        let members: BTreeMap<u64, ()> = voters.iter().map(|node| (node.0, ())).collect();
+        match self.inner.raft.initialize(members).await {
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+            Err(RaftError::APIError(error)) => Err(MembersError::Refused(error.to_string())),
+            Err(RaftError::Fatal(_)) => Err(MembersError::Stopped),
+        }
+    }
+
+    /// Adds a learner, unless `node` is already a member. Only the leader can do so. Returns when the change is committed, which may be
+    /// before the learner has caught up (see [`metrics`](Self::metrics)).
+    ///
+    /// # Errors
+    /// See [`MembersError`].
+    pub async fn add_learner(&self, node: NodeId) -> Result<(), MembersError> {
+        if self.members().all().any(|member| member == node) {
+            return Ok(());
+        }
+        let change = ChangeMembers::AddNodes(BTreeMap::from([(node.0, ())]));
+        self.change(change, true).await
+    }
+
+    /// Changes the membership to these voters and learners, with joint consensus if the voters change. Only the leader can do so. New
+    /// voters should have caught up as learners, or commits may stall until they have.
+    ///
+    /// # Errors
+    /// See [`MembersError`]. The change may take several entries, some of which may be committed; calling it again continues from there.
+    pub async fn change_members(
+        &self,
+        voters: &BTreeSet<NodeId>,
+        learners: &BTreeSet<NodeId>,
+    ) -> Result<(), MembersError> {
+        let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect();
+        let wanted: BTreeSet<NodeId> = voters.union(learners).copied().collect();
+        let now: BTreeSet<NodeId> = self.members().all().collect();
+        for node in wanted.difference(&now) {
+            self.add_learner(*node).await?;
+        }
+        let members = self.members();
+        if members.voters != *voters || members.is_joint {
+            let change = ChangeMembers::ReplaceAllVoters(ids(voters));
+            self.change(change, true).await?;
+        }
+        let now: BTreeSet<NodeId> = self.members().all().collect();
+        let gone: BTreeSet<NodeId> = now.difference(&wanted).copied().collect();
+        if !gone.is_empty() {
+            self.change(ChangeMembers::RemoveNodes(ids(&gone)), false)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn change(
+        &self,
+        change: ChangeMembers<u64, ()>,
+        retain: bool,
+    ) -> Result<(), MembersError> {
+        // A leader may change the membership only after it has committed an entry in its own term. Until then, an earlier leader's
+        // uncommitted change can still win an election with a disjoint majority. openraft does not check this (ADR 19).
+        let raft = &self.inner.raft;
+        let committed = raft.with_raft_state(|state| state.cluster_committed().copied());
+        let committed = committed.await.map_err(|_| MembersError::Stopped)?;
+        let committed = committed.unwrap_or_else(|| entry::log_id(0, 0));
+        let has_committed = Precondition::CommittedLeaderId {
+            committed_leader_id: *committed.committed_leader_id(),
+        };
+        match raft
+            .change_membership_if(change, retain, [has_committed])
+            .await
+        {
+            Ok(_) => Ok(()),
+            Err(RaftError::APIError(error)) => Err(match error {
+                ClientWriteError::ForwardToLeader(forward) => MembersError::NotLeader {
+                    leader: forward.leader_id.map(NodeId),
+                },
+                ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))
+                | ClientWriteError::PreconditionFailed(_) => MembersError::InProgress,
+                ClientWriteError::ChangeMembershipError(error) => {
+                    MembersError::Refused(error.to_string())
+                }
+                _ => MembersError::Unknown,
+            }),
+            Err(RaftError::Fatal(_)) => Err(MembersError::Stopped),
+        }
+    }
+
+    /// Ends the lease of the leader `gone`, whose process is known to have exited. This follower can then vote or start an election without
+    /// waiting for the lease to expire. It has no effect if the node has since voted for another leader.
+    pub async fn give_up_lease_of(&self, gone: NodeId) {
+        let vote = self.inner.raft.metrics().borrow_watched().vote;
+        if vote.leader_id.voted_for != gone.0 {
+            return;
+        }
+        // Simulate a leadership transfer to a node other than this one. A follower's only reaction to that is to end the lease.
+        let transfer = TransferLeaderRequest::new(vote, gone.0, None);
+        // An error means that the group is stopped.
+        let _ = self.inner.raft.handle_transfer_leader(transfer).await;
+    }
+
+    /// Starts a pre-vote, and an election if that succeeds. This node must be a voter.
+    pub async fn stand(&self) {
+        // An error means that the group is stopped.
+        let _ = self.inner.raft.trigger().elect(true).await;
+    }
+
+    /// Transfers leadership to `to`, a voter that has caught up, and waits until the leader of a later term is known. Proposals are
+    /// rejected meanwhile.
+    ///
+    /// # Errors
+    /// [`MembersError::NotLeader`]; [`MembersError::Refused`] if there is no new leader after `within`. This node then steps down and
+    /// starts an election, so that the group stays available, and waits up to `within` again for the result.
+    pub async fn transfer_leader(&self, to: NodeId, within: Duration) -> Result<(), MembersError> {
+        let before = self.leadership();
+        if before.leader == Some(to) {
+            return Ok(());
+        }
+        if !before.is_here {
+            return Err(MembersError::NotLeader {
+                leader: before.leader,
+            });
+        }
+        // Use a separate task, so that a failed transfer is cleaned up even if the caller stops waiting.
+        let group = self.clone();
+        let transfer = async move {
+            let requested = group.inner.raft.trigger().transfer_leader(to.0).await;
+            requested.map_err(|_| MembersError::Stopped)?;
+            if group.has_leader_after(before.term, within).await? {
+                return Ok(());
+            }
+            group.end_transfer(before.term, to).await;
+            group.has_leader_after(before.term, within).await?;
+            Err(MembersError::Refused(format!(
+                "the leadership transfer to node {to} timed out"
+            )))
+        };
+        let transfer = magpie_task::spawn(transfer.instrument(self.inner.span.clone()));
+        transfer.await.unwrap_or(Err(MembersError::Stopped))
+    }
+
+    /// Waits up to `within` for the leader of a term after `term`, and returns whether one became known.
+    async fn has_leader_after(&self, term: u64, within: Duration) -> Result<bool, MembersError> {
+        let mut leadership = self.watch_leadership();
+        let changed = leadership.wait_for(|now| now.term > term && now.leader.is_some());
+        match tokio::time::timeout(within, changed).await {
+            Ok(Ok(_)) => Ok(true),
+            Ok(Err(_)) => Err(MembersError::Stopped),
+            Err(_) => Ok(false),
+        }
+    }
+
+    /// Ends this node's leadership of `term` after a failed transfer, and starts an election.
+    ///
+    /// openraft would reject proposals forever, while its heartbeats prevent an election (ADR 19). It steps down only for a higher vote, so
+    /// this node votes for `to` in the next term. That is safe: the vote counts only if `to` requests it, and openraft compares the logs
+    /// then.
+    async fn end_transfer(&self, term: u64, to: NodeId) {
+        let request = VoteRequest {
+            vote: Vote::new(term.saturating_add(1), to.0),
+            last_log_id: Some(entry::log_id(term, u64::MAX)),
+            leadership_transfer: true,
+        };
+        // An error means that the group is stopped.
+        let _ = self.inner.raft.vote(request).await;
+        self.stand().await;
+    }
+}
