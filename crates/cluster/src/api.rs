@@ -4,11 +4,11 @@
 //! in the direct class. Committed messages return to the broker through [`Cluster::take_tail`]. The handle knows nothing of sockets or MQTT
 //! packets, and does not decide what is acknowledged to a client.
 
-mod backlog;
 pub(crate) mod backup_slot;
 pub(crate) mod erasure;
 pub(crate) mod history;
 pub(crate) mod query_handler;
+mod queued;
 mod retained;
 mod sessions;
 mod share;

@@ -3,11 +3,11 @@
 //! There is one index per replica. It is built by reading the log in the background, the same way after a start and while the node runs, and
 //! brought up to what is applied when somebody fetches: applying costs nothing for it. What was trimmed and kept stays in it.
 
-mod backlog_size;
 mod cache;
 mod columns;
 mod erased;
 mod follow;
+mod queue_size;
 mod records;
 mod topic_index;
 mod topics;
@@ -22,9 +22,9 @@ use magpie_state::partition::PartitionState;
 use magpie_state::{Erasures, Position};
 use parking_lot::Mutex;
 
-pub(crate) use backlog_size::{BacklogSize, Cut};
 use cache::Cache;
 use follow::Followed;
+pub(crate) use queue_size::{Cut, QueueSize};
 pub(crate) use records::Records;
 pub(crate) use topic_index::{Waiting, WaitingFor};
 

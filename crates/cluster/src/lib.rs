@@ -12,7 +12,7 @@
 //! | `services`, `operator`, `backup` | gRPC servers for other nodes; operators' queries; backups |
 //! | `api` | the [`Cluster`] handle, which no module below names |
 //! | `erasure` | the removal of erased messages from logs, stores and files |
-//! | `sessions`, `share`, `backlog`, `retained`, `direct` | takeovers and wills; share groups; queued messages; retained messages; the direct class |
+//! | `sessions`, `share`, `queued`, `retained`, `direct` | takeovers and wills; share groups; queued messages; retained messages; the direct class |
 //! | `sinks` | the delivery of messages to webhooks and Kafka |
 //! | `history` | message history: floors, merges, repair and reads |
 //! | `tail` | committed messages on their way out of a partition |
@@ -26,7 +26,6 @@
 extern crate self as magpie_cluster;
 
 mod api;
-mod backlog;
 mod backup;
 mod config;
 mod control;
@@ -40,6 +39,7 @@ mod partitions;
 #[cfg(test)]
 #[path = "../../../tests/ports.rs"]
 mod ports;
+mod queued;
 mod retained;
 mod services;
 mod sessions;
@@ -55,7 +55,6 @@ pub use api::erasure::PendingErasures;
 pub use api::history::{ForeignId, HistoryUsage};
 pub use api::query_handler::{QueryError, QueryHandler};
 pub use api::sinks::{NewSink, SinkError, SinkUpdate};
-pub use backlog::fetch::{Fetch, Fetched};
 pub use backup::{Backup, BackupError, BackupStatus};
 pub use config::timing::Timing;
 pub use config::{Config, ConfigError, RetentionRule};
@@ -79,6 +78,7 @@ pub use operator::inspect::WaitingMessages;
 pub use operator::scan::OfflineSubscription;
 pub use partitions::archive::{entry_of, history_dir};
 pub use partitions::groups::{CONTROL, group_of};
+pub use queued::fetch::{Fetch, Fetched};
 pub use retained::read::{RetainedItem, RetainedPage};
 pub use retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
 pub use sessions::topic_memberships::MembershipOutcome;

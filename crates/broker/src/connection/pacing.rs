@@ -1,4 +1,4 @@
-//! Limits how far deliveries run ahead of what a client's link carries, so that SUBACK, PUBACK and PINGRESP do not wait behind a backlog.
+//! Limits how far deliveries run ahead of what a client's link carries, so that SUBACK, PUBACK and PINGRESP do not wait behind queued messages.
 //!
 //! Bytes that have left the connection task cannot be overtaken. They queue in two places, and each has a limit here:
 //!
@@ -150,7 +150,7 @@ mod tests {
 
     const MESSAGE_BYTES: usize = 2000;
 
-    /// Sends a backlog over a link for `time`, with at most 256 messages in flight. Returns the most that were in flight.
+    /// Sends queued messages over a link for `time`, with at most 256 messages in flight. Returns the most that were in flight.
     fn most_in_flight(bytes_per_s: u32, round_trip_ms: u64, time: Duration) -> usize {
         let start = Instant::now();
         let (mut window, mut now, mut link_free_at) = (AckWindow::new(start), start, start);

@@ -21,7 +21,7 @@ const JOINS_MAX: usize = 64;
 
 /// The longest that an UNSUBSCRIBE waits for the tails to offer earlier messages.
 const PASSED_WITHIN: Duration = Duration::from_secs(1);
-/// The longest that it then waits for the session to read them from the log. A client with a large backlog would wait in vain.
+/// The longest that it then waits for the session to read them from the log. A client with many queued messages would wait in vain.
 const READ_WITHIN: Duration = Duration::from_millis(250);
 /// How often that read is checked.
 const POLL_EVERY: Duration = Duration::from_millis(5);

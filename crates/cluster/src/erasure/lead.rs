@@ -13,13 +13,13 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::Eraser;
-use crate::backlog::retention::{sweep, trim};
-use crate::backlog::undelivered::UndeliveredQuery;
 use crate::partitions::groups::Groups;
 use crate::partitions::leader_gauges::LeaderGauges;
 use crate::partitions::query::{QueryContext, partition_id};
 use crate::partitions::replica_task::{Partition, propose};
 use crate::proto;
+use crate::queued::retention::{sweep, trim};
+use crate::queued::undelivered::UndeliveredQuery;
 
 const ROUND_EVERY: Duration = Duration::from_millis(400);
 /// The timeout of one replica's report.

@@ -1,6 +1,6 @@
 //! Which messages of a partition wait, by topic and in order: pure, fed by whoever reads the log.
 
-mod backlog_size;
+mod queue_size;
 mod rules;
 mod times;
 
@@ -13,8 +13,8 @@ use magpie_state::Position;
 use super::columns::{Columns, Placed};
 use super::topics::{Age, Topics};
 
-pub(super) use backlog_size::SubscribedTopics;
-pub(crate) use backlog_size::WaitingFor;
+pub(super) use queue_size::SubscribedTopics;
+pub(crate) use queue_size::WaitingFor;
 
 /// Topics that a search looks at before it rather goes through the messages.
 const TOPICS_LOOKED_AT: usize = 4096;

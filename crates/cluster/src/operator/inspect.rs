@@ -33,7 +33,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// The longest wait for a read index, and for a replica to apply it. After that, the result may be stale.
 const FRESH_WITHIN: Duration = Duration::from_secs(1);
 
-/// The size of a session's backlog.
+/// The size of a session's queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WaitingMessages {
     /// Unacknowledged messages, including those in flight.

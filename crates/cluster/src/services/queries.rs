@@ -39,9 +39,9 @@ questions! {
     HistoryStatusRequest -> HistoryStatusReply: history_status, crate::history::serve_status;
     SinkStatusRequest -> SinkStatusReply: sink_status, crate::sinks::status::serve;
     ErasureStatusRequest -> ErasureStatusReply: erasure_status, crate::erasure::lead::serve_status;
-    NeededRequest -> NeededReply: needed, crate::backlog::undelivered::serve;
-    FetchRequest -> FetchReply: fetch, crate::backlog::fetch::serve;
-    WeighRequest -> WeighReply: weigh, crate::backlog::session_size::serve;
+    NeededRequest -> NeededReply: needed, crate::queued::undelivered::serve;
+    FetchRequest -> FetchReply: fetch, crate::queued::fetch::serve;
+    WeighRequest -> WeighReply: weigh, crate::queued::session_size::serve;
     SubscribedRequest -> SubscribedReply: subscribed, crate::share::serve_subscribed;
     AwaitRequest -> AwaitReply: r#await, crate::sessions::queued_events::serve;
     RecipientsRequest -> RecipientsReply: recipients, crate::sessions::push::recipients::serve;

@@ -13,12 +13,12 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
-use crate::backlog::fetch::Reader;
 use crate::control::ControlPlane;
 use crate::partitions::groups::group_of;
 use crate::partitions::query::ReadContext;
 use crate::partitions::replica_task::Partition;
 use crate::proto;
+use crate::queued::fetch::Reader;
 use crate::tail::Feeds;
 
 /// The approximate number of assignments per read. The assignments of one log entry are never split.

@@ -1,6 +1,6 @@
 //! The dispatcher: a partition's leader assigns committed messages to the members of its share groups.
 //!
-//! It works in rounds: read the log, find the groups with messages and available members, fetch backlogs, and propose the assignments. Only one
+//! It works in rounds: read the log, find the groups with messages and available members, fetch queues, and propose the assignments. Only one
 //! proposal is in flight, so messages that commit meanwhile form the next round. Messages are assigned after their commit, so a group receives every
 //! message that follows its first join in the log, whichever leader proposed it.
 
@@ -17,12 +17,12 @@ use tokio::time::Instant;
 
 use super::ShareParts;
 use super::group_index::GroupIndex;
-use super::ordered::{self, TopicBacklog};
+use super::ordered::{self, TopicQueue};
 use super::pending::{AvailableMember, Pending};
 use super::sweep::Sweep;
-use crate::backlog::fetch;
 use crate::partitions::leader_gauges::LeaderGauges;
 use crate::partitions::replica_task::{Partition, propose};
+use crate::queued::fetch;
 use crate::tail::{Entry, Read, Reader};
 
 /// The shortest time between two checks for share groups.
@@ -103,7 +103,7 @@ struct GroupWork {
     /// The topics to catch up, in an ordered group.
     topics: Vec<(Position, TopicName)>,
     /// The messages that were fetched for those topics.
-    backlogs: Vec<TopicBacklog>,
+    queues: Vec<TopicQueue>,
 }
 
 impl Dispatcher {
@@ -259,7 +259,7 @@ impl Dispatcher {
                         true => ordered::topics_behind(group, &members),
                         false => Vec::new(),
                     },
-                    backlogs: Vec::new(),
+                    queues: Vec::new(),
                     members,
                 }
             });
@@ -288,8 +288,8 @@ impl Dispatcher {
             let topics = std::mem::take(&mut work.topics).into_iter();
             let topics =
                 topics.map(|(after, topic)| ordered::fetch(&index, self.partition, after, topic));
-            let backlogs = futures::future::join_all(topics).await;
-            work.backlogs = backlogs.into_iter().flatten().collect();
+            let queues = futures::future::join_all(topics).await;
+            work.queues = queues.into_iter().flatten().collect();
         }
         for work in round {
             let pending = self.groups.get_mut(&work.group);
@@ -313,7 +313,7 @@ impl Dispatcher {
                     pending.handle_fetched(items, upto, read);
                 }
                 Err(error) => {
-                    tracing::debug!(partition = %self.partition, %error, "fetching the backlog of a share group failed");
+                    tracing::debug!(partition = %self.partition, %error, "fetching the queue of a share group failed");
                 }
             }
         }
@@ -358,7 +358,7 @@ impl Dispatcher {
                 let (Some(pending), Some(known)) = (pending, state.share_group(work.group)) else {
                     continue;
                 };
-                deals.extend(pending.plan(known, &work.backlogs, &work.members, read));
+                deals.extend(pending.plan(known, &work.queues, &work.members, read));
                 if pending.ready() == 0 && pending.is_live {
                     active.remove(&work.group);
                 }

@@ -11,8 +11,8 @@ use magpie_state::partition::{OrderedDeals, ShareGroup, TopicDeals};
 use magpie_state::{MembershipId, PartitionId, Position};
 
 use super::pending::{AvailableMember, Pending};
-use crate::backlog::fetch;
 use crate::index::PartitionIndex;
+use crate::queued::fetch;
 
 /// The most queued messages that one plan examines. Planning holds the lock of the state.
 const EXAMINED_MAX: usize = 1024;
@@ -23,7 +23,7 @@ const TOPIC_BYTES: usize = 8 << 10;
 
 /// The next messages of a topic that is behind.
 #[derive(Debug)]
-pub(super) struct TopicBacklog {
+pub(super) struct TopicQueue {
     pub(super) topic: TopicName,
     /// The topic's position when the messages were fetched.
     pub(super) after: Position,
@@ -56,16 +56,16 @@ pub(super) async fn fetch(
     partition: PartitionId,
     after: Position,
     topic: TopicName,
-) -> Option<TopicBacklog> {
+) -> Option<TopicQueue> {
     let filters = [TopicFilter::from(topic.clone())];
     let fetched = index.fetch(&filters, after, TOPIC_BYTES).await;
     let fetched = fetched
         .inspect_err(|error| {
-            tracing::debug!(%partition, %error, "fetching the backlog of a topic failed");
+            tracing::debug!(%partition, %error, "fetching the queue of a topic failed");
         })
         .ok()?;
     let items = fetch::Fetched::new(partition, &fetched).items;
-    Some(TopicBacklog {
+    Some(TopicQueue {
         topic,
         after,
         messages: items.iter().map(|it| (it.position, it.qos)).collect(),
@@ -79,7 +79,7 @@ impl Pending {
     pub(super) fn plan(
         &mut self,
         group: &ShareGroup,
-        behind: &[TopicBacklog],
+        behind: &[TopicQueue],
         members: &[AvailableMember],
         read: Position,
     ) -> Option<OrderedDeals> {
@@ -133,7 +133,7 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    fn catch_up(&mut self, behind: &TopicBacklog) {
+    fn catch_up(&mut self, behind: &TopicQueue) {
         let (group, topic) = (self.group, &behind.topic);
         if group.behind(topic) != Some(behind.after) {
             return;

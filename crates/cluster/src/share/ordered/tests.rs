@@ -224,7 +224,7 @@ impl World {
             .map(|(after, topic)| {
                 let (messages, upto) = self.fetch(after, Some(&topic));
                 let messages = messages.into_iter();
-                TopicBacklog {
+                TopicQueue {
                     topic,
                     after,
                     messages: messages.map(|it| (it.0, QoS::ExactlyOnce)).collect(),

@@ -9,8 +9,8 @@ use magpie_state::partition::{Loss, PartitionCommand};
 use tokio::time::Instant;
 
 use super::retention::Retention;
-use crate::backlog::session_size::SessionSizeQuery;
 use crate::partitions::replica_task::{Partition, propose};
+use crate::queued::session_size::SessionSizeQuery;
 
 /// Sessions read per acquisition of the state lock.
 const PAGE: usize = 128;

@@ -1,4 +1,4 @@
-//! Measures a session's backlog in one partition, for the per-session size limit.
+//! Measures a session's queue in one partition, for the per-session size limit.
 //!
 //! The scan runs in steps and releases the index lock between them, so that it does not block readers.
 
@@ -14,19 +14,19 @@ const RANGES: u64 = 256;
 
 /// The count and size of a set of queued messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct BacklogSize {
+pub(crate) struct QueueSize {
     pub(crate) messages: u64,
     /// Bytes of their records.
     pub(crate) bytes: u64,
 }
 
-/// The oldest part of a backlog, selected to be dropped.
+/// The oldest part of a queue, selected to be dropped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Cut {
     /// The cut includes the messages up to this position.
     pub(crate) upto: Position,
     /// The size of the messages up to `upto`.
-    pub(crate) weight: BacklogSize,
+    pub(crate) weight: QueueSize,
 }
 
 impl PartitionIndex {
@@ -36,9 +36,9 @@ impl PartitionIndex {
         Ok(self.followed.lock().index.weigh_topics(of))
     }
 
-    /// The exact size of a session's backlog.
-    pub(crate) async fn weigh(&self, of: &WaitingFor) -> io::Result<BacklogSize> {
-        let mut weight = BacklogSize::default();
+    /// The exact size of a session's queue.
+    pub(crate) async fn weigh(&self, of: &WaitingFor) -> io::Result<QueueSize> {
+        let mut weight = QueueSize::default();
         let all = (of.floor, Position(u64::MAX));
         self.show(of, all, |_, bytes| {
             weight.messages += 1;
@@ -56,7 +56,7 @@ impl PartitionIndex {
         // Each pass subdivides the bucket that contains the cut.
         while low <= high && cut.weight.bytes < bytes {
             let width = (high - low) / RANGES + 1;
-            let mut ranges = vec![BacklogSize::default(); RANGES as usize];
+            let mut ranges = vec![QueueSize::default(); RANGES as usize];
             let within = (Position::at(low, 0), Position::end_of(high));
             let from = low;
             self.show(of, within, |position, bytes| {

@@ -5,7 +5,7 @@ use magpie_state::partition::PartitionState;
 use magpie_state::{LogMessage, PartitionId, Position};
 
 use super::Cluster;
-use crate::backlog::fetch::Reader;
+use crate::queued::fetch::Reader;
 use crate::{Error, Fetch, Fetched};
 
 impl Cluster {

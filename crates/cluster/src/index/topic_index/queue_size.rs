@@ -1,4 +1,4 @@
-//! Finds a session's queued messages in the topic index. These steps are synchronous and know no lock; `index::backlog_size` drives them.
+//! Finds a session's queued messages in the topic index. These steps are synchronous and know no lock; `index::queue_size` drives them.
 
 use magpie_codec::TopicFilter;
 use magpie_state::Position;
@@ -24,7 +24,7 @@ pub(in super::super) struct SubscribedTopics {
 }
 
 impl TopicIndex {
-    /// Bytes of all messages of the session's subscribed topics: an upper bound on its backlog.
+    /// Bytes of all messages of the session's subscribed topics: an upper bound on its queue.
     pub(in super::super) fn weigh_topics(&self, of: &WaitingFor) -> u64 {
         let filters: Vec<_> = of
             .filters

@@ -1,4 +1,4 @@
-//! Measures a session's backlog across partitions, and computes what to drop when it exceeds the limit.
+//! Measures a session's queue across partitions, and computes what to drop when it exceeds the limit.
 //!
 //! Each partition is queried on the local replica, or else on its leader. This module deletes nothing; `session_limit` proposes the result.
 
@@ -10,7 +10,7 @@ use magpie_state::partition::StoredSession;
 use magpie_state::{PartitionId, Position, partition_of};
 use tonic::Status;
 
-use crate::index::{BacklogSize, Cut, PartitionIndex, WaitingFor};
+use crate::index::{Cut, PartitionIndex, QueueSize, WaitingFor};
 use crate::partitions::groups::Groups;
 use crate::partitions::query::QueryContext;
 use crate::proto;
@@ -21,7 +21,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// The most filters in one query.
 const FILTERS_MAX: usize = 65_536;
 
-/// Queries the partitions for the size of a session's backlog.
+/// Queries the partitions for the size of a session's queue.
 pub(crate) struct SessionSizeQuery<'a> {
     pub(crate) asking: QueryContext<'a>,
     /// The cluster's partition count.
@@ -32,12 +32,12 @@ pub(crate) struct SessionSizeQuery<'a> {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Excess {
     pub(crate) upto: Vec<(PartitionId, Position)>,
-    pub(crate) weight: BacklogSize,
+    pub(crate) weight: QueueSize,
 }
 
 impl SessionSizeQuery<'_> {
     /// Selects the oldest messages above `limit` bytes, plus a margin so that the session does not exceed it again at once. Positions of
-    /// different partitions are not comparable, so each partition loses in proportion to its backlog. Returns `None` if the session is
+    /// different partitions are not comparable, so each partition loses in proportion to its queue. Returns `None` if the session is
     /// within the limit or a partition does not respond.
     pub(crate) async fn excess(&self, session: &StoredSession, limit: u64) -> Option<Excess> {
         let all = (0..self.partitions).map(PartitionId);
@@ -80,7 +80,7 @@ impl SessionSizeQuery<'_> {
         Some(excess)
     }
 
-    /// Describes the session's backlog in a partition; `None` if no subscription queues messages there.
+    /// Describes the session's queue in a partition; `None` if no subscription queues messages there.
     fn question(&self, session: &StoredSession, partition: PartitionId) -> Option<WaitingFor> {
         let concerned = session.queueing().filter(|it| {
             !it.filter.is_exact() || partition_of(it.filter.filter(), self.partitions) == partition
@@ -136,7 +136,7 @@ impl SessionSizeQuery<'_> {
         let reply = reply.await?;
         Some(Cut {
             upto: Position(reply.upto),
-            weight: BacklogSize {
+            weight: QueueSize {
                 messages: reply.messages,
                 bytes: reply.bytes,
             },
@@ -151,7 +151,7 @@ async fn weigh(
     bytes: u64,
 ) -> io::Result<Cut> {
     let weight = match measure {
-        Measure::Topics => BacklogSize {
+        Measure::Topics => QueueSize {
             messages: 0,
             bytes: index.weigh_topics(of).await?,
         },

@@ -6,7 +6,7 @@
 //!        the checkpoint has the rows    Trim: the messages that sessions still need become rows
 //! ```
 //! When the young part exceeds its size or age, the leader queries which of its oldest messages are still needed
-//! ([`crate::backlog::undelivered`]), once for all replicas, and proposes a `Trim` that lists them. Each replica copies them from its own
+//! ([`crate::queued::undelivered`]), once for all replicas, and proposes a `Trim` that lists them. Each replica copies them from its own
 //! log at its next checkpoint, and purges its log only when that checkpoint is on disk. A continuous sweep queries the kept messages again
 //! and deletes those that are no longer needed.
 //!
@@ -25,12 +25,12 @@ use tokio_util::sync::CancellationToken;
 use super::eviction::{self, Eviction, Limit, by_topic, excess};
 use super::retention_rules::{self, Ages};
 use crate::Config;
-use crate::backlog::undelivered::UndeliveredQuery;
 use crate::control::ControlPlane;
 use crate::index::{PartitionIndex, Waiting};
 use crate::partitions::groups::Groups;
 use crate::partitions::leader_gauges::LeaderGauges;
 use crate::partitions::replica_task::{Partition, propose};
+use crate::queued::undelivered::UndeliveredQuery;
 
 /// The number of rounds per `log_retain`.
 const ROUNDS_PER_RETENTION: u32 = 8;
