@@ -15,7 +15,6 @@ pub mod drain;
 pub mod erase;
 pub mod erasures;
 pub mod explain;
-pub(crate) mod history;
 pub mod history_rules;
 pub mod kick;
 pub mod memberships;
@@ -34,6 +33,7 @@ pub mod status;
 pub mod subscriptions;
 pub(crate) mod topics;
 pub mod trace;
+pub(crate) mod traffic;
 pub mod upgrade;
 pub mod user_subscriptions;
 pub mod users;
@@ -59,7 +59,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
             join(&[
                 status::routes,
                 alarms::routes,
-                history::routes,
+                traffic::routes,
                 nodes::routes,
                 resources::routes,
                 drain::routes,

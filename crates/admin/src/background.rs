@@ -1,4 +1,4 @@
-//! The tasks that run for as long as the server does: they sample the history, the resource usage and the alarm counters, and condense histograms.
+//! The tasks that run for as long as the server does: they sample the traffic, the resource usage and the alarm counters, and condense histograms.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,13 +7,13 @@ use magpie_cluster::Cluster;
 use magpie_failpoint::wall_ms;
 
 use crate::alarms::Counts;
-use crate::api::history::HistoryQuery;
-use crate::history::{MINUTE_MS, RECENT_MS};
+use crate::api::traffic::TrafficQuery;
 use crate::metrics::resources::Meter;
 use crate::peer_query;
 use crate::state::SharedState;
+use crate::traffic::{MINUTE_MS, RECENT_MS};
 
-/// How often a starting node requests the history from the others, and how many times: they may be starting too.
+/// How often a starting node requests the traffic counts from the others, and how many times: they may be starting too.
 const CATCH_UP_EVERY: Duration = Duration::from_secs(2);
 const CATCH_UP_TRIES: u32 = 30;
 /// How often histograms are condensed, so that they do not grow between scrapes.
@@ -21,19 +21,19 @@ const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 /// How often the resource usage is measured.
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
 
-/// Fetches the history that this node has missed from the other nodes.
-pub(crate) async fn fetch_history(state: SharedState) {
+/// Fetches the traffic counts that this node has missed from the other nodes.
+pub(crate) async fn fetch_traffic(state: SharedState) {
     for _ in 0..CATCH_UP_TRIES {
         tokio::time::sleep(CATCH_UP_EVERY).await;
         let Ok(cluster) = state.formed_cluster() else {
             continue;
         };
-        let gathered = peer_query::all(cluster, &HistoryQuery {}).await;
+        let gathered = peer_query::all(cluster, &TrafficQuery {}).await;
         // One answer is that of this node.
         let is_done =
             gathered.missing.is_empty() && cluster.status().members.len() == gathered.answers.len();
         for (_, minutes) in gathered.answers {
-            state.history.learn(minutes);
+            state.traffic.learn(minutes);
         }
         if is_done {
             return;
@@ -50,7 +50,7 @@ pub(crate) async fn sample(state: SharedState) {
         let counts = Counts::of(&state.metrics.render(), &groups);
         state.watched.record(counts);
         if let Ok(cluster) = state.formed_cluster() {
-            state.history.record(at_ms, &cluster.loads());
+            state.traffic.record(at_ms, &cluster.loads());
         }
     }
 }

@@ -18,7 +18,6 @@ mod drain;
 mod error;
 mod extract;
 mod health;
-mod history;
 mod metrics;
 mod peer_query;
 mod peer_service;
@@ -26,6 +25,7 @@ mod reload;
 mod route;
 mod server;
 mod state;
+mod traffic;
 
 pub use config::{Config, Limits, Tokens};
 pub use metrics::{Metrics, MetricsError};

@@ -12,7 +12,6 @@ use crate::api::devices::{LastSeenQuery, UserSessionsQuery};
 use crate::api::disconnects::DisconnectsQuery;
 use crate::api::drain::{DrainCommand, DrainQuery};
 use crate::api::erase::{KickUserQuery, UserRetainedQuery};
-use crate::api::history::HistoryQuery;
 use crate::api::kick::KickQuery;
 use crate::api::online::OnlineQuery;
 use crate::api::receivers::{ConnectedReceiversQuery, OfflineReceiversQuery};
@@ -20,6 +19,7 @@ use crate::api::resources::ResourcesQuery;
 use crate::api::subscriptions::SubscriptionsQuery;
 use crate::api::topics::FiltersQuery;
 use crate::api::trace::TraceQuery;
+use crate::api::traffic::TrafficQuery;
 use crate::api::user_subscriptions::ChangeSubscriptionQuery;
 use crate::peer_query::{PeerQuery, encode};
 use crate::state::{SharedState, State};
@@ -46,7 +46,7 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         DrainCommand::KIND => run::<DrainCommand>(state, query).await,
         DrainQuery::KIND => run::<DrainQuery>(state, query).await,
         FiltersQuery::KIND => run::<FiltersQuery>(state, query).await,
-        HistoryQuery::KIND => run::<HistoryQuery>(state, query).await,
+        TrafficQuery::KIND => run::<TrafficQuery>(state, query).await,
         KickQuery::KIND => run::<KickQuery>(state, query).await,
         KickUserQuery::KIND => run::<KickUserQuery>(state, query).await,
         LastSeenQuery::KIND => run::<LastSeenQuery>(state, query).await,

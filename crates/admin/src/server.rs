@@ -104,7 +104,7 @@ impl Server {
         ))));
         run(Box::pin(background::sample(Arc::clone(&state))));
         run(Box::pin(background::sample_recent(Arc::clone(&state))));
-        run(Box::pin(background::fetch_history(Arc::clone(&state))));
+        run(Box::pin(background::fetch_traffic(Arc::clone(&state))));
         Ok(Self {
             state,
             address,

@@ -12,10 +12,10 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::alarms::Watched;
 use crate::drain::Drain;
 use crate::error::ApiError;
-use crate::history::History;
 use crate::metrics::Metrics;
 use crate::metrics::resources::Resources;
 use crate::reload::ReloadRequest;
+use crate::traffic::Traffic;
 
 /// Passwords that are hashed at the same time: each takes 19 MiB.
 const HASHING_MAX: usize = 2;
@@ -41,9 +41,9 @@ pub(crate) struct State {
     /// Limits how many passwords are hashed at once.
     pub(crate) hashing: Semaphore,
     /// The last day of the cluster.
-    pub(crate) history: History,
+    pub(crate) traffic: Traffic,
     /// The last five minutes of the cluster, in more detail.
-    pub(crate) recent: History,
+    pub(crate) recent: Traffic,
     /// The latest measurement of this node.
     pub(crate) resources: Mutex<Resources>,
     /// Recent values of the counters that raise alarms.
@@ -61,8 +61,8 @@ impl State {
             reloads: OnceLock::new(),
             drain: Drain::default(),
             hashing: Semaphore::new(HASHING_MAX),
-            history: History::of_day(),
-            recent: History::recent(),
+            traffic: Traffic::of_day(),
+            recent: Traffic::recent(),
             resources: Mutex::default(),
             watched: Watched::default(),
         }

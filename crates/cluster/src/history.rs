@@ -37,7 +37,7 @@ use completeness::Completeness;
 
 /// The background work on history. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct History {
+pub(crate) struct HistoryTasks {
     pub(crate) config: Arc<Config>,
     pub(crate) groups: Groups,
     pub(crate) control: ControlPlane,
@@ -45,7 +45,7 @@ pub(crate) struct History {
     pub(crate) rewrites: Arc<Semaphore>,
 }
 
-impl History {
+impl HistoryTasks {
     /// Runs for each replica on this node, until `stop`.
     pub(crate) async fn run(self, stop: CancellationToken) {
         let lead = |partition, group| self.clone().lead(partition, group);

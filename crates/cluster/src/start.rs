@@ -30,7 +30,7 @@ use crate::direct::link::Links;
 use crate::direct::link::retained_flush::RetainedFlush;
 use crate::direct::routes::Routes;
 use crate::erasure::Eraser;
-use crate::history::History;
+use crate::history::HistoryTasks;
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
 use crate::partitions::read_index::{self, ReadIndexParts, ReadIndexes};
@@ -505,7 +505,7 @@ async fn run(
         control: parts.control.clone(),
     };
     magpie_task::spawn(retention.run(stop.clone()));
-    let history = History {
+    let history = HistoryTasks {
         config: Arc::clone(&parts.config),
         groups: parts.groups.clone(),
         control: parts.control.clone(),

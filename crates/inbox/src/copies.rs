@@ -14,9 +14,9 @@ use magpie_session::{Delivery, Session};
 use magpie_state::StoredSubscription;
 use magpie_state::partition::StoredSession;
 
-use crate::history::has_lanes;
 use crate::origin::Origin;
 use crate::retained_read::{RetainedRead, Scan};
+use crate::subscriptions::has_lanes;
 
 /// Acknowledged copies that are remembered. The next connection may repeat the others.
 const DONE_MAX: usize = 1024;

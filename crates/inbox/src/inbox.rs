@@ -13,13 +13,13 @@ use magpie_state::{ClientId, PartitionId, Position, StoredSubscription};
 use crate::copies::Copies;
 use crate::deals::DealDone;
 use crate::grant::{Grant, Now};
-use crate::history::History;
 use crate::origin::{Deal, Origin, Positions};
 use crate::overlap::{self, FurtherCopies};
 use crate::question::{Answer, DealtRead, LogRead, Page, Question};
 use crate::queue::{Queue, QueueLock};
 use crate::replays::Replays;
 use crate::retained_read::RetainedRead;
+use crate::subscriptions::Subscriptions;
 use crate::weight::{Weight, compact};
 
 /// A lane is read only when the queue has this much free capacity.
@@ -57,7 +57,7 @@ pub struct Inbox {
     is_reading_dealt: bool,
     /// Counts subscription changes. A read that began before a change may lack messages, so it is repeated.
     version: u32,
-    pub(crate) history: History,
+    pub(crate) subscriptions: Subscriptions,
     /// Present while retained messages are being delivered.
     pub(crate) copies: Option<Box<Copies>>,
     /// Present once the session has had a `$from/` subscription.
@@ -213,7 +213,7 @@ impl Inbox {
         })?;
         if let Question::Log(read) = &mut question {
             let from = (read.partition, read.after);
-            read.filters = self.history.filters(session, from, partitions);
+            read.filters = self.subscriptions.filters(session, from, partitions);
         }
         Some(question)
     }
@@ -267,8 +267,9 @@ impl Inbox {
                     if !page.is_whole && !self.lasts {
                         return Err(Gap);
                     }
-                    let (history, partition) = (&self.history, read.partition);
-                    let found = history.deliveries(client, session, partition, &page.items, now);
+                    let (subscriptions, partition) = (&self.subscriptions, read.partition);
+                    let found =
+                        subscriptions.deliveries(client, session, partition, &page.items, now);
                     queue.with_queue(|queue| self.take_lane(queue, partition, found, &page));
                 }
             }
@@ -303,7 +304,7 @@ impl Inbox {
         if !lanes.must_read() {
             // A restored session has a history entry per subscription. Entries for live lanes without traffic remain until `shrink`.
             let are_past = |positions: &Positions| lanes.are_past(positions, |_| Position::START);
-            self.history.forget(are_past);
+            self.subscriptions.forget(are_past);
         }
         for (_, delivery) in found {
             queue.push(delivery);
@@ -323,24 +324,26 @@ impl Inbox {
         }
         self.version = self.version.wrapping_add(1);
         match replaced {
-            None => self.history.begin(&new.filter, new.since.clone()),
+            None => self.subscriptions.begin(&new.filter, new.since.clone()),
             // Many clients resubscribe with the same options on every connect.
             Some(old) if (old.options, old.id) == (new.options, new.id) => {}
-            Some(old) => self.history.change(&new.filter, old, new.since.clone()),
+            Some(old) => self
+                .subscriptions
+                .change(&new.filter, old, new.since.clone()),
         }
     }
 
     /// Records that the tails no longer offer messages for a subscription.
     pub fn handle_unsubscribed(&mut self, filter: &TopicFilter) {
         self.version = self.version.wrapping_add(1);
-        self.history.end(filter);
+        self.subscriptions.end(filter);
         self.remove_replay(filter);
     }
 
     /// Where a subscription began, unless the session has long read past that.
     #[must_use]
     pub fn start_of(&self, filter: &TopicFilter) -> Option<&[(PartitionId, Position)]> {
-        self.history.start_of(filter)
+        self.subscriptions.start_of(filter)
     }
 
     /// Drops the unsent messages that match one of the `ended` filters, and no subscription that `session` still has. They count as done.
@@ -431,7 +434,7 @@ impl Inbox {
         queue.with_queue(|queue| {
             queue.shrink();
             if let Some(lanes) = &queue.lanes {
-                self.history.forget(|it| lanes.are_past(it, &passed));
+                self.subscriptions.forget(|it| lanes.are_past(it, &passed));
             }
         });
     }

@@ -18,7 +18,6 @@
 mod copies;
 mod deals;
 mod grant;
-mod history;
 mod inbox;
 mod lanes;
 mod origin;
@@ -28,6 +27,7 @@ mod queue;
 mod replays;
 mod retained_read;
 mod stored;
+mod subscriptions;
 mod weight;
 
 pub use deals::{DealDone, DealProgress};

@@ -8,8 +8,8 @@ use magpie_session::{Delivery, SubscriptionState, Token};
 use magpie_state::{ClientId, Cursor, LogMessage, PartitionId, StoredSubscription};
 
 use crate::grant::{Grant, Now, state_of};
-use crate::history::has_lanes;
 use crate::origin::{Origin, Positions};
+use crate::subscriptions::has_lanes;
 
 /// A read ends with the page that reaches this many messages ...
 const MESSAGES_MAX: usize = 256;

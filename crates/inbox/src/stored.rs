@@ -92,10 +92,10 @@ impl Inbox {
         self.replays = Replays::restore(stored, replayed);
         self.copies = Copies::restore(stored, copies_sent, copies_done, copies_open);
         for it in &stored.subscriptions {
-            self.history.begin(&it.filter, it.since.clone());
+            self.subscriptions.begin(&it.filter, it.since.clone());
         }
         for it in &stored.earlier {
-            self.history
+            self.subscriptions
                 .change(&it.filter, state_of(it), it.since.clone());
         }
         let since = beginnings(stored, partitions);

@@ -86,7 +86,7 @@ pub struct PartitionState {
     outbox: outbox::Outbox,
     kept: kept::Kept,
     erasures: erasures::Pending,
-    history: history::History,
+    history: history::HistoryState,
     sinks: sinks::Sinks,
     topic_memberships: topic_memberships::TopicMemberships,
     /// This partition's id, and the number of partitions.

@@ -90,7 +90,7 @@ pub struct Membership {
     /// The QoS of the subscription.
     pub qos: u8,
     /// How much history the user may read.
-    pub history: History,
+    pub history: HistoryAccess,
     /// When the user joined, as Unix time in milliseconds.
     pub joined_at_ms: u64,
     /// Where the membership began: a message id for each partition that the filter can match. Later messages have higher ids.
@@ -105,7 +105,7 @@ pub struct Membership {
     missing_docs,
     reason = "comments on the variants would make the schema a oneOf"
 )]
-pub enum History {
+pub enum HistoryAccess {
     #[default]
     Joined,
     All,
@@ -127,7 +127,7 @@ struct Options {
     #[cfg_attr(test, schemars(range(max = 2)))]
     qos: Option<u8>,
     /// Default `joined`.
-    history: Option<History>,
+    history: Option<HistoryAccess>,
 }
 
 /// Changes of memberships: at most 1,000 in all, and each membership at most once.
@@ -158,7 +158,7 @@ struct NewMembership {
     #[cfg_attr(test, schemars(range(max = 2)))]
     qos: Option<u8>,
     /// Default `joined`.
-    history: Option<History>,
+    history: Option<HistoryAccess>,
 }
 
 /// A membership to remove.
@@ -400,9 +400,9 @@ impl Options {
             qos: qos.ok_or_else(|| ApiError::bad_request(&"qos must be 0, 1 or 2").field("qos"))?,
             may_publish: self.publish.unwrap_or_default(),
             history: match self.history.unwrap_or_default() {
-                History::Joined => VisibleHistory::Joined,
-                History::All => VisibleHistory::All,
-                History::None => VisibleHistory::None,
+                HistoryAccess::Joined => VisibleHistory::Joined,
+                HistoryAccess::All => VisibleHistory::All,
+                HistoryAccess::None => VisibleHistory::None,
             },
         })
     }
@@ -425,9 +425,9 @@ impl Membership {
             publish: options.may_publish,
             qos: options.qos as u8,
             history: match options.history {
-                VisibleHistory::Joined => History::Joined,
-                VisibleHistory::All => History::All,
-                VisibleHistory::None => History::None,
+                VisibleHistory::Joined => HistoryAccess::Joined,
+                VisibleHistory::All => HistoryAccess::All,
+                VisibleHistory::None => HistoryAccess::None,
             },
             joined_at_ms: start.at_ms,
             since: since.map(|id| id.text().as_str().to_owned()).collect(),

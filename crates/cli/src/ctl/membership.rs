@@ -2,7 +2,9 @@
 
 use anyhow::bail;
 use clap::{ArgGroup, Args, Subcommand};
-use magpie_admin::api::memberships::{History, MEMBERSHIPS_MAX, Membership, MembershipReport};
+use magpie_admin::api::memberships::{
+    HistoryAccess, MEMBERSHIPS_MAX, Membership, MembershipReport,
+};
 use magpie_audit::escape;
 use serde_json::{Value, json};
 
@@ -121,9 +123,9 @@ pub(super) fn table(memberships: &[Membership]) -> Table {
     let mut table = Table::new(&["USER", "FILTER", "PUBLISH", "QOS", "HISTORY"]);
     for it in memberships {
         let history = match it.history {
-            History::Joined => "joined",
-            History::All => "all",
-            History::None => "none",
+            HistoryAccess::Joined => "joined",
+            HistoryAccess::All => "all",
+            HistoryAccess::None => "none",
         };
         let publish = if it.publish { "yes" } else { "no" };
         table.row([&it.user, &it.filter, &publish, &it.qos, &history]);

@@ -10,7 +10,7 @@ use magpie_state::{HistoryRule, HistoryRules, PartitionId, Version};
 
 use super::completeness::expired_ms;
 use super::expiry::{drop_expired, drop_runs};
-use super::{History, blocking, follow};
+use super::{HistoryTasks, blocking, follow};
 use crate::Readiness;
 use crate::partitions::archive::RuleSeries;
 use crate::partitions::replica_task::{Partition, propose};
@@ -20,7 +20,7 @@ const ROUND_EVERY: Duration = Duration::from_secs(1);
 /// The least interval, since routes change the control group all the time.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
-impl History {
+impl HistoryTasks {
     pub(super) async fn lead(self, partition: PartitionId, group: Partition) {
         let mut control = self.control.applied();
         loop {

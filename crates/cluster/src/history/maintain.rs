@@ -7,7 +7,7 @@ use magpie_history::{Error, MergeLimits, Span};
 use magpie_state::{PartitionId, Position};
 use tokio::time::Instant;
 
-use super::{History, blocking};
+use super::{HistoryTasks, blocking};
 use crate::partitions::archive::Archive;
 use crate::partitions::leader_gauges::LeaderGauges;
 
@@ -33,7 +33,7 @@ const GAUGES: [&str; 5] = [
     "magpie_history_repair_stalled_seconds",
 ];
 
-impl History {
+impl HistoryTasks {
     pub(super) async fn maintain(self, partition: PartitionId) {
         let (mut gauges, mut closed_at, mut has_failed) = (None, Instant::now(), false);
         // Since when the rounds have ended with a hole.

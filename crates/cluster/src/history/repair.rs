@@ -14,7 +14,7 @@ use magpie_state::partition::{HistoryCommand, HistoryGap, PartitionCommand, Sink
 use magpie_state::{NodeId, PartitionId, Position, Version};
 use tonic::Status;
 
-use super::{History, archive_of, blocking, follow, unavailable};
+use super::{HistoryTasks, archive_of, blocking, follow, unavailable};
 use crate::partitions::archive::{AnySeries, Archive};
 use crate::partitions::groups::Groups;
 use crate::partitions::replica_task::propose;
@@ -34,7 +34,7 @@ enum Copied {
     Failed,
 }
 
-impl History {
+impl HistoryTasks {
     /// Copies the oldest available pieces of a hole.
     pub(super) async fn repair(
         &self,

@@ -78,7 +78,7 @@ pub enum HistoryCommand {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub(super) struct HistoryState {
     rules: HistoryRules,
     /// One for each rule, by its id.
     extents: BTreeMap<u64, HistoryExtent>,
@@ -87,7 +87,7 @@ pub(super) struct History {
 impl PartitionState {
     /// The history rules with their extents.
     pub fn history_rules(&self) -> impl Iterator<Item = (&HistoryRule, &HistoryExtent)> {
-        let History { rules, extents } = &self.history;
+        let HistoryState { rules, extents } = &self.history;
         rules.rules.iter().map(|rule| (rule, &extents[&rule.id]))
     }
 
@@ -98,7 +98,7 @@ impl PartitionState {
     }
 }
 
-impl History {
+impl HistoryState {
     pub(super) fn apply(&mut self, index: u64, command: HistoryCommand, changed: &mut Changed) {
         match command {
             HistoryCommand::Rules(rules) if rules.revision > self.rules.revision => {

@@ -1,6 +1,6 @@
 //! Message and client counts of the whole cluster, in memory: per minute over the last day, and per ten seconds over the last five minutes.
 //!
-//! Nodes exchange their load anyway, so each keeps the history of all. A starting node fetches the minutes that it missed from the others, so a rolling upgrade
+//! Nodes exchange their load anyway, so each keeps the counts of all. A starting node fetches the minutes that it missed from the others, so a rolling upgrade
 //! loses nothing.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -11,11 +11,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const MINUTE_MS: u64 = 60_000;
-/// The history covers one day.
+/// The minutes cover one day.
 const MINUTES_MAX: usize = 24 * 60;
 /// Nodes update their load once a second, so a shorter interval would give uneven counts.
 pub(crate) const RECENT_MS: u64 = 10_000;
-/// The recent history covers five minutes.
+/// The recent counts cover five minutes.
 const RECENT_MAX: usize = 31;
 /// Nodes whose counts are remembered; those that were replaced are forgotten beyond that.
 const NODES_MAX: usize = 1000;
@@ -38,8 +38,8 @@ pub(crate) struct Minute {
     pub(crate) clients: u64,
 }
 
-/// As one node has seen it.
-pub(crate) struct History(Mutex<Timeline>);
+/// The cluster's traffic, as this node has recorded it.
+pub(crate) struct Traffic(Mutex<Timeline>);
 
 #[derive(Default)]
 struct Timeline {
@@ -51,7 +51,7 @@ struct Timeline {
     before: BTreeMap<NodeId, Load>,
 }
 
-impl History {
+impl Traffic {
     pub(crate) fn of_day() -> Self {
         Self::new(MINUTE_MS, MINUTES_MAX)
     }
@@ -170,11 +170,11 @@ mod tests {
 
     /// Records one minute after the other, and compares what was received in each.
     fn check(minutes: &[&[NodeLoad]], received: &[u64]) -> Vec<Minute> {
-        let history = History::of_day();
+        let traffic = Traffic::of_day();
         for (at_ms, loads) in (0..).step_by(60_000).zip(minutes) {
-            history.record(at_ms, loads);
+            traffic.record(at_ms, loads);
         }
-        let found = history.minutes();
+        let found = traffic.minutes();
         let in_each: Vec<u64> = found.iter().map(|minute| minute.received).collect();
         assert_eq!(in_each, received);
         found
@@ -215,15 +215,15 @@ mod tests {
 
     #[test]
     fn a_day_is_kept_and_a_clock_that_was_set_back_begins_anew() {
-        let history = History::of_day();
+        let traffic = Traffic::of_day();
         for at in 0..2000 {
-            history.record(at * MINUTE_MS, &[load(1, 60 * at, at)]);
+            traffic.record(at * MINUTE_MS, &[load(1, 60 * at, at)]);
         }
-        let minutes = history.minutes();
+        let minutes = traffic.minutes();
         assert_eq!(minutes.len(), 1440);
         assert_eq!(minutes[1439].at_ms, 1999 * MINUTE_MS);
-        history.record(1000 * MINUTE_MS, &[load(1, 120_060, 2000)]);
-        let minutes = history.minutes();
+        traffic.record(1000 * MINUTE_MS, &[load(1, 120_060, 2000)]);
+        let minutes = traffic.minutes();
         assert_eq!(
             minutes.last().map(|minute| minute.at_ms),
             Some(1000 * MINUTE_MS)
@@ -232,8 +232,8 @@ mod tests {
     }
 
     #[test]
-    fn the_recent_history_has_five_minutes_and_a_complete_first_interval() {
-        let recent = History::recent();
+    fn recent_traffic_has_five_minutes_and_a_complete_first_interval() {
+        let recent = Traffic::recent();
         recent.begin(&[load(1, 5000, 900)]);
         recent.record(0, &[load(1, 5010, 907)]);
         assert_eq!(recent.minutes()[0].received, 7);
@@ -257,9 +257,9 @@ mod tests {
         let other = vec![minute(1, 2, 20), minute(2, 2, 21)];
         let both = vec![minute(0, 3, 30), minute(1, 2, 20), minute(2, 2, 21)];
         assert_eq!(merged([one.clone(), other.clone()]), both);
-        let history = History::of_day();
-        history.learn(one);
-        history.learn(other);
-        assert_eq!(history.minutes(), both);
+        let traffic = Traffic::of_day();
+        traffic.learn(one);
+        traffic.learn(other);
+        assert_eq!(traffic.minutes(), both);
     }
 }

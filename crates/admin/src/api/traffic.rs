@@ -6,10 +6,10 @@ use magpie_access::Scope::Read;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ApiError;
-use crate::history::Minute;
 use crate::peer_query::{MissingNode, PeerQuery};
 use crate::route::Route;
 use crate::state::{self, SharedState};
+use crate::traffic::Minute;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -24,8 +24,8 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-struct History {
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "History"))]
+struct TrafficReport {
     /// The oldest first. Minutes that no running node has recorded are left out.
     minutes: Vec<Minute>,
     /// The last five minutes in intervals of ten seconds, the oldest first, as far as this node has recorded them.
@@ -34,21 +34,21 @@ struct History {
     missing: Vec<MissingNode>,
 }
 
-/// Requests the history of one node, for a node that has just started.
+/// Requests the traffic counts of one node, for a node that has just started.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct HistoryQuery {}
+pub(crate) struct TrafficQuery {}
 
-impl PeerQuery for HistoryQuery {
+impl PeerQuery for TrafficQuery {
     const KIND: &'static str = "history";
     type Answer = Vec<Minute>;
 
     async fn answer(self, state: &state::State) -> Result<Vec<Minute>, ApiError> {
-        Ok(state.history.minutes())
+        Ok(state.traffic.minutes())
     }
 }
 
-async fn show(State(state): State<SharedState>) -> Result<Json<History>, ApiError> {
+async fn show(State(state): State<SharedState>) -> Result<Json<TrafficReport>, ApiError> {
     let cluster = state.formed_cluster()?;
     let loads = cluster.loads();
     let is_silent = |id: &str| loads.iter().all(|load| load.node.to_string() != id);
@@ -58,8 +58,8 @@ async fn show(State(state): State<SharedState>) -> Result<Json<History>, ApiErro
         node: member.name,
         error: "does not report its load".to_owned(),
     });
-    Ok(Json(History {
-        minutes: state.history.minutes(),
+    Ok(Json(TrafficReport {
+        minutes: state.traffic.minutes(),
         recent: state.recent.minutes(),
         missing: missing.collect(),
     }))

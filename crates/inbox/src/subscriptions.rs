@@ -17,7 +17,7 @@ const CHANGES_MAX: usize = 8;
 
 /// Has an entry only for a subscription that began or changed after what some lane may still read.
 #[derive(Debug, Default)]
-pub(crate) struct History {
+pub(crate) struct Subscriptions {
     recent: HashMap<TopicFilter, Timeline>,
 }
 
@@ -28,7 +28,7 @@ struct Timeline {
     earlier: Vec<(SubscriptionState, Positions)>,
 }
 
-impl History {
+impl Subscriptions {
     pub(crate) fn start_of(&self, filter: &TopicFilter) -> Option<&[(PartitionId, Position)]> {
         let since = &self.recent.get(filter)?.since;
         (!since.is_empty()).then_some(since)
