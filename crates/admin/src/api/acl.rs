@@ -246,6 +246,7 @@ mod schema {
         /// `everybody`, `anonymous`, `user:NAME` or `client:ID`. In a request, `user-prefix:TEXT` and `client-prefix:TEXT` imply `prefix`.
         who: String,
         /// If true, the rule applies to all user names or client ids that start with the one in `who`. Responses omit it if it is false.
+        #[schemars(skip_serializing_if = "Option::is_none")]
         prefix: Option<bool>,
         /// A topic filter, in which `%u` stands for the user name and `%c` for the client identifier.
         pattern: String,
