@@ -36,7 +36,7 @@ use magpie_codec::{Decoder, Oversized, Overtaking, ReasonCode};
 use magpie_inbox::{Inbox, SLICE_BYTES_MIN};
 use magpie_session as session;
 use magpie_session::{CloseCause, Eviction};
-use magpie_state::{Departure, SessionProgress};
+use magpie_state::{CloseKind, SessionProgress};
 use magpie_transport::{Peer, Stream};
 use tokio::sync::oneshot;
 use tracing::{Span, debug_span, field};
@@ -179,7 +179,7 @@ struct Waiters {
 struct End {
     cause: CloseCause,
     /// Decides whether the Will Message is published.
-    departure: Departure,
+    close_kind: CloseKind,
     /// The final Session Expiry Interval, if the CONNECT was accepted.
     session_expiry_s: Option<u32>,
 }
@@ -324,14 +324,14 @@ impl Driver {
         let (cluster, handle) = (&self.node.cluster, &self.handle);
         let partitions = self.node.subscribers.positions.partitions();
         let is_subscribing = self.subscribing.holds_deliveries();
-        while let Some(question) =
+        while let Some(request) =
             self.inbox
-                .poll_question(&*handle.mailbox, session, partitions, is_subscribing)
+                .poll_read(&*handle.mailbox, session, partitions, is_subscribing)
         {
             task::spawn(inbox_reads::answer(
                 cluster.clone(),
                 Arc::clone(handle),
-                question,
+                request,
             ));
         }
         while let Some(read) = self.inbox.poll_replay(&*handle.mailbox) {

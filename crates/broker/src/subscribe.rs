@@ -315,7 +315,7 @@ impl Subscribing {
                 if commit.is_some() || !retained.is_empty() || !replays.is_empty() {
                     let may_owe = subscriptions.iter().any(|it| it.replaces);
                     let owed = if may_owe {
-                        inbox.owed_copies()
+                        inbox.pending_retained()
                     } else {
                         HashSet::new()
                     };
@@ -529,7 +529,7 @@ async fn settle(
         }
     }
     if let Some(Record::Subscribe { subscriptions, .. }) = &mut commit {
-        retained.mark_owed(subscriptions, &owed);
+        retained.mark_pending(subscriptions, &owed);
     }
     let committed = match (error, commit) {
         // The subscription fails if its retained messages or its starting point cannot be read.

@@ -23,7 +23,7 @@ use magpie_access::{Change, Changed, Policy};
 use magpie_codec::{ClusterMark, TopicFilter, TopicName};
 use magpie_router::FilterMap;
 use magpie_rpc::{Channels, Identity, NodeTls, Secret};
-use magpie_state::{NodeId, NodeLife, PartitionId, Version};
+use magpie_state::{NodeId, NodeIncarnation, PartitionId, Version};
 use magpie_storage::{Log, Space};
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
@@ -65,7 +65,7 @@ pub struct Cluster {
 
 pub(crate) struct Subsystems {
     pub(crate) config: Arc<Config>,
-    pub(crate) life: NodeLife,
+    pub(crate) local: NodeIncarnation,
     pub(crate) control: ControlPlane,
     pub(crate) tls: Option<Arc<NodeTls>>,
     pub(crate) routes: Routes,
@@ -302,7 +302,7 @@ impl Cluster {
     /// The id in this node's data directory; it survives restarts.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
-        self.inner.life.node
+        self.inner.local.node
     }
 
     /// The part of a message id that distinguishes this cluster from others.

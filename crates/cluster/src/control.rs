@@ -1,7 +1,7 @@
 //! The control plane: which nodes belong to the cluster, in which incarnation, and where replicas run.
 //!
 //! The control group's state records what is agreed; this module acts on it. It knows no message and no client. Each start of a node is a
-//! new incarnation, called a life in the code ([`NodeLife`]).
+//! new incarnation ([`NodeIncarnation`]).
 //!
 //! [`formation`] forms or joins a cluster, and [`announce`] registers each incarnation. [`ping`] monitors the members and learns the
 //! leaders, and [`addresses`] finds members that have moved. [`replicas`] starts and stops replicas according to the placement.
@@ -47,7 +47,7 @@ use magpie_raft::{Observer, Registry};
 use magpie_rpc::{Channels, Guard, Identity};
 use magpie_state::control::{ControlState, Member, MemberState, Settings};
 use magpie_state::partition::PartitionState;
-use magpie_state::{Incarnation, NodeId, NodeLife, PartitionId, Version};
+use magpie_state::{Incarnation, NodeId, NodeIncarnation, PartitionId, Version};
 use magpie_storage::{KeyValue, Log};
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
@@ -148,9 +148,9 @@ struct LocalMember {
     /// This node's streams into all partitions, set once the cluster has formed.
     streams: OnceLock<Vec<Stream>>,
     /// Incarnations that every partition is known to refuse.
-    refused: Mutex<BTreeSet<NodeLife>>,
+    refused: Mutex<BTreeSet<NodeIncarnation>>,
     /// A lock-free copy of the members' incarnations and states, for checks on every call.
-    lives: Arc<arc_swap::ArcSwap<BTreeMap<NodeId, (Incarnation, MemberState)>>>,
+    incarnations: Arc<arc_swap::ArcSwap<BTreeMap<NodeId, (Incarnation, MemberState)>>>,
 }
 
 impl ControlPlane {
@@ -202,7 +202,7 @@ impl ControlPlane {
                 adoption_lock: tokio::sync::Mutex::default(),
                 streams: OnceLock::new(),
                 refused: Mutex::default(),
-                lives: Arc::default(),
+                incarnations: Arc::default(),
             }),
         };
         this.set_doorkeeper();
@@ -247,8 +247,8 @@ impl ControlPlane {
     }
 
     /// This node's id and current incarnation.
-    pub(crate) fn life(&self) -> NodeLife {
-        NodeLife {
+    pub(crate) fn local(&self) -> NodeIncarnation {
+        NodeIncarnation {
             node: self.inner.identity.node,
             incarnation: self.inner.identity.incarnation,
         }
@@ -291,21 +291,21 @@ impl ControlPlane {
     }
 
     /// Whether this incarnation of a node answered a recent ping.
-    pub(crate) fn is_reachable(&self, life: NodeLife) -> bool {
+    pub(crate) fn is_reachable(&self, id: NodeIncarnation) -> bool {
         let age = self.inner.config.quorum_lost_after;
-        life == self.life() || self.inner.peers.is_reachable(life, age)
+        id == self.local() || self.inner.peers.is_reachable(id, age)
     }
 
     /// The other members that answered a recent ping.
     pub(crate) fn reachable_others(&self) -> Vec<NodeId> {
-        let this_node = self.life().node;
+        let this_node = self.local().node;
         self.state(|state| {
-            let lives = state.members().values().map(|member| NodeLife {
+            let incarnations = state.members().values().map(|member| NodeIncarnation {
                 node: member.id,
                 incarnation: member.incarnation,
             });
-            let others = lives.filter(|life| life.node != this_node && self.is_reachable(*life));
-            others.map(|life| life.node).collect()
+            let others = incarnations.filter(|id| id.node != this_node && self.is_reachable(*id));
+            others.map(|id| id.node).collect()
         })
     }
 
@@ -319,13 +319,13 @@ impl ControlPlane {
     }
 
     /// Whether an incarnation is known to be declared down or superseded. Cheap enough to call for every batch.
-    pub(crate) fn is_over(&self, life: NodeLife) -> bool {
-        let lives = self.inner.lives.load();
-        lives
-            .get(&life.node)
-            .is_some_and(|(known, state)| match life.incarnation == *known {
+    pub(crate) fn has_ended(&self, id: NodeIncarnation) -> bool {
+        let incarnations = self.inner.incarnations.load();
+        incarnations
+            .get(&id.node)
+            .is_some_and(|(known, state)| match id.incarnation == *known {
                 true => *state == MemberState::Down,
-                false => life.incarnation.counter <= known.counter,
+                false => id.incarnation.counter <= known.counter,
             })
     }
 
@@ -358,8 +358,8 @@ impl ControlPlane {
     /// Every member with the address that it announced, and the counter of the incarnation that announced it.
     fn recorded(&self) -> Vec<(NodeId, u64, String)> {
         let place = |member: &Member| {
-            let life = member.incarnation.counter;
-            (member.id, life, member.cluster_addr.clone())
+            let counter = member.incarnation.counter;
+            (member.id, counter, member.cluster_addr.clone())
         };
         let members: Vec<_> = self.state(|state| state.members().values().map(place).collect());
         if !members.is_empty() {
@@ -386,23 +386,25 @@ impl ControlPlane {
 
     /// Installs the check that rejects calls from ended incarnations, and from nodes that cannot read the cluster's data format.
     fn set_doorkeeper(&self) {
-        let lives = Arc::clone(&self.inner.lives);
+        let incarnations = Arc::clone(&self.inner.incarnations);
         let version = self.inner.versions.current();
         self.inner.guard.set_doorkeeper(move |peer| {
             let version = Version(version.load(Ordering::Relaxed));
             if peer.newest < version {
                 return Err(version.refuses(peer.newest));
             }
-            let lives = lives.load();
-            let Some((known, state)) = lives.get(&peer.node) else {
+            let incarnations = incarnations.load();
+            let Some((known, state)) = incarnations.get(&peer.node) else {
                 // The caller may be a new member whose join is not applied here yet.
                 return Ok(());
             };
-            let life = peer.incarnation;
-            if life.counter < known.counter || (life.counter == known.counter && life != *known) {
+            let theirs = peer.incarnation;
+            if theirs.counter < known.counter
+                || (theirs.counter == known.counter && theirs != *known)
+            {
                 return Err(format!("node {} has a newer incarnation", peer.node));
             }
-            if life == *known && *state == MemberState::Down {
+            if theirs == *known && *state == MemberState::Down {
                 return Err(format!(
                     "this incarnation of node {} was declared down",
                     peer.node

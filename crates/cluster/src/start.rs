@@ -11,7 +11,7 @@ use magpie_codec::TopicFilter;
 use magpie_raft::Registry;
 use magpie_rpc::{Channels, Directory, Guard, Identity, MESSAGE_BYTES_MAX, NodeTls, Secret};
 use magpie_state::control::Settings;
-use magpie_state::{NodeLife, PartitionId};
+use magpie_state::{NodeIncarnation, PartitionId};
 use magpie_storage::{DataDir, KeyValue, Log, RealDisk, SledStore};
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
@@ -83,7 +83,7 @@ const SERVED_WITHIN: Duration = Duration::from_secs(1);
 /// The subsystems that exist before the cluster has formed.
 struct Parts {
     config: Arc<Config>,
-    life: NodeLife,
+    local: NodeIncarnation,
     groups: Groups,
     leaders: Leaders,
     channels: Channels,
@@ -106,7 +106,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     let stop = CancellationToken::new();
     let fatal = FatalSwitch::default();
     let disk = open_disk(&config).await?;
-    let life = NodeLife {
+    let local = NodeIncarnation {
         node: disk.identity.node,
         incarnation: disk.identity.incarnation,
     };
@@ -171,7 +171,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     })?;
     let parts = Parts {
         config: Arc::clone(&config),
-        life,
+        local,
         groups,
         leaders: leaders.clone(),
         channels: channels.clone(),
@@ -192,19 +192,19 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     let cluster = Cluster {
         inner: OpaqueArc::new(Subsystems {
             config: Arc::clone(&config),
-            life,
+            local,
             tls,
             arrivals: RetainedFlush::new(channels.clone(), config.retained_wait(), stop.clone()),
             retained_wait: config.retained_wait(),
             routes: Routes::start(
-                life,
+                local,
                 control.clone(),
                 channels,
                 config.route_linger,
                 stop.clone(),
             ),
             forwarder: Forwarder {
-                node: life.node,
+                node: local.node,
                 control: control.clone(),
                 leaders: leaders.clone(),
                 links: links.clone(),
@@ -303,7 +303,7 @@ impl Parts {
             stop: self.stop.clone(),
         };
         let links = LinkService::new(
-            self.life.node,
+            self.local.node,
             self.control.clone(),
             self.events.clone(),
             cluster.clone(),
@@ -353,7 +353,7 @@ impl Parts {
             })
         };
         let streams = StreamParts {
-            life: self.life,
+            local: self.local,
             groups: self.groups.clone(),
             leaders: self.leaders.clone(),
             channels: self.channels.clone(),
@@ -363,7 +363,7 @@ impl Parts {
             stop: self.stop.clone(),
         };
         let reads = ReadIndexParts {
-            node: self.life.node,
+            node: self.local.node,
             groups: self.groups.clone(),
             leaders: self.leaders.clone(),
             channels: self.channels.clone(),
@@ -420,7 +420,7 @@ impl Parts {
             tails,
             topic_memberships,
             takeover: Takeover::new(TakeoverParts {
-                life: self.life,
+                local: self.local,
                 streams: streams.clone(),
                 control: self.control.clone(),
                 groups: self.groups.clone(),
@@ -438,7 +438,7 @@ impl Parts {
 
     fn shares(&self, partitions: u16) -> ShareParts {
         ShareParts {
-            node: self.life.node,
+            node: self.local.node,
             groups: self.groups.clone(),
             leaders: self.leaders.clone(),
             channels: self.channels.clone(),
@@ -452,7 +452,7 @@ impl Parts {
 
     fn outbox(&self, cluster: &Cluster) -> OutboxParts {
         OutboxParts {
-            node: self.life.node,
+            node: self.local.node,
             groups: self.groups.clone(),
             leaders: self.leaders.clone(),
             channels: self.channels.clone(),
@@ -469,7 +469,7 @@ impl Parts {
         let (sender, passed) = watch::channel(0);
         let parts = TailParts {
             partition,
-            life: self.life,
+            local: self.local,
             groups: self.groups.clone(),
             leaders: self.leaders.clone(),
             channels: self.channels.clone(),

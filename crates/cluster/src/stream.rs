@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use magpie_rpc::Channels;
 use magpie_state::partition::Attached;
-use magpie_state::{ClientId, NodeLife, PartitionId, Record};
+use magpie_state::{ClientId, NodeIncarnation, PartitionId, Record};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -106,7 +106,7 @@ pub(crate) struct Stream {
 #[derive(Clone)]
 pub(crate) struct StreamParts {
     /// This node and its incarnation.
-    pub(crate) life: NodeLife,
+    pub(crate) local: NodeIncarnation,
     pub(crate) groups: Groups,
     pub(crate) leaders: Leaders,
     pub(crate) channels: Channels,

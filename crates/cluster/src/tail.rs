@@ -16,7 +16,7 @@ mod serve;
 use std::time::Duration;
 
 use magpie_rpc::Channels;
-use magpie_state::{LogMessage, NodeId, NodeLife, PartitionId};
+use magpie_state::{LogMessage, NodeId, NodeIncarnation, PartitionId};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -58,7 +58,7 @@ enum Source {
 pub(crate) struct TailParts {
     pub(crate) partition: PartitionId,
     /// This node and its incarnation.
-    pub(crate) life: NodeLife,
+    pub(crate) local: NodeIncarnation,
     pub(crate) groups: Groups,
     pub(crate) leaders: Leaders,
     pub(crate) channels: Channels,
@@ -196,7 +196,7 @@ impl Tail {
         let from = self.position.map_or(0, |position| position + 1);
         let (leaders, group) = (&self.parts.leaders, group_of(partition));
         let leader = leaders.leader(group);
-        let elsewhere = leader.filter(|leader| *leader != self.parts.life.node);
+        let elsewhere = leader.filter(|leader| *leader != self.parts.local.node);
         // Only a leader on another node can be asked. If this node leads, a gap cannot be filled; if no leader is known, wait.
         if let Some(leader) = elsewhere {
             let channel = self.parts.channels.forwarding(leader);

@@ -1,7 +1,7 @@
 //! The half of an inbox that the connection's task owns: it chooses the next delivery, and requests the messages that are not in memory.
 //!
 //! It takes deliveries from the [`Queue`] in batches, passes them to the session, and reports completed ones back to the lanes. It knows no packets
-//! or inflight window, and does no I/O: the task executes each [`Question`] and returns an [`Answer`].
+//! or inflight window, and does no I/O: the task executes each [`ReadRequest`] and returns an [`ReadResult`].
 
 use std::collections::{HashSet, VecDeque};
 use std::mem;
@@ -10,14 +10,14 @@ use magpie_codec::{QoS, TopicFilter};
 use magpie_session::{Delivery, Session, SubscriptionState, Token};
 use magpie_state::{ClientId, PartitionId, Position, StoredSubscription};
 
-use crate::copies::Copies;
-use crate::deals::DealDone;
+use crate::assignments::ShareDone;
 use crate::grant::{Grant, Now};
-use crate::origin::{Deal, Origin, Positions};
+use crate::origin::{AssignmentId, Origin, Positions};
 use crate::overlap::{self, FurtherCopies};
-use crate::question::{Answer, DealtRead, LogRead, Page, Question};
 use crate::queue::{Queue, QueueLock};
 use crate::replays::Replays;
+use crate::request::{LogRead, Page, ReadRequest, ReadResult, SharedRead};
+use crate::retained::PendingRetained;
 use crate::retained_read::RetainedRead;
 use crate::subscriptions::Subscriptions;
 use crate::weight::{Weight, compact};
@@ -29,7 +29,7 @@ pub(crate) const LOG_ROOM: Weight = Weight {
 };
 
 /// The number of deals in one read. Their size is unknown beforehand, so half of the queue's bytes must be free.
-const DEALT_ROOM: Weight = Weight {
+const SHARED_ROOM: Weight = Weight {
     messages: 64,
     bytes: usize::MAX,
 };
@@ -38,7 +38,7 @@ const DEALT_ROOM: Weight = Weight {
 /// slow client's memory is bounded by the queue's limit plus one answer of each kind.
 ///
 /// In each round, the task calls [`exchange`](Self::exchange), then any `handle_*` methods, then [`poll_delivery`](Self::poll_delivery) and
-/// [`poll_question`](Self::poll_question) until they return `None`. After a round without progress, it may sleep until an offer, an answer or an
+/// [`poll_read`](Self::poll_read) until they return `None`. After a round without progress, it may sleep until an offer, an answer or an
 /// acknowledgement arrives.
 #[derive(Debug, Default)]
 pub struct Inbox {
@@ -50,16 +50,16 @@ pub struct Inbox {
     /// The messages from a log that were completed since the last exchange.
     pub(crate) finished: Positions,
     /// The session is persistent.
-    pub(crate) lasts: bool,
-    /// Messages may be waiting in a log. While this is false, `poll_question` does not take the lock.
+    pub(crate) is_persistent: bool,
+    /// Messages may be waiting in a log. While this is false, `poll_read` does not take the lock.
     has_unread: bool,
     is_reading_log: bool,
-    is_reading_dealt: bool,
+    is_reading_shared: bool,
     /// Counts subscription changes. A read that began before a change may lack messages, so it is repeated.
     version: u32,
     pub(crate) subscriptions: Subscriptions,
     /// Present while retained messages are being delivered.
-    pub(crate) copies: Option<Box<Copies>>,
+    pub(crate) retained: Option<Box<PendingRetained>>,
     /// Present once the session has had a `$from/` subscription.
     pub(crate) replays: Option<Box<Replays>>,
     pub(crate) further_copies: FurtherCopies,
@@ -69,9 +69,9 @@ pub struct Inbox {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Done {
     /// Report the completion to the share group.
-    Dealt(DealDone),
-    /// Call [`Inbox::poll_copies_delivered`], because this may have been the last retained message.
-    Copy,
+    Shared(ShareDone),
+    /// Call [`Inbox::poll_retained_done`], because this may have been the last retained message.
+    Retained,
 }
 
 /// The log was trimmed before the client had read it. The connection must close, so that the loss is not silent.
@@ -116,15 +116,15 @@ impl Inbox {
         queue: &impl QueueLock,
         accepts: impl FnOnce(QoS) -> bool,
     ) -> Option<Delivery> {
-        if let Some(copies) = self.copies.as_mut().filter(|it| it.come_first()) {
+        if let Some(copies) = self.retained.as_mut().filter(|it| it.come_first()) {
             return copies.next_if(accepts);
         }
         // Inspect it in place. Moving it out first makes the compiler split and reassemble the struct, which stalls the CPU.
         let next = self.batch.front().filter(|next| accepts(next.qos))?;
         self.freed += Weight::of(next);
-        if let Origin::Dealt(deal) = next.token.into() {
+        if let Origin::Shared(id) = next.token.into() {
             // Record this immediately, because other tasks ask the queue which deals the client may have received.
-            queue.with_queue(|queue| queue.deals.as_mut().map(|deals| deals.note_sent(deal)));
+            queue.with_queue(|queue| queue.shared.as_mut().map(|shared| shared.note_sent(id)));
         }
         self.batch.pop_front()
     }
@@ -132,7 +132,9 @@ impl Inbox {
     /// Splits a delivery into one copy per Subscription Identifier. A persistent session needs data format 4 for this.
     pub fn copies_of(&mut self, delivery: &Delivery) -> Vec<Delivery> {
         let copies = overlap::split(delivery);
-        if let (Origin::Log(partition, position), true) = (delivery.token.into(), self.lasts) {
+        if let (Origin::Log(partition, position), true) =
+            (delivery.token.into(), self.is_persistent)
+        {
             for _ in copies.iter().filter(|it| it.qos > QoS::AtMostOnce).skip(1) {
                 self.further_copies.add((partition, position));
             }
@@ -144,7 +146,7 @@ impl Inbox {
     #[inline]
     pub fn handle_done(&mut self, queue: &impl QueueLock, token: Token) -> Option<Done> {
         match token.into() {
-            Origin::Log(partition, position) if self.lasts => {
+            Origin::Log(partition, position) if self.is_persistent => {
                 if self.further_copies.finish((partition, position)) {
                     self.finished.push((partition, position));
                 }
@@ -152,32 +154,32 @@ impl Inbox {
             }
             Origin::Log(..) | Origin::Nowhere => None,
             copy @ Origin::Retained(..) => {
-                self.copies.as_mut()?.finish(copy);
-                Some(Done::Copy)
+                self.retained.as_mut()?.finish(copy);
+                Some(Done::Retained)
             }
             replayed @ Origin::Replayed(..) => {
                 self.replays.as_mut()?.finish(replayed);
                 None
             }
-            Origin::Dealt(deal) => queue
-                .with_queue(|queue| queue.deals.as_mut()?.finish(deal, self.lasts))
-                .map(Done::Dealt),
+            Origin::Shared(id) => queue
+                .with_queue(|queue| queue.shared.as_mut()?.finish(id, self.is_persistent))
+                .map(Done::Shared),
         }
     }
 
     /// Drops the share groups' messages that were not sent, so that other members can get them. Returns the deals that stay with this connection.
     ///
     /// Does nothing and returns `None` while deals are being read: if they were assigned here again, that read could reorder them.
-    pub fn withdraw_unsent_deals(&mut self, queue: &mut Queue) -> Option<Vec<Deal>> {
-        if self.is_reading_dealt {
+    pub fn withdraw_shared(&mut self, queue: &mut Queue) -> Option<Vec<AssignmentId>> {
+        if self.is_reading_shared {
             return None;
         }
-        let Some(deals) = &mut queue.deals else {
+        let Some(shared) = &mut queue.shared else {
             return Some(Vec::new());
         };
-        let kept = deals.withdraw_unsent();
+        let kept = shared.withdraw_unsent();
         let mut stays = |delivery: &Delivery| match delivery.token.into() {
-            Origin::Dealt(deal) if !deals.contains(deal) => {
+            Origin::Shared(id) if !shared.contains(id) => {
                 queue.held -= Weight::of(delivery);
                 false
             }
@@ -191,54 +193,54 @@ impl Inbox {
 
     /// Returns the next read to start. `is_subscribing` means that the tails know of a subscription change that `session` does not have yet. Lanes
     /// are not read then, because the read would use the wrong filters.
-    pub fn poll_question(
+    pub fn poll_read(
         &mut self,
         queue: &impl QueueLock,
         session: &Session,
         partitions: u16,
         is_subscribing: bool,
-    ) -> Option<Question> {
-        if let Some(read) = self.copies.as_mut().and_then(|it| it.next_read(session)) {
-            return Some(Question::Retained(read));
+    ) -> Option<ReadRequest> {
+        if let Some(read) = self.retained.as_mut().and_then(|it| it.next_read(session)) {
+            return Some(ReadRequest::Retained(read));
         }
         if !self.has_unread {
             return None;
         }
-        let mut question = queue.with_queue(|queue| {
+        let mut request = queue.with_queue(|queue| {
             self.has_unread = queue.has_unread();
-            match self.ask_for_deals(queue, session) {
-                None if !is_subscribing => self.ask_for_lane(queue),
-                question => question,
+            match self.request_shared(queue, session) {
+                None if !is_subscribing => self.request_lane(queue),
+                request => request,
             }
         })?;
-        if let Question::Log(read) = &mut question {
+        if let ReadRequest::Log(read) = &mut request {
             let from = (read.partition, read.after);
             read.filters = self.subscriptions.filters(session, from, partitions);
         }
-        Some(question)
+        Some(request)
     }
 
-    fn ask_for_deals(&mut self, queue: &mut Queue, session: &Session) -> Option<Question> {
-        if self.is_reading_dealt || !queue.has_room_to_read(DEALT_ROOM) {
+    fn request_shared(&mut self, queue: &mut Queue, session: &Session) -> Option<ReadRequest> {
+        if self.is_reading_shared || !queue.has_room_to_read(SHARED_ROOM) {
             return None;
         }
         let is_subscribed = |filter: &_| session.subscription(filter).is_some();
-        let deals = queue.deals.as_mut()?;
-        let (partition, deferred) = deals.next_to_read(DEALT_ROOM.messages, is_subscribed)?;
-        self.is_reading_dealt = true;
-        Some(Question::Dealt(DealtRead {
+        let shared = queue.shared.as_mut()?;
+        let (partition, deferred) = shared.next_to_read(SHARED_ROOM.messages, is_subscribed)?;
+        self.is_reading_shared = true;
+        Some(ReadRequest::Shared(SharedRead {
             partition,
             deferred,
         }))
     }
 
-    fn ask_for_lane(&mut self, queue: &mut Queue) -> Option<Question> {
+    fn request_lane(&mut self, queue: &mut Queue) -> Option<ReadRequest> {
         if self.is_reading_log || !queue.has_room_to_read(LOG_ROOM) {
             return None;
         }
         let (partition, unread) = queue.lanes.as_mut()?.next_to_read()?;
         self.is_reading_log = true;
-        Some(Question::Log(LogRead {
+        Some(ReadRequest::Log(LogRead {
             partition,
             filters: Vec::new(),
             after: unread.start,
@@ -251,20 +253,20 @@ impl Inbox {
     ///
     /// # Errors
     /// [`Gap`] if unread messages of a non-persistent session were trimmed.
-    pub fn handle_answer(
+    pub fn handle_read(
         &mut self,
         queue: &impl QueueLock,
-        answer: Answer,
+        answer: ReadResult,
         client: &ClientId,
         session: &Session,
         now: Now,
-    ) -> Result<Vec<Deal>, Gap> {
+    ) -> Result<Vec<AssignmentId>, Gap> {
         self.has_unread = true;
         match answer {
-            Answer::Log(read, page) => {
+            ReadResult::Log(read, page) => {
                 self.is_reading_log = false;
                 if let Some(page) = page.filter(|_| read.version == self.version) {
-                    if !page.is_whole && !self.lasts {
+                    if !page.is_whole && !self.is_persistent {
                         return Err(Gap);
                     }
                     let (subscriptions, partition) = (&self.subscriptions, read.partition);
@@ -273,15 +275,15 @@ impl Inbox {
                     queue.with_queue(|queue| self.take_lane(queue, partition, found, &page));
                 }
             }
-            Answer::Dealt(read, page) => {
-                self.is_reading_dealt = false;
+            ReadResult::Shared(read, page) => {
+                self.is_reading_shared = false;
                 if let Some(page) = page {
-                    return Ok(queue.with_queue(|it| take_deals(it, &read, &page, session, now)));
+                    return Ok(queue.with_queue(|it| take_shared(it, &read, &page, session, now)));
                 }
             }
-            Answer::Retained(mut read) => {
+            ReadResult::Retained(mut read) => {
                 self.leave_out_live(queue, &mut read);
-                if let Some(copies) = &mut self.copies {
+                if let Some(copies) = &mut self.retained {
                     copies.take(read);
                 }
             }
@@ -370,12 +372,12 @@ impl Inbox {
         let mut stays = |delivery: &Delivery| {
             let origin = Origin::from(delivery.token);
             if !topics.contains(&delivery.message.topic)
-                || matches!(origin, Origin::Dealt(_) | Origin::Replayed(..))
+                || matches!(origin, Origin::Shared(_) | Origin::Replayed(..))
             {
                 return true;
             }
             self.freed += Weight::of(delivery);
-            if let (Origin::Log(partition, position), true) = (origin, self.lasts) {
+            if let (Origin::Log(partition, position), true) = (origin, self.is_persistent) {
                 self.finished.push((partition, position));
             }
             false
@@ -392,7 +394,7 @@ impl Inbox {
     pub fn handle_retained(&mut self, queue: &impl QueueLock, mut read: RetainedRead) {
         self.leave_out_live(queue, &mut read);
         if !read.is_empty() {
-            self.copies.get_or_insert_default().add(read);
+            self.retained.get_or_insert_default().add(read);
         }
     }
 
@@ -405,15 +407,15 @@ impl Inbox {
 
     /// The filters whose stored subscriptions still wait for retained messages.
     #[must_use]
-    pub fn owed_copies(&self) -> HashSet<TopicFilter> {
-        let copies = self.copies.iter();
+    pub fn pending_retained(&self) -> HashSet<TopicFilter> {
+        let copies = self.retained.iter();
         copies.flat_map(|it| it.owed()).cloned().collect()
     }
 
     /// Once all retained messages are acknowledged, returns the subscriptions to store with that fact. Call it only while no SUBSCRIBE or UNSUBSCRIBE
     /// is pending, because storing them would undo that change.
-    pub fn poll_copies_delivered(&mut self, session: &Session) -> Vec<StoredSubscription> {
-        let delivered = self.copies.take_if(|copies| copies.are_delivered());
+    pub fn poll_retained_done(&mut self, session: &Session) -> Vec<StoredSubscription> {
+        let delivered = self.retained.take_if(|copies| copies.are_delivered());
         delivered.map_or_else(Vec::new, |copies| copies.into_stored(session))
     }
 
@@ -441,26 +443,28 @@ impl Inbox {
 }
 
 /// Queues the deals that were read, and returns those whose messages are no longer in the log.
-fn take_deals(
+fn take_shared(
     queue: &mut Queue,
-    read: &DealtRead,
+    read: &SharedRead,
     page: &Page,
     session: &Session,
     now: Now,
-) -> Vec<Deal> {
+) -> Vec<AssignmentId> {
     let mut removed = Vec::new();
     for wanted in read.deferred.iter().filter(|it| it.position() <= page.upto) {
-        let Some(deals) = &mut queue.deals else { break };
+        let Some(shared) = &mut queue.shared else {
+            break;
+        };
         let items = &page.items;
         let Ok(at) = items.binary_search_by_key(&wanted.position(), |item| item.position) else {
-            removed.extend(deals.finish(wanted.deal, false).map(|_| wanted.deal));
+            removed.extend(shared.finish(wanted.id, false).map(|_| wanted.id));
             continue;
         };
         // If the client has unsubscribed since, the group has already taken the message back.
         if let Some(grant) = Grant::of(session.subscription(&wanted.filter).copied())
-            && deals.queue(wanted.deal)
+            && shared.queue(wanted.id)
         {
-            queue.push(grant.delivery(&items[at], wanted.qos, Origin::Dealt(wanted.deal), now));
+            queue.push(grant.delivery(&items[at], wanted.qos, Origin::Shared(wanted.id), now));
         }
     }
     removed

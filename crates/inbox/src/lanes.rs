@@ -36,7 +36,7 @@ pub(crate) struct Lanes {
     /// tracked and stored individually, so their number needs a limit.
     ahead_max: usize,
     /// The session is persistent.
-    lasts: bool,
+    is_persistent: bool,
 }
 
 #[derive(Debug)]
@@ -79,7 +79,7 @@ impl Lanes {
             lanes: Vec::new(),
             turn: 0,
             ahead_max,
-            lasts: true,
+            is_persistent: true,
         }
     }
 
@@ -89,13 +89,13 @@ impl Lanes {
             lanes: Vec::new(),
             turn: 0,
             ahead_max: usize::MAX,
-            lasts: false,
+            is_persistent: false,
         }
     }
 
     /// Whether the session is persistent, so that the log retains its messages.
-    pub(crate) const fn lasts(&self) -> bool {
-        self.lasts
+    pub(crate) const fn is_persistent(&self) -> bool {
+        self.is_persistent
     }
 
     /// Adds the lanes of a stored session. They read from their floors, and cannot become live before [`activate`](Self::activate). `since` gives the
@@ -128,7 +128,7 @@ impl Lanes {
 
     /// Adds a live lane for a new subscription, which receives the messages above `after`. An existing lane is unchanged.
     pub(crate) fn insert(&mut self, partition: PartitionId, after: Position) {
-        if self.lasts {
+        if self.is_persistent {
             self.lane_or_insert(partition, || Lane::live(partition, after));
         }
     }
@@ -153,10 +153,10 @@ impl Lanes {
         position: Position,
         has_room: bool,
     ) -> Verdict {
-        let (ahead_max, lasts) = (self.ahead_max, self.lasts);
+        let (ahead_max, is_persistent) = (self.ahead_max, self.is_persistent);
         // The tail has already offered every earlier message.
         let before = Position(position.0 - 1);
-        if !lasts {
+        if !is_persistent {
             self.lane_or_insert(partition, || Lane::live(partition, before));
         }
         let Some(lane) = self.lane_mut(partition) else {
@@ -174,7 +174,7 @@ impl Lanes {
             }
             Source::Live if has_room && !is_barred => {
                 lane.handed = position;
-                if !lasts || lane.hold(position) {
+                if !is_persistent || lane.hold(position) {
                     Verdict::Taken
                 } else {
                     Verdict::Known
@@ -270,7 +270,7 @@ impl Lanes {
 
     /// Takes a message that a read found. Returns false if it was already handed over or is done, or if the lane has become live.
     pub(crate) fn take_read(&mut self, partition: PartitionId, position: Position) -> bool {
-        let lasts = self.lasts;
+        let is_persistent = self.is_persistent;
         let Some(lane) = self.lane_mut(partition) else {
             return false;
         };
@@ -278,7 +278,7 @@ impl Lanes {
             return false;
         }
         lane.handed = position;
-        !lasts || lane.hold(position)
+        !is_persistent || lane.hold(position)
     }
 
     /// Records that a read is complete up to `upto`; `is_end` means that it found no messages. The lane becomes live if the tail offered nothing

@@ -15,29 +15,29 @@
 //! and for retained messages. [`Inbox::close`] and [`Inbox::restore`] carry both from one connection of a session to the next.
 //! During a replay of history, deliveries go from the queue to the inbox through [`Inbox::sift`].
 
-mod copies;
-mod deals;
+mod assignments;
 mod grant;
 mod inbox;
 mod lanes;
 mod origin;
 mod overlap;
-mod question;
 mod queue;
 mod replays;
+mod request;
+mod retained;
 mod retained_read;
 mod stored;
 mod subscriptions;
 mod weight;
 
-pub use deals::{DealDone, DealProgress};
+pub use assignments::{ShareDone, ShareProgress};
 pub use grant::{Grant, Now};
 pub use inbox::{Done, Gap, Inbox};
-pub use origin::{Deal, Origin, Positions};
+pub use origin::{AssignmentId, Origin, Positions};
 pub use overlap::{COPIES_MAX, record_identifier};
-pub use question::{Answer, DealtRead, LogRead, Page, Question};
 pub use queue::{Offered, Queue, QueueLock};
 pub use replays::{Kept, ReplayPage, ReplayPart, ReplayRead};
+pub use request::{LogRead, Page, ReadRequest, ReadResult, SharedRead};
 pub use retained_read::{PageQuery, RetainedRead};
 pub use stored::Resends;
 pub use weight::{Compactor, SLICE_BYTES_MIN, Weight};

@@ -2,7 +2,7 @@
 
 use magpie_codec::{PacketId, QoS};
 use magpie_session::Token;
-use magpie_state::{Inflight, MembershipId, PartitionId, Position, REPLAYED, Stage};
+use magpie_state::{Inflight, JoinId, PartitionId, Position, REPLAYED, Stage};
 
 /// Marks in the stored number of a partition, far above the real ones. They are part of the data format.
 const RETAINED: u16 = 0x8000;
@@ -19,13 +19,13 @@ pub enum Origin {
     /// History, in a step of this [parity](magpie_state::StoredReplays::parity).
     Replayed(PartitionId, Position, bool),
     /// A share group has dealt it.
-    Dealt(Deal),
+    Shared(AssignmentId),
     /// It came the direct way, and cannot be read again.
     Nowhere,
 }
 
 /// Which delivery of a share group it is, cluster-wide: the message, and the membership that has it.
-pub type Deal = (PartitionId, MembershipId, Position);
+pub type AssignmentId = (PartitionId, JoinId, Position);
 
 /// A position in each of some partitions.
 pub type Positions = Vec<(PartitionId, Position)>;
@@ -44,7 +44,7 @@ impl Origin {
     pub(crate) fn of(inflight: &Inflight) -> Self {
         let (partition, position) = (inflight.partition, inflight.position);
         match inflight.share {
-            Some(membership) => Self::Dealt((partition, membership, position)),
+            Some(join_id) => Self::Shared((partition, join_id, position)),
             None => Self::at(partition, position),
         }
     }
@@ -58,7 +58,7 @@ impl Origin {
             position,
             qos,
             stage,
-            share: self.membership(),
+            share: self.join_id(),
             copy: 0,
         }
     }
@@ -73,7 +73,7 @@ impl Origin {
             Self::Log(partition, position)
             | Self::Replayed(partition, position, _)
             | Self::Retained(partition, position)
-            | Self::Dealt((partition, _, position)) => Some((partition, position)),
+            | Self::Shared((partition, _, position)) => Some((partition, position)),
             Self::Nowhere => None,
         }
     }
@@ -94,10 +94,10 @@ impl Origin {
         }
     }
 
-    /// As it is stored, beside the [membership](Self::membership).
+    /// As it is stored, beside the [membership](Self::join_id).
     pub(crate) const fn place(self) -> (PartitionId, Position) {
         match self {
-            Self::Log(partition, position) | Self::Dealt((partition, _, position)) => {
+            Self::Log(partition, position) | Self::Shared((partition, _, position)) => {
                 (partition, position)
             }
             Self::Retained(partition, position) => (PartitionId(partition.0 | RETAINED), position),
@@ -109,9 +109,9 @@ impl Origin {
         }
     }
 
-    pub(crate) const fn membership(self) -> Option<MembershipId> {
+    pub(crate) const fn join_id(self) -> Option<JoinId> {
         match self {
-            Self::Dealt((_, membership, _)) => Some(membership),
+            Self::Shared((_, join_id, _)) => Some(join_id),
             _ => None,
         }
     }
@@ -121,9 +121,9 @@ impl From<Token> for Origin {
     #[inline]
     fn from(token: Token) -> Self {
         let (partition, position) = (PartitionId(token.partition), Position(token.position));
-        match token.membership {
+        match token.join_id {
             0 => Self::at(partition, position),
-            membership => Self::Dealt((partition, MembershipId(Position(membership)), position)),
+            join_id => Self::Shared((partition, JoinId(Position(join_id)), position)),
         }
     }
 }
@@ -136,7 +136,7 @@ impl From<Origin> for Token {
             partition: partition.0,
             position: position.0,
             // Never 0: it is the place of an entry, and those begin at 1.
-            membership: origin.membership().map_or(0, |membership| membership.0.0),
+            join_id: origin.join_id().map_or(0, |join_id| join_id.0.0),
             copy: 0,
         }
     }

@@ -8,12 +8,12 @@ use std::collections::VecDeque;
 
 use magpie_codec::{QoS, TopicFilter};
 use magpie_session::Delivery;
-use magpie_state::partition::Dealt;
+use magpie_state::partition::Assigned;
 use magpie_state::{Cursor, PartitionId, Position};
 
-use crate::deals::{DealProgress, Deals};
+use crate::assignments::{Assignments, ShareProgress};
 use crate::lanes::{Lanes, Verdict};
-use crate::origin::{Deal, Origin};
+use crate::origin::{AssignmentId, Origin};
 use crate::weight::{Compactor, SLICE_BYTES_MIN, SLICES_MAX, Weight, compact};
 
 /// The messages queued in memory for one client, and the client's position in each partition's log.
@@ -31,7 +31,7 @@ pub struct Queue {
     /// `None` for a non-persistent session until it first falls behind.
     pub(crate) lanes: Option<Box<Lanes>>,
     /// `None` until a share group assigns a message to this connection.
-    pub(crate) deals: Option<Box<Deals>>,
+    pub(crate) shared: Option<Box<Assignments>>,
     /// A message was left in the log since the last [`Inbox::exchange`](crate::Inbox::exchange).
     pub(crate) has_deferred: bool,
     is_stopped: bool,
@@ -71,7 +71,7 @@ impl Queue {
             deliveries: VecDeque::new(),
             compacted: 0,
             lanes: None,
-            deals: None,
+            shared: None,
             has_deferred: false,
             is_stopped: false,
         }
@@ -111,30 +111,30 @@ impl Queue {
     }
 
     /// Offers a message that a share group has assigned to this connection (a deal). Without a `delivery`, it is read from the log later.
-    pub fn offer_dealt(
+    pub fn offer_shared(
         &mut self,
         partition: PartitionId,
-        dealt: &Dealt,
+        assigned: &Assigned,
         delivery: Option<Delivery>,
     ) -> Offered {
         // The group reassigns the message once the connection has closed.
         if self.is_stopped {
             return Offered::Ignored;
         }
-        let deal = (partition, dealt.membership, dealt.position);
+        let id = (partition, assigned.join_id, assigned.position);
         let delivery = delivery.filter(|it| self.has_room_for(Weight::of(it)));
-        let deals = self.deals.get_or_insert_default();
-        if !deals.offer(deal, dealt) {
+        let shared = self.shared.get_or_insert_default();
+        if !shared.offer(id, assigned) {
             return Offered::Ignored;
         }
         match delivery {
             // It must not overtake deals that are still to be read from the log.
-            Some(delivery) if !deals.has_waiting() => {
+            Some(delivery) if !shared.has_waiting() => {
                 self.push(delivery);
                 Offered::Queued
             }
             _ => {
-                deals.defer(deal);
+                shared.defer(id);
                 self.defer()
             }
         }
@@ -144,7 +144,7 @@ impl Queue {
     /// log. A non-persistent session ignores the gap, because the log keeps nothing for it; if it has subscriptions, the caller must close its
     /// connection.
     pub fn miss(&mut self, partition: PartitionId, after: Position, upto: Position) -> Offered {
-        let Some(lanes) = self.lanes.as_mut().filter(|lanes| lanes.lasts()) else {
+        let Some(lanes) = self.lanes.as_mut().filter(|lanes| lanes.is_persistent()) else {
             return Offered::Ignored;
         };
         lanes.miss(partition, after, upto);
@@ -185,7 +185,7 @@ impl Queue {
     /// The positions from which a non-persistent session still has to read. The log is not retained for it, so its connection must close if the log
     /// is trimmed beyond one of them.
     pub fn at_risk(&self) -> impl Iterator<Item = (PartitionId, Position)> {
-        let lanes = self.lanes.iter().filter(|lanes| !lanes.lasts());
+        let lanes = self.lanes.iter().filter(|lanes| !lanes.is_persistent());
         lanes.flat_map(|lanes| lanes.behind())
     }
 
@@ -197,42 +197,44 @@ impl Queue {
 
     /// The progress of a persistent session; `None` for any other. `passed` gives the position up to which each tail has offered every message.
     pub fn cursors(&self, passed: impl Fn(PartitionId) -> Position) -> Option<Vec<Cursor>> {
-        let lanes = self.lanes.as_ref().filter(|lanes| lanes.lasts())?;
+        let lanes = self.lanes.as_ref().filter(|lanes| lanes.is_persistent())?;
         Some(lanes.cursors(passed))
     }
 
     /// Ends a shared subscription. Returns the QoS 2 deals that the group must not reassign to another member, or `None` if this connection has never
     /// had a deal.
-    pub fn leave_group(&mut self, filter: &TopicFilter) -> Option<Vec<Deal>> {
-        Some(self.deals.as_mut()?.leave(filter))
+    pub fn leave_group(&mut self, filter: &TopicFilter) -> Option<Vec<AssignmentId>> {
+        Some(self.shared.as_mut()?.leave(filter))
     }
 
     /// The QoS 2 deals that the client may have received.
     #[must_use]
-    pub fn sent_deals(&self) -> Vec<Deal> {
-        self.deals.as_deref().map_or_else(Vec::new, Deals::sent)
+    pub fn sent_shared(&self) -> Vec<AssignmentId> {
+        self.shared
+            .as_deref()
+            .map_or_else(Vec::new, Assignments::sent)
     }
 
     /// The client's progress with the messages of its share groups.
     #[must_use]
-    pub fn deal_progress(&self) -> DealProgress {
-        self.deals
+    pub fn share_progress(&self) -> ShareProgress {
+        self.shared
             .as_deref()
-            .map(Deals::progress)
+            .map(Assignments::progress)
             .unwrap_or_default()
     }
 
-    /// The QoS 2 deals that are done but not yet [settled](Self::settle_deals).
+    /// The QoS 2 deals that are done but not yet [settled](Self::settle_shared).
     #[must_use]
-    pub fn unsettled_deals(&self) -> Vec<Deal> {
-        let deals = self.deals.as_deref();
-        deals.map_or_else(Vec::new, Deals::unsettled)
+    pub fn unsettled_shared(&self) -> Vec<AssignmentId> {
+        let shared = self.shared.as_deref();
+        shared.map_or_else(Vec::new, Assignments::unsettled)
     }
 
     /// Forgets deals whose completion both their groups and the session's partition have recorded.
-    pub fn settle_deals(&mut self, settled: &[Deal]) {
-        if let Some(deals) = &mut self.deals {
-            settled.iter().for_each(|deal| deals.settled(*deal));
+    pub fn settle_shared(&mut self, settled: &[AssignmentId]) {
+        if let Some(shared) = &mut self.shared {
+            settled.iter().for_each(|id| shared.settled(*id));
         }
     }
 
@@ -256,7 +258,7 @@ impl Queue {
 
     pub(crate) fn has_unread(&self) -> bool {
         self.lanes.as_deref().is_some_and(Lanes::must_read)
-            || self.deals.as_deref().is_some_and(Deals::has_waiting)
+            || self.shared.as_deref().is_some_and(Assignments::has_waiting)
     }
 
     pub(crate) fn shrink(&mut self) {

@@ -51,7 +51,7 @@ pub(crate) struct Replays {
     unprobed: BTreeSet<(u32, PartitionId)>,
     is_probing: bool,
     /// The partitions whose lanes have not yet read all messages that were queued when a replay started or resumed, and where those end.
-    backlogs: BTreeMap<PartitionId, Position>,
+    queued_ends: BTreeMap<PartitionId, Position>,
     /// Live messages must pass [`Inbox::sift`].
     pub(crate) is_sifting: bool,
     /// A cursor has changed, so messages that were sifted before must be sifted again.
@@ -83,7 +83,7 @@ struct Track {
     /// Messages are held until `kept` is known.
     awaits_kept: bool,
     /// The lane may still have queued messages that are older than history.
-    has_backlog: bool,
+    has_queued: bool,
     /// An earlier connection could not store its permission, so only the loss of all of it shows.
     lacks_terms: bool,
     /// The newest message that was queued before the SUBSCRIBE, and may have been discarded.
@@ -143,7 +143,7 @@ impl Inbox {
     pub fn start_replay(&mut self, replay: Replay, is_new: bool) {
         self.remove_replay(&replay.filter);
         let track = |_: &ReplayCursor| Track {
-            has_backlog: !is_new,
+            has_queued: !is_new,
             ..Track::default()
         };
         self.replays.get_or_insert_default().add(replay, track);
@@ -181,7 +181,7 @@ impl Replays {
                 cursor.terms.live_above = since.max(cursor.terms.live_above);
             }
             replays.add(replay, |cursor| Track {
-                has_backlog: true,
+                has_queued: true,
                 lacks_terms: cursor.terms == ReplayTerms::default(),
                 discarded_upto: cursor.terms.live_above,
                 ..Track::default()
@@ -232,8 +232,9 @@ impl Replays {
         let tracks: Vec<_> = replay.cursors.iter().map(track).collect();
         for (cursor, track) in replay.cursors.iter().zip(&tracks) {
             self.enqueue(replay.number, cursor);
-            if track.has_backlog {
-                self.backlogs.insert(cursor.partition, Position(u64::MAX));
+            if track.has_queued {
+                self.queued_ends
+                    .insert(cursor.partition, Position(u64::MAX));
             }
         }
         (self.is_sifting, self.must_resift) = (true, true);

@@ -27,7 +27,7 @@ pub struct RetainedRead {
     pub(crate) deliveries: Vec<Delivery>,
     /// Those of them that went the direct way at about the time of the subscription, which may have got them live.
     uncertain: Vec<Token>,
-    /// See [`mark_owed`](Self::mark_owed).
+    /// See [`mark_pending`](Self::mark_pending).
     pub(crate) owed: Vec<TopicFilter>,
     bytes: usize,
     pages: usize,
@@ -164,8 +164,8 @@ impl RetainedRead {
     }
 
     /// Notes in the subscriptions of a SUBSCRIBE, before they are stored, whether they are owed copies. `still_owed`: what
-    /// [`Inbox::owed_copies`](crate::Inbox::owed_copies) said.
-    pub fn mark_owed(
+    /// [`Inbox::pending_retained`](crate::Inbox::pending_retained) said.
+    pub fn mark_pending(
         &mut self,
         subscriptions: &mut [StoredSubscription],
         still_owed: &HashSet<TopicFilter>,

@@ -11,8 +11,7 @@ use magpie_state::{
     StoredSubscription, partitions_of,
 };
 
-use crate::copies::{Copies, owed_in};
-use crate::deals::Deals;
+use crate::assignments::Assignments;
 use crate::grant::{Grant, Now, state_of};
 use crate::inbox::Inbox;
 use crate::lanes::Lanes;
@@ -20,17 +19,18 @@ use crate::origin::{Origin, position_in};
 use crate::overlap::SentAs;
 use crate::queue::QueueLock;
 use crate::replays::Replays;
+use crate::retained::{PendingRetained, owed_in};
 use crate::weight::Weight;
 
 impl Inbox {
     /// From now on the session outlives its connection. A client that leaves a message unacknowledged gets at most `ahead_max` from that
     /// partition, and the rest of one read, until it acknowledges.
-    pub fn make_lasting(&mut self, queue: &impl QueueLock, ahead_max: usize) {
-        self.lasts = true;
+    pub fn make_persistent(&mut self, queue: &impl QueueLock, ahead_max: usize) {
+        self.is_persistent = true;
         queue.with_queue(|queue| queue.lanes = Some(Box::new(Lanes::new(ahead_max))));
     }
 
-    /// Goes on with a stored session, after [`make_lasting`](Self::make_lasting); gives the conversation's part of it. All messages come from
+    /// Goes on with a stored session, after [`make_persistent`](Self::make_persistent); gives the conversation's part of it. All messages come from
     /// the log until [`Queue::activate`](crate::Queue::activate).
     pub fn restore(
         &mut self,
@@ -41,7 +41,8 @@ impl Inbox {
         partitions: u16,
         now: Now,
     ) -> Session {
-        let (mut restored, mut open, mut deals) = (Vec::new(), HashSet::new(), None::<Box<Deals>>);
+        let (mut restored, mut open, mut shared) =
+            (Vec::new(), HashSet::new(), None::<Box<Assignments>>);
         let (mut copies_sent, mut copies_done, mut copies_open) = (HashSet::new(), Vec::new(), 0);
         let mut replayed = Vec::new();
         for inflight in &stored.inflight {
@@ -68,7 +69,7 @@ impl Inbox {
                     }
                 }
                 Origin::Log(..) | Origin::Nowhere => {}
-                Origin::Dealt(deal) => deals.get_or_insert_default().restore(deal, is_done),
+                Origin::Shared(id) => shared.get_or_insert_default().restore(id, is_done),
                 // One that was not found is read again, if history still has it.
                 Origin::Replayed(..) if stage.is_none() && !is_done => {}
                 Origin::Replayed(..) => replayed.push((origin, stage.is_some())),
@@ -90,7 +91,7 @@ impl Inbox {
             }));
         }
         self.replays = Replays::restore(stored, replayed);
-        self.copies = Copies::restore(stored, copies_sent, copies_done, copies_open);
+        self.retained = PendingRetained::restore(stored, copies_sent, copies_done, copies_open);
         for it in &stored.subscriptions {
             self.subscriptions.begin(&it.filter, it.since.clone());
         }
@@ -106,7 +107,7 @@ impl Inbox {
             if let Some(lanes) = &mut queue.lanes {
                 lanes.restore(cursors, since, open.into_iter().collect());
             }
-            (queue.deals, queue.has_deferred) = (deals, true);
+            (queue.shared, queue.has_deferred) = (shared, true);
         });
         let subscriptions = stored.subscriptions.iter();
         let subscriptions = subscriptions.map(|it| (it.filter.clone(), state_of(it)));
@@ -121,20 +122,20 @@ impl Inbox {
         session: Option<&Session>,
         passed: impl Fn(PartitionId) -> Position,
     ) -> Option<SessionProgress> {
-        let (cursors, deals) = queue.with_queue(|queue| {
+        let (cursors, shared) = queue.with_queue(|queue| {
             self.exchange(queue, false);
             queue.stop();
             (queue.deliveries, queue.held) = (VecDeque::new(), Weight::default());
             let cursors = queue.cursors(passed);
             queue.lanes = None;
-            Some((cursors?, queue.unsettled_deals()))
+            Some((cursors?, queue.unsettled_shared()))
         })?;
-        let copies = self.copies.iter().flat_map(|copies| copies.done());
+        let copies = self.retained.iter().flat_map(|copies| copies.done());
         let replayed = self.replays.iter().flat_map(|replays| replays.done());
         // No cursor tells of these, so they would come again. They have no packet id any more.
-        let done = (deals
+        let done = (shared
             .into_iter()
-            .map(Origin::Dealt)
+            .map(Origin::Shared)
             .chain(copies)
             .chain(replayed))
         .map(|origin| origin.stored(PacketId::MIN, QoS::ExactlyOnce, Stage::Done));
@@ -151,7 +152,7 @@ impl Inbox {
             packet_id,
             partition,
             position,
-            share: origin.membership(),
+            share: origin.join_id(),
             copy: token.copy,
         })
     }
@@ -196,7 +197,7 @@ impl Resends {
     }
 
     /// The filters under which a copy that has left the log may still be found among the retained messages.
-    pub fn filters_of_copies(stored: &StoredSession) -> impl Iterator<Item = &TopicFilter> {
+    pub fn retained_filters(stored: &StoredSession) -> impl Iterator<Item = &TopicFilter> {
         owed_in(stored).map(|subscription| &subscription.filter)
     }
 
@@ -263,7 +264,7 @@ pub(crate) fn send_again(
         };
     }
     let is_copy = matches!(origin, Origin::Retained(..));
-    let is_dealt = matches!(origin, Origin::Dealt(_));
+    let is_shared = matches!(origin, Origin::Shared(_));
     let brought_it = stored.subscriptions.iter().filter(|it| {
         let is_older = |(partition, position)| position_in(&it.since, partition) < position;
         let is_its_time = match origin {
@@ -272,7 +273,7 @@ pub(crate) fn send_again(
             // A copy is for a subscription that is newer than its message.
             _ => origin.in_log().is_some_and(is_older) != is_copy,
         };
-        is_its_time && it.filter.is_shared() == is_dealt && it.filter.matches(&item.message.topic)
+        is_its_time && it.filter.is_shared() == is_shared && it.filter.matches(&item.message.topic)
     });
     let as_it_was = |now: &StoredSubscription| {
         let mut earlier = stored.earlier.iter().filter(|it| it.filter == now.filter);
@@ -284,7 +285,7 @@ pub(crate) fn send_again(
     let mut states: Vec<_> = brought_it.map(as_it_was).collect();
     states.retain(|it| !(it.options.no_local && item.publisher == *client));
     // A deal or a copy was for one of them, and nobody knows which: no identifier is better than a wrong one.
-    if (is_dealt || is_copy) && states.len() > 1 {
+    if (is_shared || is_copy) && states.len() > 1 {
         states.clear();
     }
     let grant = Grant::of(states).unwrap_or_default();
@@ -310,14 +311,14 @@ fn stored(sent: Unacknowledged) -> Option<Inflight> {
     };
     match origin {
         // A deal returns to its group, and a direct message cannot be read again.
-        Origin::Dealt(_) | Origin::Nowhere if sent.qos < QoS::ExactlyOnce => None,
+        Origin::Shared(_) | Origin::Nowhere if sent.qos < QoS::ExactlyOnce => None,
         // The client may know the packet id, and must release it before it stands for another message.
         Origin::Nowhere => Some(Inflight {
             stage: Stage::Released,
             position: Position(u64::from(sent.packet_id.number())),
             ..stored
         }),
-        Origin::Dealt(_) | Origin::Log(..) | Origin::Retained(..) | Origin::Replayed(..) => {
+        Origin::Shared(_) | Origin::Log(..) | Origin::Retained(..) | Origin::Replayed(..) => {
             Some(stored)
         }
     }

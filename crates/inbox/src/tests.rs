@@ -1,12 +1,12 @@
 //! The inbox through its public methods, between a list that stands for the logs and a client that notes what it gets.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod copies;
 mod groups;
 mod log;
 mod memory;
 mod random;
 mod replays;
+mod retained;
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -17,9 +17,9 @@ use magpie_codec::{
     Message, PacketId, QoS, Stamp, SubscriptionOptions, Text, TopicFilter, TopicName,
 };
 use magpie_session::{Delivery, Published, Restored, RestoredStage, Session};
-use magpie_state::partition::{Dealt, StoredSession};
+use magpie_state::partition::{Assigned, StoredSession};
 use magpie_state::{
-    ClientId, Epoch, LogMessage, MembershipId, PartitionId, Position, SessionProgress,
+    ClientId, Epoch, JoinId, LogMessage, PartitionId, Position, SessionProgress,
     StoredSubscription, partition_of,
 };
 
@@ -71,12 +71,12 @@ impl World {
         }
     }
 
-    fn lasting(room: usize, ahead_max: usize) -> Self {
+    fn persistent(room: usize, ahead_max: usize) -> Self {
         let mut world = Self {
             ahead_max,
             ..Self::clean(room)
         };
-        world.inbox.make_lasting(&world.queue, ahead_max);
+        world.inbox.make_persistent(&world.queue, ahead_max);
         world
     }
 
@@ -116,7 +116,7 @@ impl World {
             read.add(&new);
         }
         self.fill(&mut read, usize::MAX);
-        read.mark_owed(std::slice::from_mut(&mut new), &HashSet::new());
+        read.mark_pending(std::slice::from_mut(&mut new), &HashSet::new());
         self.inbox.handle_retained(&self.queue, read);
         new.since = old.map_or(new.since, |old| old.since);
         self.subscriptions.push(new);
@@ -176,33 +176,33 @@ impl World {
     }
 
     /// The share group deals a message of the log to the client.
-    fn deal(&mut self, number: u64, qos: QoS) -> Deal {
+    fn assign(&mut self, number: u64, qos: QoS) -> AssignmentId {
         let item = &self.log[number as usize - 1];
-        let (membership, position) = (MembershipId(Position(1)), item.position);
-        let deal = (home(item), membership, position);
-        let dealt = Dealt {
+        let (join_id, position) = (JoinId(Position(1)), item.position);
+        let id = (home(item), join_id, position);
+        let assigned = Assigned {
             index: 0,
             member: 1,
-            membership,
+            join_id,
             filter: TopicFilter::from_static(GROUP),
             position,
             qos,
         };
-        let delivery = Grant::default().delivery(item, qos, Origin::Dealt(deal), now());
+        let delivery = Grant::default().delivery(item, qos, Origin::Shared(id), now());
         self.queue
             .get_mut()
-            .offer_dealt(deal.0, &dealt, Some(delivery));
-        deal
+            .offer_shared(id.0, &assigned, Some(delivery));
+        id
     }
 
-    fn ask(&mut self) -> Option<Question> {
+    fn ask(&mut self) -> Option<ReadRequest> {
         self.inbox.exchange(self.queue.get_mut(), false);
         self.inbox
-            .poll_question(&self.queue, &self.session(), PARTITIONS, false)
+            .poll_read(&self.queue, &self.session(), PARTITIONS, false)
     }
 
     /// What the partitions would answer now, with at most so many messages; with 0, the read fails.
-    fn read(&self, question: Question, most: usize) -> Answer {
+    fn read(&self, request: ReadRequest, most: usize) -> ReadResult {
         let page = |partition, after: Position, wanted: &dyn Fn(&LogMessage) -> bool| {
             let items = self
                 .log
@@ -219,24 +219,24 @@ impl World {
                 is_whole: after.index() >= self.trimmed,
             })
         };
-        match question {
-            Question::Log(read) => {
+        match request {
+            ReadRequest::Log(read) => {
                 let matches = |it: &LogMessage| {
                     read.filters
                         .iter()
                         .any(|filter| filter.matches(&it.message.topic))
                 };
                 let page = page(read.partition, read.after, &matches);
-                Answer::Log(read, page)
+                ReadResult::Log(read, page)
             }
-            Question::Dealt(read) => {
+            ReadRequest::Shared(read) => {
                 let is_named = |it: &LogMessage| read.positions().contains(&it.position);
                 let page = page(read.partition, Position::end_of(self.trimmed), &is_named);
-                Answer::Dealt(read, page)
+                ReadResult::Shared(read, page)
             }
-            Question::Retained(mut read) => {
+            ReadRequest::Retained(mut read) => {
                 self.fill(&mut read, most);
-                Answer::Retained(read)
+                ReadResult::Retained(read)
             }
         }
     }
@@ -255,15 +255,15 @@ impl World {
         }
     }
 
-    fn answer(&mut self, answer: Answer) -> Result<Vec<Deal>, Gap> {
+    fn answer(&mut self, answer: ReadResult) -> Result<Vec<AssignmentId>, Gap> {
         self.inbox
-            .handle_answer(&self.queue, answer, &client(), &self.session(), now())
+            .handle_read(&self.queue, answer, &client(), &self.session(), now())
     }
 
     /// The next question, read now and not answered yet.
-    fn start_read(&mut self, most: usize) -> Answer {
-        let question = self.ask().expect("a question");
-        self.read(question, most)
+    fn start_read(&mut self, most: usize) -> ReadResult {
+        let request = self.ask().expect("a question");
+        self.read(request, most)
     }
 
     /// The client takes at most so many of the messages in memory.
@@ -282,10 +282,10 @@ impl World {
         let mut came = Vec::new();
         for _ in 0..10_000 {
             came.extend(self.take(usize::MAX));
-            let Some(question) = self.ask() else {
+            let Some(request) = self.ask() else {
                 return came;
             };
-            self.answer(self.read(question, 1)).unwrap();
+            self.answer(self.read(request, 1)).unwrap();
         }
         panic!("it asks for ever");
     }
@@ -336,7 +336,7 @@ impl World {
             }
         }
         (self.queue, self.inbox) = (queue(self.room, usize::MAX), Inbox::default());
-        self.inbox.make_lasting(&self.queue, self.ahead_max);
+        self.inbox.make_persistent(&self.queue, self.ahead_max);
         let session =
             self.inbox
                 .restore(&self.queue, &client(), &stored, &resends, PARTITIONS, now());

@@ -25,7 +25,7 @@ struct Counter(u64);
 
 impl StateMachine for Counter {
     type Answer = u64;
-    type Carry = ();
+    type LogExcerpt = ();
 
     fn apply(&mut self, _: u64, _: &Bytes) -> u64 {
         self.0 += 1;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_rpc::Channels;
-use magpie_state::{Carry, NodeId, StateMachine};
+use magpie_state::{LogExcerpt, NodeId, StateMachine};
 use magpie_storage::{GroupId, KeyValue, Log};
 use magpie_task::OpaqueArc;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -179,14 +179,14 @@ impl<M: StateMachine> RaftGroup<M> {
             .and_then(|opened| opened)
             .map_err(start_error)?;
         let shared = Arc::clone(driver.shared());
-        let carry = || -> Box<dyn Carry> { Box::new(M::Carry::default()) };
+        let excerpt = || -> Box<dyn LogExcerpt> { Box::new(M::LogExcerpt::default()) };
         let transport = Transport::new(
             group,
             channels,
             registry.heartbeats(),
             store.clone(),
             Arc::clone(&config),
-            carry,
+            excerpt,
         );
         // openraft refuses this too, but in its own terms.
         let has_gap = store.range().start > *shared.applied().borrow() + 1;

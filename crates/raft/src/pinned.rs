@@ -60,8 +60,8 @@ impl<M: StateMachine> RaftGroup<M> {
         let checkpoint = self.inner.shared.checkpoint.clone().read_owned().await;
         let last = checkpoint.meta().last_log_id;
         let (index, term) = last.map_or((0, 0), |last| (last.index, last.leader_id.term));
-        let carry = Box::new(M::Carry::default());
-        let rows = AllRows::new(checkpoint, self.inner.store.clone(), carry);
+        let excerpt = Box::new(M::LogExcerpt::default());
+        let rows = AllRows::new(checkpoint, self.inner.store.clone(), excerpt);
         let (start, started) = oneshot::channel();
         let (sender, chunks) = mpsc::channel(1);
         let stop = self.inner.stop.clone();

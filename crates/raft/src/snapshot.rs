@@ -1,7 +1,7 @@
 //! Snapshot transfer, for a follower that needs entries which the leader has purged.
 //!
 //! A snapshot consists of the rows of the sender's checkpoint, followed by the records that the state still needs from the sender's log
-//! (see [`Carry`]). It is streamed in chunks, and ends with a row count and a checksum. The sender keeps its checkpoint locked, and the
+//! (see [`LogExcerpt`]). It is streamed in chunks, and ends with a row count and a checksum. The sender keeps its checkpoint locked, and the
 //! receiver writes to its staging slot, so neither has more than a few chunks in memory. `driver` installs the result.
 
 use std::io;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use magpie_rpc::MESSAGE_BYTES_MAX;
-use magpie_state::{Carry, Version};
+use magpie_state::{LogExcerpt, Version};
 use openraft::raft::SnapshotResponse;
 use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard, mpsc};
 use tokio::time::Instant;
@@ -51,7 +51,7 @@ pub(super) async fn send(
     request: impl FnOnce(ReceiverStream<SnapshotPart>) -> Request<ReceiverStream<SnapshotPart>>,
     checkpoint: checkpoint::CheckpointLock,
     log: LogStore,
-    carry: Box<dyn Carry>,
+    excerpt: Box<dyn LogExcerpt>,
     vote: Vote,
     config: &Config,
 ) -> Result<SnapshotResponse<Types>, Status> {
@@ -59,7 +59,7 @@ pub(super) async fn send(
     let checkpoint = checkpoint.read_owned().await;
     check_term(&vote, checkpoint.meta())?;
     let (parts, outgoing) = mpsc::channel(CHUNKS_AHEAD);
-    let feed = feed(checkpoint, log, carry, vote, parts, config);
+    let feed = feed(checkpoint, log, excerpt, vote, parts, config);
     let answer = client.snapshot(request(ReceiverStream::new(outgoing)));
     tokio::pin!(feed, answer);
     // The reply arrives before all rows are sent if the receiver rejects the snapshot.
@@ -94,7 +94,7 @@ fn check_term(vote: &Vote, meta: &SnapshotMeta) -> Result<(), Status> {
 async fn feed(
     checkpoint: OwnedRwLockReadGuard<Checkpoint>,
     log: LogStore,
-    carry: Box<dyn Carry>,
+    excerpt: Box<dyn LogExcerpt>,
     vote: Vote,
     parts: mpsc::Sender<SnapshotPart>,
     config: &Config,
@@ -121,7 +121,7 @@ async fn feed(
         data_format: checkpoint.format().0,
     }))
     .await?;
-    let mut rows = AllRows::new(checkpoint, log, carry);
+    let mut rows = AllRows::new(checkpoint, log, excerpt);
     let mut count = 0;
     let mut crc = crc32fast::Hasher::new();
     loop {
@@ -174,7 +174,7 @@ impl MinThroughput {
 pub(super) struct AllRows {
     checkpoint: OwnedRwLockReadGuard<Checkpoint>,
     log: LogStore,
-    carry: Box<dyn Carry>,
+    excerpt: Box<dyn LogExcerpt>,
     next_rows: NextRows,
 }
 
@@ -187,12 +187,12 @@ impl AllRows {
     pub(super) fn new(
         checkpoint: OwnedRwLockReadGuard<Checkpoint>,
         log: LogStore,
-        carry: Box<dyn Carry>,
+        excerpt: Box<dyn LogExcerpt>,
     ) -> Self {
         Self {
             checkpoint,
             log,
-            carry,
+            excerpt,
             next_rows: NextRows::After(None),
         }
     }
@@ -203,14 +203,14 @@ impl AllRows {
             NextRows::After(after) => {
                 let rows = self.checkpoint.rows_after(after.as_deref(), CHUNK_BYTES)?;
                 for (key, value) in &rows {
-                    self.carry.see(key, value).map_err(io::Error::other)?;
+                    self.excerpt.observe(key, value).map_err(io::Error::other)?;
                 }
                 self.next_rows = match rows.last() {
                     Some((last, _)) => NextRows::After(Some(last.clone())),
                     None => {
                         let last = self.checkpoint.meta().last_log_id;
                         let end = last.map_or(0, |last| last.index + 1);
-                        NextRows::Log(self.carry.from().unwrap_or(end)..end)
+                        NextRows::Log(self.excerpt.first_index().unwrap_or(end)..end)
                     }
                 };
                 Ok(Some(rows))
@@ -226,7 +226,8 @@ impl AllRows {
                 range.start = last.index + 1;
                 let commands = entries.iter();
                 let commands = commands.filter(|entry| entry::is_command(entry.term));
-                let rows = commands.flat_map(|entry| self.carry.rows(entry.index, &entry.payload));
+                let rows =
+                    commands.flat_map(|entry| self.excerpt.rows(entry.index, &entry.payload));
                 Ok(Some(rows.collect()))
             }
         }

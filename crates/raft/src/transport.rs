@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use magpie_rpc::{Channels, MESSAGE_BYTES_MAX, PeerChannel, Purpose};
-use magpie_state::{Carry, NodeId};
+use magpie_state::{LogExcerpt, NodeId};
 use magpie_storage::GroupId;
 use openraft::alias::SnapshotOf;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -47,8 +47,8 @@ pub(super) type Client = RaftClient<PeerChannel>;
 /// The backoff between attempts to reach a member. The last value repeats.
 const BACKOFF_MS: [u64; 4] = [50, 100, 200, 400];
 
-/// Creates the state machine's [`Carry`]; each snapshot needs a new one.
-type NewCarry = fn() -> Box<dyn Carry>;
+/// Creates the state machine's [`LogExcerpt`]; each snapshot needs a new one.
+type NewExcerpt = fn() -> Box<dyn LogExcerpt>;
 
 /// Creates the clients with which one group calls its other members.
 pub(super) struct Transport {
@@ -57,7 +57,7 @@ pub(super) struct Transport {
     heartbeats: Arc<Heartbeats>,
     log: LogStore,
     config: Arc<Config>,
-    carry: NewCarry,
+    excerpt: NewExcerpt,
 }
 
 impl Transport {
@@ -67,7 +67,7 @@ impl Transport {
         heartbeats: Arc<Heartbeats>,
         log: LogStore,
         config: Arc<Config>,
-        carry: NewCarry,
+        excerpt: NewExcerpt,
     ) -> Self {
         Self {
             group,
@@ -75,7 +75,7 @@ impl Transport {
             heartbeats,
             log,
             config,
-            carry,
+            excerpt,
         }
     }
 
@@ -92,7 +92,7 @@ impl Transport {
             log: self.log.clone(),
             config: Arc::clone(&self.config),
             failures: 0,
-            carry: self.carry,
+            excerpt: self.excerpt,
         }
     }
 }
@@ -125,7 +125,7 @@ pub(super) struct MemberClient {
     config: Arc<Config>,
     /// The number of consecutive failures to open an append stream.
     failures: usize,
-    carry: NewCarry,
+    excerpt: NewExcerpt,
 }
 
 impl MemberClient {
@@ -370,7 +370,7 @@ impl NetSnapshot<Types> for MemberClient {
             |parts| self.request(parts),
             checkpoint,
             self.log.clone(),
-            (self.carry)(),
+            (self.excerpt)(),
             vote,
             &self.config,
         );

@@ -10,7 +10,7 @@ use magpie_backup::Group;
 use magpie_cluster::{StoredIdentity, entry_of, history_dir};
 use magpie_history::{Entry, Span, Store};
 use magpie_raft::{StoppedReplica, StoredRow};
-use magpie_state::partition::{PartitionCommand, PartitionState, Skip, Waiting, waiting};
+use magpie_state::partition::{PartitionCommand, PartitionState, Queueable, Skip, queueable};
 use magpie_state::{
     Archived, NodeId, PartitionId, Position, Row, RowValue, StateMachine, Version, published_ms,
 };
@@ -211,7 +211,7 @@ impl Replica<'_> {
         }
         self.checked(self.stopped.for_each_command(from, &mut |_, command| {
             if let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(&command)
-                && let Some(last) = waiting(&command, &append, Skip::Nothing).last()
+                && let Some(last) = queueable(&command, &append, Skip::Nothing).last()
             {
                 newest = newest.max(published_ms(&command[last.offset as usize..]));
             }
@@ -230,14 +230,14 @@ fn messages(state: &PartitionState, index: u64, command: &Bytes) -> Vec<(Positio
     let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(command) else {
         return Vec::new();
     };
-    let message = |found: Waiting| {
+    let message = |found: Queueable| {
         let start = found.offset as usize;
         (
             Position::at(index, found.ordinal),
             command.slice(start..start + found.bytes as usize),
         )
     };
-    waiting(command, &append, state.skip(index))
+    queueable(command, &append, state.skip(index))
         .into_iter()
         .map(message)
         .collect()

@@ -61,7 +61,7 @@ pub struct Token {
     /// The place in the partition's log.
     pub position: u64,
     /// The membership of a share group that it was dealt to; 0: none.
-    pub membership: u64,
+    pub join_id: u64,
     /// Tells the copies of one message apart.
     pub copy: u32,
 }

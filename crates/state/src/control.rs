@@ -23,7 +23,7 @@ pub use raise::Raise;
 pub use zones::Zones;
 
 use crate::{
-    ClusterId, DecodeError, HistoryChange, HistoryRules, Incarnation, NodeId, NodeLife,
+    ClusterId, DecodeError, HistoryChange, HistoryRules, Incarnation, NodeId, NodeIncarnation,
     PartitionId, Row, Sinks, StateMachine, Version,
 };
 
@@ -159,28 +159,28 @@ impl ControlState {
     /// Whether this life of a node is over, as far as this state knows: declared down, followed by another, or no member. A life that
     /// this state has not heard of yet is not over.
     #[must_use]
-    pub fn is_over(&self, life: NodeLife) -> bool {
-        self.members.get(&life.node).map_or_else(
-            || self.former.contains(&life.node),
+    pub fn has_ended(&self, id: NodeIncarnation) -> bool {
+        self.members.get(&id.node).map_or_else(
+            || self.former.contains(&id.node),
             |member| {
                 let known = member.incarnation;
-                life.incarnation.counter < known.counter
-                    || (life.incarnation == known && member.state == MemberState::Down)
+                id.incarnation.counter < known.counter
+                    || (id.incarnation == known && member.state == MemberState::Down)
             },
         )
     }
 
-    /// What an announcement of `life`, whose data directory knows `previous` as the life before, would be answered: whether it may go on.
+    /// What an announcement of `id`, whose data directory knows `previous` as the life before, would be answered: whether it may go on.
     #[must_use]
-    pub fn judge(&self, life: NodeLife, previous: Incarnation) -> ControlAnswer {
-        if self.former.contains(&life.node) {
+    pub fn check_announce(&self, id: NodeIncarnation, previous: Incarnation) -> ControlAnswer {
+        if self.former.contains(&id.node) {
             return ControlAnswer::Left;
         }
-        let Some(known) = self.members.get(&life.node) else {
+        let Some(known) = self.members.get(&id.node) else {
             return refused("not a member");
         };
-        let (new, old) = (life.incarnation, known.incarnation);
-        let is_copy = |life: Incarnation| life.counter == old.counter && life.nonce != old.nonce;
+        let (new, old) = (id.incarnation, known.incarnation);
+        let is_copy = |it: Incarnation| it.counter == old.counter && it.nonce != old.nonce;
         if new.counter < old.counter || is_copy(new) || is_copy(previous) {
             return ControlAnswer::Fenced { newest: old };
         }
@@ -194,7 +194,7 @@ impl ControlState {
     ///
     /// The proposer asks this in every version. From version 4 on, applying the command asks again, which closes the race with other commands.
     #[must_use]
-    pub fn objection_to_join(&self, member: &Member, replaces: Option<NodeId>) -> Option<String> {
+    pub fn join_refusal(&self, member: &Member, replaces: Option<NodeId>) -> Option<String> {
         match replaces.and_then(|old| self.members.get(&old)) {
             Some(old)
                 if old.state == MemberState::Up || old.cluster_addr != member.cluster_addr =>
@@ -213,7 +213,7 @@ impl ControlState {
 
 impl StateMachine for ControlState {
     type Answer = ControlAnswer;
-    type Carry = ();
+    type LogExcerpt = ();
 
     fn apply(&mut self, _index: u64, command: &Bytes) -> ControlAnswer {
         match ControlCommand::decode(command) {
@@ -231,16 +231,18 @@ impl StateMachine for ControlState {
             Ok(ControlCommand::PrepareRaise(raise)) => self.prepare_raise(raise),
             Ok(ControlCommand::RecordBackup { started_ms }) => self.record_backup(started_ms),
             Ok(ControlCommand::CancelRaise) => self.cancel_raise(),
-            Ok(ControlCommand::Raise { raise, confirmed }) => self.raise_version(raise, &confirmed),
+            Ok(ControlCommand::CommitRaise { raise, confirmed }) => {
+                self.commit_raise(raise, &confirmed)
+            }
             Ok(ControlCommand::Announce { member, previous }) => self.announce(member, previous),
-            Ok(ControlCommand::Down { node, incarnation }) => self.down(node, incarnation),
+            Ok(ControlCommand::MarkDown { node, incarnation }) => self.mark_down(node, incarnation),
             Ok(ControlCommand::Remove { node }) => self.remove(node),
             Ok(ControlCommand::SetZone { node, zone }) => self.set_zone(node, zone),
-            Ok(ControlCommand::Place {
+            Ok(ControlCommand::SetReplicas {
                 partition,
                 replicas,
-            }) => self.place(partition, replicas),
-            Ok(ControlCommand::Founded { partitions }) => self.founded(&partitions),
+            }) => self.set_replicas(partition, replicas),
+            Ok(ControlCommand::MarkFounded { partitions }) => self.mark_founded(&partitions),
             Ok(ControlCommand::Routes {
                 node,
                 incarnation,
@@ -325,7 +327,7 @@ impl ControlState {
             return ControlAnswer::Refused(self.version.refuses(newest));
         }
         if self.version >= Version::FOURTH
-            && let Some(why) = self.objection_to_join(&member, replaces)
+            && let Some(why) = self.join_refusal(&member, replaces)
         {
             return ControlAnswer::Refused(why);
         }
@@ -365,11 +367,11 @@ impl ControlState {
 
     /// A member started: its new life and its addresses.
     fn announce(&mut self, member: Member, previous: Incarnation) -> ControlAnswer {
-        let life = NodeLife {
+        let id = NodeIncarnation {
             node: member.id,
             incarnation: member.incarnation,
         };
-        let verdict = self.judge(life, previous);
+        let verdict = self.check_announce(id, previous);
         if verdict != ControlAnswer::Done {
             return verdict;
         }
@@ -388,7 +390,7 @@ impl ControlState {
         ControlAnswer::Done
     }
 
-    fn down(&mut self, node: NodeId, incarnation: Incarnation) -> ControlAnswer {
+    fn mark_down(&mut self, node: NodeId, incarnation: Incarnation) -> ControlAnswer {
         if let Some(member) = self
             .members
             .get_mut(&node)
@@ -431,7 +433,7 @@ impl ControlState {
         self.changed.insert(rows::former_key(node));
     }
 
-    fn place(&mut self, partition: PartitionId, replicas: Vec<NodeId>) -> ControlAnswer {
+    fn set_replicas(&mut self, partition: PartitionId, replicas: Vec<NodeId>) -> ControlAnswer {
         if replicas.is_empty() || replicas.iter().any(|node| !self.members.contains_key(node)) {
             return refused("a partition needs at least one replica, and all must be members");
         }
@@ -444,7 +446,7 @@ impl ControlState {
         ControlAnswer::Done
     }
 
-    fn founded(&mut self, partitions: &[PartitionId]) -> ControlAnswer {
+    fn mark_founded(&mut self, partitions: &[PartitionId]) -> ControlAnswer {
         for partition in partitions {
             if self.founders.remove(partition).is_some() {
                 self.changed.insert(rows::founders_key(*partition));

@@ -56,7 +56,7 @@ impl fmt::Display for Incarnation {
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub struct NodeLife {
+pub struct NodeIncarnation {
     /// Stays the same when the node restarts.
     pub node: NodeId,
     /// Changes at each start. A later life has a new stream, whose sequence starts at 1.
@@ -66,7 +66,7 @@ pub struct NodeLife {
 /// The node ids above this one stand for partitions, as senders of their outboxes. Nodes draw lower ones.
 const OUTBOX_NODES: u64 = u64::MAX << 16;
 
-impl NodeLife {
+impl NodeIncarnation {
     /// The stand-in that names the stream of a partition's outbox. It never ends, and no fence stops it.
     #[must_use]
     pub const fn outbox(source: PartitionId) -> Self {
@@ -181,7 +181,7 @@ pub struct ShareGroupId(pub Position);
 /// A membership of a share group in one partition, of a Session for as long as it is subscribed, or of a connection: where the record
 /// stands that began it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MembershipId(pub Position);
+pub struct JoinId(pub Position);
 
 /// The partition that a key (Topic Name or Client Identifier) belongs to, of `partitions` in all.
 ///
@@ -238,12 +238,12 @@ mod tests {
 
     #[test]
     fn outboxes_are_no_nodes() {
-        assert!(NodeLife::outbox(PartitionId(0)).is_outbox());
-        assert!(NodeLife::outbox(PartitionId(u16::MAX)).is_outbox());
-        assert!(!NodeLife::default().is_outbox());
+        assert!(NodeIncarnation::outbox(PartitionId(0)).is_outbox());
+        assert!(NodeIncarnation::outbox(PartitionId(u16::MAX)).is_outbox());
+        assert!(!NodeIncarnation::default().is_outbox());
         assert_ne!(
-            NodeLife::outbox(PartitionId(1)),
-            NodeLife::outbox(PartitionId(2))
+            NodeIncarnation::outbox(PartitionId(1)),
+            NodeIncarnation::outbox(PartitionId(2))
         );
     }
 

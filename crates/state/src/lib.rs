@@ -21,13 +21,13 @@ mod wire;
 pub use covering::any_covering;
 pub use history_rules::{HISTORY_RULES_MAX, HistoryChange, HistoryRule, HistoryRules};
 pub use ident::{
-    ClientId, ClusterId, Epoch, Incarnation, MembershipId, NodeId, NodeLife, PARTITIONS_MAX,
+    ClientId, ClusterId, Epoch, Incarnation, JoinId, NodeId, NodeIncarnation, PARTITIONS_MAX,
     PartitionId, Position, ShareGroupId, partition_of, partitions_of,
 };
 pub use log_message::LogMessage;
-pub use machine::{Carry, Row, RowValue, StateMachine};
+pub use machine::{LogExcerpt, Row, RowValue, StateMachine};
 pub use record::{
-    Archived, Basis, Binding, Cursor, Dedup, Departure, Erasure, Erasures, Inflight, Laggard,
+    Archived, Basis, Binding, CloseKind, Cursor, Dedup, Erasure, Erasures, Inflight, Laggard,
     LostTopic, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart, Publish,
     PublishHead, PublishKey, RECORDS_PER_BATCH_MAX, REPLAYED, Record, Replay, ReplayChange,
     ReplayCursor, ReplayRecord, SessionProgress, ShareSession, Stage, StoredReplays,

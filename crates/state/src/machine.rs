@@ -53,7 +53,7 @@ pub trait StateMachine: Default + Send + Sync + 'static {
     type Answer: Send + 'static;
 
     /// What a snapshot carries beside the rows of a checkpoint.
-    type Carry: Carry + Default;
+    type LogExcerpt: LogExcerpt + Default;
 
     /// Applies one command, encoded, that was committed at `index`. Indexes only grow; those of Raft's own entries are skipped.
     /// When the answer says that the command is [unreadable](Self::unreadable), the state is half of what it should be: it must not be used,
@@ -112,27 +112,27 @@ pub trait StateMachine: Default + Send + Sync + 'static {
 
 /// Finds what a snapshot carries beside the rows of a checkpoint: records of the sender's log that the state needs, as rows. The receiver's log
 /// begins behind the snapshot.
-pub trait Carry: Send + 'static {
+pub trait LogExcerpt: Send + 'static {
     /// Takes note of a row of the checkpoint. All of them come before anything is asked.
     ///
     /// # Errors
     /// A row that this version cannot read.
-    fn see(&mut self, key: &[u8], value: &Bytes) -> Result<(), crate::DecodeError>;
+    fn observe(&mut self, key: &[u8], value: &Bytes) -> Result<(), crate::DecodeError>;
 
     /// The first log index of which something is needed; `None`: of none.
-    fn from(&self) -> Option<u64>;
+    fn first_index(&self) -> Option<u64>;
 
     /// The rows of one command, with their values.
     fn rows(&self, index: u64, command: &Bytes) -> Vec<(Vec<u8>, Bytes)>;
 }
 
 /// For a state whose snapshots need nothing from the log.
-impl Carry for () {
-    fn see(&mut self, _: &[u8], _: &Bytes) -> Result<(), crate::DecodeError> {
+impl LogExcerpt for () {
+    fn observe(&mut self, _: &[u8], _: &Bytes) -> Result<(), crate::DecodeError> {
         Ok(())
     }
 
-    fn from(&self) -> Option<u64> {
+    fn first_index(&self) -> Option<u64> {
         None
     }
 

@@ -22,6 +22,7 @@ mod limits;
 mod outbox;
 mod outbox_numbers;
 mod push;
+mod queueable;
 mod received;
 mod restore;
 mod retained;
@@ -35,7 +36,6 @@ mod split;
 mod stored_session;
 mod streams;
 mod topic_memberships;
-mod waiting;
 
 use std::collections::HashSet;
 
@@ -43,7 +43,9 @@ use bytes::Bytes;
 
 pub use answer::{AppendAnswer, Attached, Outcome, PartitionAnswer, Superseded};
 pub use append::Append;
-pub use command::{Deal, GroupDeals, OrderedDeals, PartitionCommand, TopicDeals};
+pub use command::{
+    Assignment, GroupAssignments, OrderedAssignments, PartitionCommand, TopicAssignments,
+};
 pub use digest::Digest;
 pub use erasures::{ERASURE_BYTES_MAX, ErasureProgress, PendingErasure};
 pub use history::{DISORDER_MS_MAX, HistoryCommand, HistoryExtent, HistoryFloor, HistoryGap};
@@ -51,23 +53,23 @@ pub use limits::PartitionLimits;
 pub use outbox::OutboxBatch;
 pub use outbox_numbers::OutboxNumbers;
 pub use push::{OpenRound, PushCursor, PushStep};
+pub use queueable::{LogMessages, Queueable, queueable};
 pub use restore::Restore;
 pub use retained::Retained;
 pub use series::SeriesSpec;
-pub use sessions::{Awaited, Loss, NewestMessage, Recipient, TICK_MS_MAX};
-pub use share_groups::{Dealt, ShareGroup, ShareMember, ShareMemberId};
+pub use sessions::{Loss, NewestMessage, QueuedMessage, Recipient, TICK_MS_MAX};
+pub use share_groups::{Assigned, ShareGroup, ShareMember, ShareMemberId};
 pub use sinks::{SinkCommand, SinkCursor, SinkProgress, SinkRule, SinkRules, SinkStep, SinkWindow};
 pub use skipped::Skip;
 pub use split::Split;
 pub use stored_session::{SessionSummary, StoredSession};
 pub use streams::ANSWERS_KEPT;
-pub use waiting::{Carried, Waiting, waiting};
 
 use magpie_codec::{PacketId, TopicFilter, TopicName};
 
 use crate::{
-    ClientId, DecodeError, Epoch, NodeLife, PartitionId, Position, Row, ShareGroupId, StateMachine,
-    Version,
+    ClientId, DecodeError, Epoch, NodeIncarnation, PartitionId, Position, Row, ShareGroupId,
+    StateMachine, Version,
 };
 
 /// The state of one partition, of which each replica has a copy.
@@ -149,7 +151,7 @@ impl PartitionState {
 
     /// The epoch of the latest attachment of `client`, and the node incarnation that holds the connection.
     #[must_use]
-    pub fn attachment(&self, client: &ClientId) -> Option<(Epoch, NodeLife)> {
+    pub fn attachment(&self, client: &ClientId) -> Option<(Epoch, NodeIncarnation)> {
         self.sessions.attached(client)
     }
 
@@ -160,14 +162,14 @@ impl PartitionState {
     }
 
     /// The node incarnations that have written to this partition and have not been ended. The leader compares them with the live members.
-    pub fn live_streams(&self) -> impl Iterator<Item = NodeLife> + '_ {
+    pub fn live_streams(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
         self.streams.live()
     }
 
     /// Every node incarnation that the state refers to: those that have written, that hold attachments or share group members, or that a
     /// fence waits for. The leader uses it to find all incarnations that it must end.
     #[must_use]
-    pub fn holders(&self) -> HashSet<NodeLife> {
+    pub fn holders(&self) -> HashSet<NodeIncarnation> {
         let writers = self.streams.live().chain(self.sessions.holders());
         writers
             .chain(self.fences.awaited())
@@ -177,8 +179,8 @@ impl PartitionState {
 
     /// Whether any client is still attached through this node incarnation.
     #[must_use]
-    pub fn holds_connections(&self, life: NodeLife) -> bool {
-        self.sessions.holders().any(|holder| holder == life)
+    pub fn holds_connections(&self, stream: NodeIncarnation) -> bool {
+        self.sessions.holders().any(|holder| holder == stream)
     }
 
     /// The session of `client`. A non-persistent session consists only of its attachment.
@@ -228,7 +230,7 @@ impl PartitionState {
     ///
     /// Returns at most `limit` sessions, and the `from` for the next call; start with 0. The order differs between replicas.
     #[must_use]
-    pub fn sessions_behind(
+    pub fn offline_sessions(
         &self,
         from: u32,
         limit: usize,
@@ -372,13 +374,18 @@ impl PartitionState {
         self.share_groups.with_returned()
     }
 
-    /// Lists the unfinished assignments that entries after `after` made to connections of `life`, in assignment order. Stops at the end of
+    /// Lists the unfinished assignments that entries after `after` made to connections of `stream`, in assignment order. Stops at the end of
     /// the entry that reaches `limit`.
     ///
     /// Also returns the index of the last entry included (`after` if there is none), and whether more assignments follow.
     #[must_use]
-    pub fn dealt_to(&self, life: NodeLife, after: u64, limit: usize) -> (Vec<Dealt>, u64, bool) {
-        self.share_groups.dealt_to(life, after, limit)
+    pub fn assigned_to(
+        &self,
+        stream: NodeIncarnation,
+        after: u64,
+        limit: usize,
+    ) -> (Vec<Assigned>, u64, bool) {
+        self.share_groups.assigned_to(stream, after, limit)
     }
 
     /// The position above which a share group has yet to assign messages to `topic`; `None` if no group needs any.
@@ -402,11 +409,11 @@ impl PartitionState {
 
 impl StateMachine for PartitionState {
     type Answer = PartitionAnswer;
-    type Carry = Carried;
+    type LogExcerpt = LogMessages;
 
     fn apply(&mut self, index: u64, entry: &Bytes) -> PartitionAnswer {
         self.prepare_sessions();
-        let makes_events = self.events.is_on();
+        let emits_events = self.events.is_on();
         let command = match PartitionCommand::decode(entry) {
             Ok(command) => command,
             Err(error) => return PartitionAnswer::Unreadable(error),
@@ -424,14 +431,14 @@ impl StateMachine for PartitionState {
                     Err(error) => PartitionAnswer::Unreadable(error),
                 };
             }
-            PartitionCommand::EndStream { stream } => self.end_life(stream),
+            PartitionCommand::EndStream { stream } => self.end_stream(stream),
             PartitionCommand::ForgetSkipped { below } => self.skipped.forget(below, changed),
             PartitionCommand::Configure {
                 partition,
                 partitions,
             } => self.configure(partition, partitions),
-            PartitionCommand::Limit(limits) => self.limit(limits),
-            PartitionCommand::LoseWaiting { losses } => {
+            PartitionCommand::SetLimits(limits) => self.limit(limits),
+            PartitionCommand::DropQueued { losses } => {
                 for loss in &losses {
                     self.sessions.lose(loss, changed);
                 }
@@ -444,56 +451,56 @@ impl StateMachine for PartitionState {
                 self.outbox.done(target, upto, changed);
             }
             PartitionCommand::Trim { upto, keep } => self.kept.trim(upto, &keep, changed),
-            PartitionCommand::Lose { upto, told } => {
+            PartitionCommand::EvictUpTo { upto, lost } => {
                 self.kept.lose(upto, changed);
-                self.tell_lost(told);
+                self.report_lost(lost);
             }
-            PartitionCommand::LoseAt { positions, told } => {
+            PartitionCommand::Evict { positions, lost } => {
                 self.kept.forget(&positions, changed);
-                self.tell_lost(told);
+                self.report_lost(lost);
             }
-            PartitionCommand::Forget { positions } => self.kept.forget(&positions, changed),
+            PartitionCommand::ForgetKept { positions } => self.kept.forget(&positions, changed),
             PartitionCommand::ReleaseErasures { upto } => self.release_erasures(index, upto),
             PartitionCommand::ForgetErasures { upto } => {
                 self.erasures.forget(upto, self.version, changed)
             }
-            PartitionCommand::Deal { deals } => {
-                for group in &deals {
-                    self.share_groups.deal(index, group, changed);
+            PartitionCommand::Assign { assignments } => {
+                for group in &assignments {
+                    self.share_groups.assign(index, group, changed);
                 }
             }
-            PartitionCommand::DealInOrder { deals } => {
-                for group in &deals {
-                    self.share_groups.deal_in_order(index, group, changed);
+            PartitionCommand::AssignInOrder { assignments } => {
+                for group in &assignments {
+                    self.share_groups.assign_in_order(index, group, changed);
                 }
             }
-            PartitionCommand::DropShares { memberships } => {
-                self.share_groups.drop_waiting(&memberships, changed);
+            PartitionCommand::DropMembers { join_ids } => {
+                self.share_groups.drop_offline(&join_ids, changed);
             }
-            PartitionCommand::MakeEvents { is_on } => self.events.set(is_on, changed),
-            PartitionCommand::Await {
+            PartitionCommand::SetEvents { is_on } => self.events.set(is_on, changed),
+            PartitionCommand::AnnounceQueued {
                 partition,
                 late,
                 messages,
             } => {
-                if makes_events {
+                if emits_events {
                     self.sessions.announce(partition, &messages, late, changed);
                 }
             }
             PartitionCommand::History(command) => self.history.apply(index, command, changed),
             PartitionCommand::Sinks(command) => self.change_sinks(index, *command),
-            PartitionCommand::Tell => self.tell(),
+            PartitionCommand::EmitEvents => self.emit_events(),
             PartitionCommand::Push(step) => self.push(*step),
             PartitionCommand::ExpireRetained { now_ms } => self.retained.expire(now_ms, changed),
             PartitionCommand::ConfirmMemberships { upto } => {
                 self.topic_memberships.confirm(upto, changed)
             }
-            PartitionCommand::Compare { part, parts } => {
+            PartitionCommand::ComputeDigest { part, parts } => {
                 let value = self.digest_of(part, parts);
                 self.digest = Some(Digest { index, part, value });
             }
             // The version was raised before the `match`.
-            PartitionCommand::Raise { .. } => {}
+            PartitionCommand::RaiseVersion { .. } => {}
         }
         self.send_effects();
         PartitionAnswer::Done
@@ -560,9 +567,9 @@ impl PartitionState {
         let outbox_free_bytes = self.limits.outbox_bytes_max;
         let outbox_free_bytes = outbox_free_bytes.saturating_sub(self.outbox.bytes());
         let partitions = self.configured.map_or(1, |(_, partitions)| partitions);
-        let makes_events = self.events.is_on();
+        let emits_events = self.events.is_on();
         self.sessions
-            .prepare(outbox_free_bytes, partitions, makes_events, self.version);
+            .prepare(outbox_free_bytes, partitions, emits_events, self.version);
     }
 
     /// Whether answers include the positions of messages. If so, positions are also stored, so that a duplicate gets the original's
@@ -581,14 +588,14 @@ impl PartitionState {
 
     /// Ends a node incarnation: rejects its further batches and releases what it held. One call detaches a limited number of connections,
     /// to keep `apply` short. The leader repeats the command while the incarnation is among the [holders](Self::holders).
-    fn end_life(&mut self, life: NodeLife) {
-        if life.is_outbox() {
+    fn end_stream(&mut self, stream: NodeIncarnation) {
+        if stream.is_outbox() {
             return;
         }
-        self.streams.end(life, &mut self.changed);
-        self.sessions.end_life(life, &mut self.changed);
-        self.fences.end_life(life, &mut self.changed);
-        self.share_groups.end_life(life, &mut self.changed);
+        self.streams.end(stream, &mut self.changed);
+        self.sessions.end_stream(stream, &mut self.changed);
+        self.fences.end_stream(stream, &mut self.changed);
+        self.share_groups.end_stream(stream, &mut self.changed);
     }
 }
 

@@ -29,7 +29,7 @@ pub use publish::{Dedup, Publish, PublishHead, encode_publish, published_ms};
 pub(crate) use publish::{is_publish, skim, stamp};
 pub use replay::{REPLAYED, Replay, ReplayChange, ReplayCursor, ReplayRecord, StoredReplays};
 pub use share::ShareSession;
-pub(crate) use share::{put_session, read_membership, read_position, read_session};
+pub(crate) use share::{put_session, read_join_id, read_position, read_session};
 pub(crate) use subscription::put_subscription;
 pub use subscription::{Basis, StoredSubscription};
 pub use topic_membership::{
@@ -39,7 +39,9 @@ pub use topic_membership::{
 pub use will::StoredWill;
 
 use crate::wire::{put_text, read_text, read_topic, read_u8, read_u64};
-use crate::{ClientId, DecodeError, Epoch, MembershipId, NodeLife, PartitionId, Position, Version};
+use crate::{
+    ClientId, DecodeError, Epoch, JoinId, NodeIncarnation, PartitionId, Position, Version,
+};
 
 /// The most records in one batch; part of the stored format, since an [`Epoch`] and a [`Position`] hold a record's ordinal in 16 bits.
 pub const RECORDS_PER_BATCH_MAX: u32 = 1 << 16;
@@ -47,7 +49,7 @@ pub const RECORDS_PER_BATCH_MAX: u32 = 1 << 16;
 /// How a connection ended, for its Will Message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Departure {
+pub enum CloseKind {
     /// Without a word, or with one that asks for the Will Message: it is due.
     Unclean = 0,
     /// By DISCONNECT with reason code 0x00: it is discarded [MQTT-3.1.2-10].
@@ -90,7 +92,7 @@ pub enum Record {
         /// Which: a newer attachment stays.
         epoch: Epoch,
         /// What it means for the Will Message.
-        departure: Departure,
+        close_kind: CloseKind,
         /// The connection's final Session Expiry Interval, seconds.
         session_expiry_s: Option<u32>,
         /// How far the Session has got, if the connection ended in order.
@@ -107,7 +109,7 @@ pub enum Record {
         session_expiry_s: u32,
     },
     /// A client that is connected to the sending node sent a packet. Follows an attach, or precedes a detach. Since version 4.
-    Seen {
+    ClientSeen {
         /// Client Identifier of the session.
         client: ClientId,
         /// The node's wall clock, in Unix milliseconds.
@@ -115,12 +117,12 @@ pub enum Record {
     },
     /// The sending node still has its connections. If it dies, this is when their clients were last seen. Follows a
     /// [`Progress`](Self::Progress). Since version 4.
-    Alive {
+    NodeAlive {
         /// The node's wall clock, in Unix milliseconds.
         at_ms: u64,
     },
     /// The attach right before this record only deletes the session, so its event is `ended` and not `connected`. Since version 4.
-    Deleted {
+    MarkDeleted {
         /// Client Identifier of the session.
         client: ClientId,
     },
@@ -147,7 +149,7 @@ pub enum Record {
     },
     /// Change the subscriptions of a Session that has no connection. Refused, as those of an older connection are, if it has one, or if another
     /// Session took its place. Since version 3.
-    SubscribeAway {
+    SubscribeOffline {
         /// Client Identifier of the session.
         client: ClientId,
         /// Incarnation of the Session.
@@ -201,7 +203,7 @@ pub enum Record {
         /// The newest attachment.
         epoch: Epoch,
         /// The life of the node that may still send such appends. The fence stands until that life sends an unfence, or is ended.
-        against: NodeLife,
+        against: NodeIncarnation,
     },
     /// The node that sends this stream has closed every connection of `client` below `epoch`: its fence is not needed any more.
     Unfence {
@@ -213,12 +215,12 @@ pub enum Record {
     /// That life of a node is over: take nothing more from it. What it held stays as it is until the partition's leader
     /// [ends it](crate::partition::PartitionCommand::EndStream), which it does when no partition takes anything from it any more: whoever
     /// gets what it held then, finds that nothing can come from before.
-    Refuse {
+    FenceStream {
         /// The life that is over, not that of the sender. An outbox cannot be refused.
-        life: NodeLife,
+        stream: NodeIncarnation,
     },
     /// A limit has removed messages of another partition, which sends this by its outbox. In each partition of sessions.
-    Lost {
+    ReportLost {
         /// Where they were.
         partition: PartitionId,
         /// What was removed, one entry per topic.
@@ -226,13 +228,13 @@ pub enum Record {
     },
     /// Shared deliveries of QoS 2 that their groups know to be done: the Session forgets their Packet Identifiers. In the partition of the
     /// client identifier.
-    Settle {
+    SettleShare {
         /// Client Identifier of the session.
         client: ClientId,
         /// The epoch of the connection that asks; a superseded one changes nothing.
         epoch: Epoch,
         /// By partition, membership and position.
-        deliveries: Vec<(PartitionId, MembershipId, Position)>,
+        deliveries: Vec<(PartitionId, JoinId, Position)>,
     },
     /// A connection of the sending node takes part in a share group. In each partition that holds topics which the filter can match.
     JoinShare {
@@ -257,19 +259,19 @@ pub enum Record {
         session: Option<ShareSession>,
         /// Of QoS 2, what was sent, or may have been, by membership: it stays with its Session, or is discarded. All else returns to the group, as
         /// QoS 1 does. `None`: anything may have been sent.
-        sent: Option<Vec<(MembershipId, Position)>>,
+        sent: Option<Vec<(JoinId, Position)>>,
     },
     /// A connection has ended: its memberships end with it, or wait with their Sessions.
-    PartShare {
+    DetachShare {
         /// Number of the connection.
         member: u64,
         /// As in [`LeaveShare`](Self::LeaveShare).
-        sent: Option<Vec<(MembershipId, Position)>>,
+        sent: Option<Vec<(JoinId, Position)>>,
     },
     /// Messages of share groups that need no more: acknowledged, or discarded.
     ShareDone {
         /// By the membership that had them.
-        done: Vec<(MembershipId, Vec<Position>)>,
+        done: Vec<(JoinId, Vec<Position>)>,
     },
     /// A message of a share group exceeds the Maximum Packet Size of a connection of the sending node, and was not sent. The group assigns it
     /// to another member. If none can take it, it is discarded, and the record counts as [refused](crate::partition::Outcome::refused).
@@ -278,7 +280,7 @@ pub enum Record {
         /// Number of the connection.
         member: u64,
         /// The membership that has the message.
-        membership: MembershipId,
+        join_id: JoinId,
         /// The message's position in this partition's log.
         position: Position,
         /// The connection's Maximum Packet Size.
@@ -290,7 +292,7 @@ pub enum Record {
         /// Number of the connection.
         member: u64,
         /// The messages that were sent and are not done, by membership. They stay with the member.
-        sent: Vec<(MembershipId, Position)>,
+        sent: Vec<(JoinId, Position)>,
     },
     /// A paused connection can take messages again. Since version 4.
     ResumeShare {
@@ -343,22 +345,22 @@ mod kind {
     pub(super) const RECEIVED: u8 = 11;
     pub(super) const PROGRESS: u8 = 12;
     pub(super) const RELEASE: u8 = 13;
-    pub(super) const SETTLE: u8 = 14;
-    pub(super) const PART_SHARE: u8 = 15;
+    pub(super) const SETTLE_SHARE: u8 = 14;
+    pub(super) const DETACH_SHARE: u8 = 15;
     pub(super) const SHARE_DONE: u8 = 16;
-    pub(super) const REFUSE: u8 = 17;
-    pub(super) const LOST: u8 = 20;
+    pub(super) const FENCE_STREAM: u8 = 17;
+    pub(super) const REPORT_LOST: u8 = 20;
     pub(super) const JOIN_SHARE_IN_ORDER: u8 = 21;
-    pub(super) const SUBSCRIBE_AWAY: u8 = 22;
+    pub(super) const SUBSCRIBE_OFFLINE: u8 = 22;
     pub(super) const SET_EXPIRY: u8 = 23;
     pub(super) const SHARE_TOO_LARGE: u8 = 24;
     pub(super) const ERASE_RETAINED: u8 = 25;
     pub(super) const BIND_COPIES: u8 = 26;
     pub(super) const PAUSE_SHARE: u8 = 27;
     pub(super) const RESUME_SHARE: u8 = 28;
-    pub(super) const SEEN: u8 = 40;
-    pub(super) const ALIVE: u8 = 41;
-    pub(super) const DELETED: u8 = 42;
+    pub(super) const CLIENT_SEEN: u8 = 40;
+    pub(super) const NODE_ALIVE: u8 = 41;
+    pub(super) const MARK_DELETED: u8 = 42;
     pub(super) const TOPIC_MEMBERSHIP: u8 = 30;
     pub(super) const COUNT_LOST: u8 = 31;
     pub(super) const ERASE: u8 = 61;
@@ -377,7 +379,8 @@ impl Record {
             Self::TopicMembership(_) | Self::CountLost { .. } | Self::Erase { .. } => {
                 Version::FOURTH
             }
-            Self::Subscribe { subscriptions, .. } | Self::SubscribeAway { subscriptions, .. }
+            Self::Subscribe { subscriptions, .. }
+            | Self::SubscribeOffline { subscriptions, .. }
                 if subscriptions.iter().any(|it| it.basis != Basis::Own) =>
             {
                 Version::FOURTH
@@ -386,7 +389,7 @@ impl Record {
                 replaces: Some(_), ..
             } => Version::FIFTH,
             Self::Replay(record) => record.version(),
-            Self::SubscribeAway { .. } => Version::THIRD,
+            Self::SubscribeOffline { .. } => Version::THIRD,
             Self::JoinShare { in_order: true, .. } => Version::THIRD,
             Self::Subscribe { subscriptions, .. }
                 if subscriptions.iter().any(|it| it.options.in_order) =>
@@ -399,7 +402,9 @@ impl Record {
             Self::Bind { bindings, .. } if bindings.iter().any(|it| it.copy != 0) => {
                 Version::FOURTH
             }
-            Self::Seen { .. } | Self::Alive { .. } | Self::Deleted { .. } => Version::FOURTH,
+            Self::ClientSeen { .. } | Self::NodeAlive { .. } | Self::MarkDeleted { .. } => {
+                Version::FOURTH
+            }
             Self::Unsubscribe { inflight, .. } if has_copies(inflight) => Version::FOURTH,
             Self::Detach {
                 last: Some(last), ..
@@ -423,10 +428,10 @@ impl Record {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
             Self::Publish(publish) => publish.encode(out),
-            Self::Lost { partition, topics } => lost::encode(*partition, topics, out),
+            Self::ReportLost { partition, topics } => lost::encode(*partition, topics, out),
             Self::JoinShare { .. }
             | Self::LeaveShare { .. }
-            | Self::PartShare { .. }
+            | Self::DetachShare { .. }
             | Self::ShareDone { .. }
             | Self::PauseShare { .. }
             | Self::ResumeShare { .. }
@@ -463,7 +468,7 @@ impl Record {
             kind @ (kind::JOIN_SHARE
             | kind::JOIN_SHARE_IN_ORDER
             | kind::LEAVE_SHARE
-            | kind::PART_SHARE
+            | kind::DETACH_SHARE
             | kind::SHARE_DONE
             | kind::PAUSE_SHARE
             | kind::RESUME_SHARE
@@ -480,8 +485,8 @@ impl Record {
             kind::TOPIC_MEMBERSHIP => {
                 TopicMembershipRecord::decode(buf).map(|it| Self::TopicMembership(Box::new(it)))
             }
-            kind::LOST => {
-                lost::decode(buf).map(|(partition, topics)| Self::Lost { partition, topics })
+            kind::REPORT_LOST => {
+                lost::decode(buf).map(|(partition, topics)| Self::ReportLost { partition, topics })
             }
             kind => session::decode(kind, buf),
         }

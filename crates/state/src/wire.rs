@@ -8,7 +8,7 @@ use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::{ClientId, Epoch, Incarnation, NodeId, NodeLife, PartitionId, Position};
+use crate::{ClientId, Epoch, Incarnation, NodeId, NodeIncarnation, PartitionId, Position};
 
 /// Bytes that are no command or row of this version. Checksums are verified before anything comes here: a later version has written them, or
 /// a bug has.
@@ -138,16 +138,19 @@ pub(crate) fn put_bytes(out: &mut impl BufMut, bytes: &[u8]) {
 }
 
 /// The 24 bytes that name a life of a node.
-pub(crate) fn put_life(out: &mut impl BufMut, life: NodeLife) {
-    out.put_u64_le(life.node.0);
-    out.put_u64_le(life.incarnation.counter);
-    out.put_u64_le(life.incarnation.nonce);
+pub(crate) fn put_node(out: &mut impl BufMut, id: NodeIncarnation) {
+    out.put_u64_le(id.node.0);
+    out.put_u64_le(id.incarnation.counter);
+    out.put_u64_le(id.incarnation.nonce);
 }
 
-/// The reverse of [`put_life`].
-pub(crate) fn read_life(buf: &mut Bytes, what: &'static str) -> Result<NodeLife, DecodeError> {
+/// The reverse of [`put_node`].
+pub(crate) fn read_node(
+    buf: &mut Bytes,
+    what: &'static str,
+) -> Result<NodeIncarnation, DecodeError> {
     let node = NodeId(read_u64(buf, what)?);
-    Ok(NodeLife {
+    Ok(NodeIncarnation {
         node,
         incarnation: read_incarnation(buf, what)?,
     })

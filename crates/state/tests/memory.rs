@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use magpie_codec::{QoS, SubscriptionOptions, Text, TopicFilter, TopicName};
 use magpie_state::partition::{Append, PartitionCommand, PartitionState};
 use magpie_state::{
-    ClientId, Epoch, Incarnation, NodeId, NodeLife, PartitionId, Position, Record,
+    ClientId, Epoch, Incarnation, NodeId, NodeIncarnation, PartitionId, Position, Record,
     StateMachine as _, StoredSubscription,
 };
 
@@ -55,7 +55,7 @@ struct Phones {
 }
 
 impl Phones {
-    const STREAM: NodeLife = NodeLife {
+    const STREAM: NodeIncarnation = NodeIncarnation {
         node: NodeId(1),
         incarnation: Incarnation {
             counter: 1,

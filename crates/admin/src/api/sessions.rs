@@ -7,7 +7,7 @@ use magpie_access::Scope::{Backend, Read};
 use magpie_cluster::{Cluster, MemberStatus};
 use magpie_codec::Text;
 use magpie_state::partition::{SessionSummary, StoredSession};
-use magpie_state::{ClientId, Epoch, NodeLife, Stage};
+use magpie_state::{ClientId, Epoch, NodeIncarnation, Stage};
 use serde::{Deserialize, Serialize};
 
 use super::page::Page;
@@ -238,7 +238,7 @@ impl SessionDetails {
 
 /// Epoch of the connection, and the node that holds it.
 fn attached(
-    attached: Option<(Epoch, NodeLife)>,
+    attached: Option<(Epoch, NodeIncarnation)>,
     members: &[MemberStatus],
 ) -> (Option<u64>, Option<String>) {
     let Some((epoch, holder)) = attached else {

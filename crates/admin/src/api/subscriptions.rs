@@ -151,7 +151,7 @@ impl From<SubscriptionInfo> for Subscription {
 impl From<&magpie_state::StoredSubscription> for Subscription {
     fn from(stored: &magpie_state::StoredSubscription) -> Self {
         // A suspended subscription shows the QoS that it will have again.
-        let suspended = stored.qos_at_rest();
+        let suspended = stored.suspended_qos();
         Self {
             qos: suspended.unwrap_or(stored.options.qos) as u8,
             resting: suspended.is_some(),

@@ -205,12 +205,12 @@ impl Driver {
         self.persistent = Some(Box::new(persistent));
         let (node, mailbox, inbox) = (&self.node, &*self.handle.mailbox, &mut self.inbox);
         let partitions = node.cluster.partitions();
-        inbox.make_lasting(mailbox, node.config.session.ahead_max(partitions));
+        inbox.make_persistent(mailbox, node.config.session.ahead_max(partitions));
         let restore =
             |stored| inbox.restore(mailbox, client, stored, resends, partitions, clock::now());
         let session = attached.session.as_deref().map(restore);
-        for deal in mailbox.with_queue(|queue| queue.unsettled_deals()) {
-            node.shares.done_bound(&self.handle, deal);
+        for id in mailbox.with_queue(|queue| queue.unsettled_shared()) {
+            node.shares.done_bound(&self.handle, id);
         }
         // The groups are left only now, because the restored inbox knows which of their messages the client was sent.
         for filter in &left {

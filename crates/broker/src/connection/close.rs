@@ -64,7 +64,7 @@ impl Driver {
         let unused = self.waiters.as_mut().and_then(|it| it.unused.take());
         let last = last.or_else(|| unused.map(|unused| *unused));
         // This comes before the cleanup below, which may also leave the share groups but does not know which messages were sent.
-        let sent = self.handle.mailbox.with_queue(|queue| queue.sent_deals());
+        let sent = self.handle.mailbox.with_queue(|queue| queue.sent_shared());
         let suspensions = self.suspension_changes(cause);
         for filter in suspensions.left() {
             self.node.shares.leave(&self.handle, filter);
@@ -221,7 +221,7 @@ async fn leave(node: &NodeContext, handle: &Arc<Handle>, end: End, last: Option<
         node.cluster.detach(Detach {
             client: client.clone(),
             epoch,
-            departure: end.departure,
+            close_kind: end.close_kind,
             session_expiry_s: end.session_expiry_s,
             last: last.map(Box::new),
             last_seen_ms: (stores_last_seen && handle.is_persistent()).then(|| handle.heard_ms()),

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use magpie_codec::QoS;
 use magpie_failpoint::fail_point;
-use magpie_inbox::{COPIES_MAX, Deal, Origin, QueueLock, record_identifier};
+use magpie_inbox::{AssignmentId, COPIES_MAX, Origin, QueueLock, record_identifier};
 use magpie_session::Delivery;
 use magpie_state::Version;
 
@@ -49,17 +49,17 @@ impl Driver {
             }
             let (token, qos) = (delivery.token, delivery.qos);
             let origin = Origin::from(token);
-            if let Origin::Dealt(deal) = origin {
+            if let Origin::Shared(id) = origin {
                 // A worker acknowledges after processing, so its pace says nothing about its link.
                 self.ack_window.disable();
-                if self.declines(deal, &delivery) {
+                if self.declines(id, &delivery) {
                     continue;
                 }
             }
             self.ack_window.handle_delivery(&delivery, now);
             self.session.handle_delivery(delivery, now);
             self.drain(now);
-            if qos == QoS::AtMostOnce && matches!(origin, Origin::Dealt(_)) {
+            if qos == QoS::AtMostOnce && matches!(origin, Origin::Shared(_)) {
                 // The share group waits for completion, and QoS 0 has no acknowledgement.
                 self.finish_delivery(token);
             }
@@ -76,7 +76,7 @@ impl Driver {
                 .cluster
                 .is_erased(partition, position, &delivery.message)
         });
-        if is_erased && (delivery.qos > QoS::AtMostOnce || matches!(origin, Origin::Dealt(_))) {
+        if is_erased && (delivery.qos > QoS::AtMostOnce || matches!(origin, Origin::Shared(_))) {
             self.finish_delivery(delivery.token);
         }
         is_erased
@@ -103,7 +103,7 @@ impl Driver {
     }
 
     /// Returns a share group's message to the group if it is too large for this client, and reports whether it did.
-    fn declines(&self, deal: Deal, delivery: &Delivery) -> bool {
+    fn declines(&self, id: AssignmentId, delivery: &Delivery) -> bool {
         let Some(max) = self.session.packet_bytes_max() else {
             return false;
         };
@@ -111,8 +111,8 @@ impl Driver {
         if declines {
             self.handle
                 .mailbox
-                .with_queue(|queue| queue.settle_deals(&[deal]));
-            self.node.shares.too_large(&self.handle, deal, max);
+                .with_queue(|queue| queue.settle_shared(&[id]));
+            self.node.shares.too_large(&self.handle, id, max);
         }
         declines
     }

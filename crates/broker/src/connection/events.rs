@@ -177,12 +177,12 @@ impl Driver {
         }
     }
 
-    fn take_read(&mut self, answer: inbox::Answer, now: Instant) {
+    fn take_read(&mut self, answer: inbox::ReadResult, now: Instant) {
         let (Some(client), Some(session)) = (self.handle.client(), self.session.session()) else {
             return;
         };
         let (inbox, mailbox) = (&mut self.inbox, &*self.handle.mailbox);
-        match inbox.handle_answer(mailbox, answer, client, session, clock::now()) {
+        match inbox.handle_read(mailbox, answer, client, session, clock::now()) {
             Ok(removed) => removed.into_iter().for_each(|it| self.node.shares.done(it)),
             Err(Gap) => {
                 self.node.metrics.mailbox_overflows.increment(1);

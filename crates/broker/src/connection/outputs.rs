@@ -9,9 +9,9 @@ use std::time::Instant;
 use magpie_audit::What;
 use magpie_codec::{Connect, EncodeError, Message, Packet, PacketId, PublishHeader, ReasonCode};
 use magpie_failpoint::fail_point;
-use magpie_inbox::{DealDone, Done, Inbox};
+use magpie_inbox::{Done, Inbox, ShareDone};
 use magpie_session::{Answer, Note, Outcome, Output, Ticket, Token};
-use magpie_state::{Departure, Record};
+use magpie_state::{CloseKind, Record};
 use tracing::{debug, trace};
 
 use super::{Driver, End};
@@ -163,11 +163,11 @@ impl Driver {
                     permissions.is_some_and(|permissions| permissions.forbids_will(access));
                 self.end = Some(End {
                     cause,
-                    departure: match will_discarded || forbids_will {
+                    close_kind: match will_discarded || forbids_will {
                         // The pending Will Message of the previous connection stays pending.
-                        _ if !self.is_accepted => Departure::Unused,
-                        true => Departure::Clean,
-                        false => Departure::Unclean,
+                        _ if !self.is_accepted => CloseKind::Unused,
+                        true => CloseKind::Clean,
+                        false => CloseKind::Unclean,
                     },
                     session_expiry_s: self.is_accepted.then_some(session_expiry_s),
                 });
@@ -259,9 +259,9 @@ impl Driver {
         let shares = &self.node.shares;
         match self.inbox.handle_done(&*self.handle.mailbox, token) {
             None => {}
-            Some(Done::Dealt(DealDone::Unbound(deal))) => shares.done(deal),
-            Some(Done::Dealt(DealDone::Bound(deal))) => shares.done_bound(&self.handle, deal),
-            Some(Done::Copy) => self.settle_retained(),
+            Some(Done::Shared(ShareDone::Unbound(id))) => shares.done(id),
+            Some(Done::Shared(ShareDone::Bound(id))) => shares.done_bound(&self.handle, id),
+            Some(Done::Retained) => self.settle_retained(),
         }
     }
 
@@ -271,7 +271,7 @@ impl Driver {
         let Some(session) = self.session.session().filter(|_| is_idle) else {
             return;
         };
-        let mut subscriptions = self.inbox.poll_copies_delivered(session);
+        let mut subscriptions = self.inbox.poll_retained_done(session);
         if let Some(permissions) = &mut self.permissions {
             permissions.set_bases(&self.node.access, &mut subscriptions);
         }

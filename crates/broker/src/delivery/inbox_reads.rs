@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_cluster::{Cluster, Error, Fetch, Fetched};
-use magpie_inbox::{Answer, LogRead, Origin, Page, Question, Resends, RetainedRead};
+use magpie_inbox::{LogRead, Origin, Page, ReadRequest, ReadResult, Resends, RetainedRead};
 use magpie_state::ClientId;
 use magpie_state::partition::StoredSession;
 use tracing::debug;
@@ -24,12 +24,12 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 const PAGES_SEARCHED: usize = 4;
 
 /// Performs a read that the inbox requested, and posts the result.
-pub(crate) async fn answer(cluster: Cluster, handle: Arc<Handle>, question: Question) {
+pub(crate) async fn answer(cluster: Cluster, handle: Arc<Handle>, request: ReadRequest) {
     let Some(client) = handle.client() else {
         return;
     };
-    let answer = match question {
-        Question::Log(mut read) => {
+    let answer = match request {
+        ReadRequest::Log(mut read) => {
             let fetch = Fetch {
                 filters: mem::take(&mut read.filters),
                 after: read.after,
@@ -43,17 +43,17 @@ pub(crate) async fn answer(cluster: Cluster, handle: Arc<Handle>, question: Ques
             if page.as_ref().is_some_and(is_behind) {
                 tokio::time::sleep(RETRY_AFTER).await;
             }
-            Answer::Log(read, page)
+            ReadResult::Log(read, page)
         }
-        Question::Dealt(read) => {
+        ReadRequest::Shared(read) => {
             let fetched = cluster
                 .fetch_some_at(read.partition, &read.positions())
                 .await;
-            Answer::Dealt(read, or_pause(fetched).await.map(page))
+            ReadResult::Shared(read, or_pause(fetched).await.map(page))
         }
-        Question::Retained(mut read) => {
+        ReadRequest::Retained(mut read) => {
             or_pause(retained(&cluster, client, &mut read).await).await;
-            Answer::Retained(read)
+            ReadResult::Retained(read)
         }
     };
     // A closed connection loses nothing here: its session only advances by messages that it takes.
@@ -93,7 +93,7 @@ pub(crate) async fn resends(cluster: &Cluster, stored: &StoredSession) -> Result
     for (partition, mut positions) in
         resends.missing(stored, |it| matches!(it, Origin::Retained(..)))
     {
-        for filter in Resends::filters_of_copies(stored) {
+        for filter in Resends::retained_filters(stored) {
             let (mut after, mut has_more) =
                 (None, cluster.partitions_of(filter).contains(&partition));
             for _ in 0..PAGES_SEARCHED {

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use magpie_cluster::{AssignedMessage, Cluster, Error};
 use magpie_codec::{SubscriptionOptions, TopicFilter};
-use magpie_inbox::{Deal, Now, Origin, QueueLock};
-use magpie_state::{ClientId, Epoch, MembershipId, PartitionId, Position, Record};
+use magpie_inbox::{AssignmentId, Now, Origin, QueueLock};
+use magpie_state::{ClientId, Epoch, JoinId, PartitionId, Position, Record};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -85,9 +85,9 @@ struct Report {
 
 #[derive(Debug, Default)]
 struct Unsent {
-    done: HashMap<MembershipId, Vec<Position>, foldhash::fast::RandomState>,
+    done: HashMap<JoinId, Vec<Position>, foldhash::fast::RandomState>,
     /// The completed messages that a session has bound to a QoS 2 packet id.
-    bound: Vec<(Arc<Handle>, Deal)>,
+    bound: Vec<(Arc<Handle>, AssignmentId)>,
     /// Other records, which are sent after the completions.
     records: Vec<Record>,
     /// The number of records ever queued.
@@ -221,13 +221,13 @@ impl ShareGroups {
     }
 
     /// Reports a closed connection to its groups. `sent` lists the QoS 2 messages that it may have been sent; `None` means any.
-    pub(crate) fn member_closed(&self, handle: &Handle, sent: Option<&[Deal]>) {
+    pub(crate) fn member_closed(&self, handle: &Handle, sent: Option<&[AssignmentId]>) {
         let Some(member) = self.members.lock().remove(&handle.number) else {
             return;
         };
         for partition in member.partitions {
             let report = self.of(partition);
-            report.push(Record::PartShare {
+            report.push(Record::DetachShare {
                 member: handle.number,
                 sent: sent.map(|sent| in_partition(sent, partition)),
             });
@@ -238,9 +238,9 @@ impl ShareGroups {
     /// Like [`member_closed`](Self::member_closed), for a connection that closed before its join completed.
     pub(crate) fn member_closed_late(&self, handle: &Handle, filter: &TopicFilter) {
         // An earlier connection may have sent messages for a persistent session. Any other session is new and was sent nothing.
-        let sent: Option<&[Deal]> = handle.share_session().is_none().then_some(&[]);
+        let sent: Option<&[AssignmentId]> = handle.share_session().is_none().then_some(&[]);
         for partition in self.cluster.partitions_of(filter) {
-            self.of(partition).push(Record::PartShare {
+            self.of(partition).push(Record::DetachShare {
                 member: handle.number,
                 sent: sent.map(|sent| in_partition(sent, partition)),
             });
@@ -249,32 +249,32 @@ impl ShareGroups {
     }
 
     /// Reports a message as completed to its group.
-    pub(crate) fn done(&self, deal: Deal) {
-        let (partition, membership, position) = deal;
+    pub(crate) fn done(&self, id: AssignmentId) {
+        let (partition, join_id, position) = id;
         let report = self.of(partition);
         report
             .unsent
             .lock()
             .done
-            .entry(membership)
+            .entry(join_id)
             .or_default()
             .push(position);
         report.wake.notify_one();
     }
 
     /// Like [`done`](Self::done), for a message that is bound to a QoS 2 packet id of the session.
-    pub(crate) fn done_bound(&self, handle: &Arc<Handle>, deal: Deal) {
-        let report = self.of(deal.0);
-        report.unsent.lock().bound.push((Arc::clone(handle), deal));
-        self.done(deal);
+    pub(crate) fn done_bound(&self, handle: &Arc<Handle>, id: AssignmentId) {
+        let report = self.of(id.0);
+        report.unsent.lock().bound.push((Arc::clone(handle), id));
+        self.done(id);
     }
 
     /// Returns a message to its group because it exceeds the connection's Maximum Packet Size. Needs data format 4.
-    pub(crate) fn too_large(&self, handle: &Handle, deal: Deal, packet_bytes_max: u32) {
-        let (partition, membership, position) = deal;
+    pub(crate) fn too_large(&self, handle: &Handle, id: AssignmentId, packet_bytes_max: u32) {
+        let (partition, join_id, position) = id;
         self.of(partition).push(Record::ShareTooLarge {
             member: handle.number,
-            membership,
+            join_id,
             position,
             packet_bytes_max,
         });
@@ -318,28 +318,28 @@ impl ShareGroups {
         wakes: &mut Wakes,
         now: Now,
     ) -> bool {
-        let AssignedMessage { dealt, message } = message;
-        let deal = (partition, dealt.membership, dealt.position);
+        let AssignedMessage { assigned, message } = message;
+        let id = (partition, assigned.join_id, assigned.position);
         let delivery = message.as_ref().and_then(|item| {
             // If the subscription is not inserted yet, the message is read again later with its options.
-            let options = subscribers.share_options(&dealt.filter, dealt.member)?;
-            Some(options.delivery(item, dealt.qos, Origin::Dealt(deal), now))
+            let options = subscribers.share_options(&assigned.filter, assigned.member)?;
+            Some(options.delivery(item, assigned.qos, Origin::Shared(id), now))
         });
         // The lock is held until the message is queued, so that a pause cannot come between.
         let members = self.members.lock();
-        let member = members.get(&dealt.member);
-        let Some(member) = member.filter(|it| !it.left.filters.contains(&dealt.filter)) else {
+        let member = members.get(&assigned.member);
+        let Some(member) = member.filter(|it| !it.left.filters.contains(&assigned.filter)) else {
             // The connection has closed or left the group. Its report makes the group reassign the message.
             return true;
         };
         match member.pauses.get(&partition) {
             Some(pauses) if pauses.uncommitted > 0 => return false,
             // A later pause has returned the message to its group.
-            Some(pauses) if dealt.index < pauses.index => {}
+            Some(pauses) if assigned.index < pauses.index => {}
             _ => {
                 let mailbox = &member.handle.mailbox;
                 mailbox.offer(wakes, |queue, _| {
-                    queue.offer_dealt(partition, dealt, delivery)
+                    queue.offer_shared(partition, assigned, delivery)
                 });
             }
         }
@@ -430,20 +430,20 @@ impl Report {
     }
 }
 
-fn in_partition(places: &[Deal], partition: PartitionId) -> Vec<(MembershipId, Position)> {
+fn in_partition(places: &[AssignmentId], partition: PartitionId) -> Vec<(JoinId, Position)> {
     let here = places.iter().filter(|(of, ..)| *of == partition);
-    here.map(|(_, membership, position)| (*membership, *position))
+    here.map(|(_, join_id, position)| (*join_id, *position))
         .collect()
 }
 
 /// Splits a report into submissions of bounded size. A report grows for as long as its partition has no leader.
 fn in_parts(
-    done: HashMap<MembershipId, Vec<Position>, foldhash::fast::RandomState>,
+    done: HashMap<JoinId, Vec<Position>, foldhash::fast::RandomState>,
     records: Vec<Record>,
 ) -> Vec<Vec<Record>> {
-    let done = done.into_iter().flat_map(|(membership, positions)| {
+    let done = done.into_iter().flat_map(|(join_id, positions)| {
         let some = |positions: &[Position]| Record::ShareDone {
-            done: vec![(membership, positions.to_vec())],
+            done: vec![(join_id, positions.to_vec())],
         };
         positions
             .chunks(PART_PLACES_MAX)
@@ -458,7 +458,7 @@ fn in_parts(
             Record::LeaveShare { filter, sent, .. } => {
                 sent.as_ref().map_or(0, Vec::len) + filter.as_str().len() / 16
             }
-            Record::PartShare { sent, .. } => sent.as_ref().map_or(0, Vec::len),
+            Record::DetachShare { sent, .. } => sent.as_ref().map_or(0, Vec::len),
             Record::PauseShare { sent, .. } => sent.len(),
             _ => 0,
         };
@@ -477,12 +477,12 @@ fn in_parts(
 
 /// Releases the packet id bindings of messages whose completion the groups have committed. In the opposite order, a resumed session could mistake a
 /// message that is still assigned to it for one that it was never sent.
-async fn settle_all(cluster: Cluster, bound: Vec<(Arc<Handle>, Deal)>) {
-    let mut by_connection: HashMap<u64, (Arc<Handle>, Vec<Deal>)> = HashMap::new();
-    for (handle, deal) in bound {
+async fn settle_all(cluster: Cluster, bound: Vec<(Arc<Handle>, AssignmentId)>) {
+    let mut by_connection: HashMap<u64, (Arc<Handle>, Vec<AssignmentId>)> = HashMap::new();
+    for (handle, id) in bound {
         let entry = by_connection.entry(handle.number);
         let (_, places) = entry.or_insert_with(|| (handle, Vec::new()));
-        places.push(deal);
+        places.push(id);
     }
     let settling = by_connection.into_values().map(async |(handle, places)| {
         let (Some(client), Some(epoch)) = (handle.client(), handle.epoch()) else {
@@ -491,13 +491,13 @@ async fn settle_all(cluster: Cluster, bound: Vec<(Arc<Handle>, Deal)>) {
         settle(&cluster, client, epoch, &places).await;
         handle
             .mailbox
-            .with_queue(|queue| queue.settle_deals(&places));
+            .with_queue(|queue| queue.settle_shared(&places));
     });
     futures::future::join_all(settling).await;
 }
 
-async fn settle(cluster: &Cluster, client: &ClientId, epoch: Epoch, deliveries: &[Deal]) {
-    let record = Record::Settle {
+async fn settle(cluster: &Cluster, client: &ClientId, epoch: Epoch, deliveries: &[AssignmentId]) {
+    let record = Record::SettleShare {
         client: client.clone(),
         epoch,
         deliveries: deliveries.to_vec(),
@@ -537,12 +537,12 @@ mod tests {
 
     #[test]
     fn a_long_report_goes_in_parts_and_in_order() {
-        let membership = |number| MembershipId(Position(number));
+        let join_id = |number| JoinId(Position(number));
         let positions: Vec<_> = (0..40_000).map(Position).collect();
-        let done = HashMap::from_iter([(membership(1), positions.clone())]);
-        let part = |member| Record::PartShare {
+        let done = HashMap::from_iter([(join_id(1), positions.clone())]);
+        let part = |member| Record::DetachShare {
             member,
-            sent: Some(vec![(membership(2), Position(9)); 5000]),
+            sent: Some(vec![(join_id(2), Position(9)); 5000]),
         };
         let parts = in_parts(done, (0..10).map(part).collect());
         assert!(parts.len() > 4);
@@ -553,7 +553,7 @@ mod tests {
                     assert!(parted.is_empty(), "what is done comes first");
                     told.extend(done.iter().flat_map(|(_, positions)| positions.clone()));
                 }
-                Record::PartShare { member, .. } => parted.push(*member),
+                Record::DetachShare { member, .. } => parted.push(*member),
                 other => panic!("{other:?}"),
             }
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use magpie_auth::{Identity, Refusal};
 use magpie_cluster::{Attached, DirectOutcome, Error, Submitted, Watch};
 use magpie_codec::{ReasonCode, TopicFilter};
-use magpie_inbox::{Answer, ReplayRead, Resends, RetainedRead};
+use magpie_inbox::{ReadResult, ReplayRead, Resends, RetainedRead};
 use magpie_session::{Eviction, SubscriptionChange, Ticket};
 use magpie_state::{PartitionId, Position, Replay, StoredSubscription};
 use tokio::sync::oneshot;
@@ -59,7 +59,7 @@ pub(crate) enum MailboxEvent {
     /// A member of a share group has queued messages, and was sent none of them for a while.
     Stalled,
     /// The result of a read that the inbox requested.
-    Read(Box<Answer>),
+    Read(Box<ReadResult>),
     /// The next pages of the replays are read.
     Replayed(Box<ReplayRead>),
     /// The result of committing QoS 2 delivery state. After a failure, the connection must close.

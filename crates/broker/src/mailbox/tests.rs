@@ -145,7 +145,7 @@ fn a_full_mailbox_drops_qos_0_and_ends_on_qos_1() {
 #[test]
 fn a_gap_wakes_the_task() {
     let (mailbox, woken) = (mailbox(100, 1 << 20), Arc::new(Woken::default()));
-    Inbox::default().make_lasting(&*mailbox, 1000);
+    Inbox::default().make_persistent(&*mailbox, 1000);
     mailbox.with_queue(|queue| queue.open_lanes(&[(PartitionId(0), 0)], &mut []));
     assert!(take(&mailbox, &woken, &mut Taken::default(), false).is_pending());
     let (after, upto) = (Position::end_of(0), Position::end_of(9));

@@ -116,7 +116,7 @@ pub(crate) async fn away(
             }
         },
     };
-    let record = Record::SubscribeAway {
+    let record = Record::SubscribeOffline {
         client: client.clone(),
         session: session.session,
         subscriptions,
@@ -140,10 +140,10 @@ fn wanted(
     let wanted = change.wanted.unwrap_or_default();
     let known = session.subscriptions.iter().find(|it| it.filter == *filter);
     let mut present = known.cloned();
-    let is_suspended = known.is_some_and(|it| it.qos_at_rest().is_some());
+    let is_suspended = known.is_some_and(|it| it.suspended_qos().is_some());
     if let (Some(present), true) = (&mut present, is_suspended) {
         // A suspended subscription restarts with its earlier options.
-        present.wake(Vec::new());
+        present.resume(Vec::new());
     }
     if !node.limits.admits_levels(filter.filter()) {
         return Err(ReasonCode::TopicFilterInvalid);

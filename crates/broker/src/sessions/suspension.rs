@@ -202,7 +202,7 @@ impl SuspensionChanges {
 /// Suspends a subscription, and returns a copy if that changed it.
 fn suspend(subscription: &mut StoredSubscription) -> Option<StoredSubscription> {
     let options = subscription.options;
-    subscription.rest();
+    subscription.suspend();
     (subscription.options != options).then(|| subscription.clone())
 }
 
@@ -212,13 +212,15 @@ async fn reactivate(
     subscriptions: &mut [StoredSubscription],
 ) -> Result<Vec<StoredSubscription>, Error> {
     let suspended = subscriptions.iter_mut();
-    let mut suspended: Vec<_> = suspended.filter(|it| it.qos_at_rest().is_some()).collect();
+    let mut suspended: Vec<_> = suspended
+        .filter(|it| it.suspended_qos().is_some())
+        .collect();
     let mut reactivated = Vec::new();
     for some in suspended.chunks_mut(CONCURRENT_MAX) {
         let since =
             try_join_all(some.iter().map(|it| current_positions(cluster, &it.filter))).await?;
         for (subscription, since) in some.iter_mut().zip(since) {
-            subscription.wake(since);
+            subscription.resume(since);
             reactivated.push((**subscription).clone());
         }
     }

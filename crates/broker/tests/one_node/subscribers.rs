@@ -276,11 +276,11 @@ async fn check(node: &TestNode, writer: &mut TestClient, topics: &str, case: &Ca
         client,
         topics: HashMap::new(),
     };
-    let lasts = *name != "no session";
+    let is_persistent = *name != "no session";
     // Version 3.1 has no place to say it.
-    let is_told = lasts && *version != ProtocolVersion::V3_1;
+    let is_told = is_persistent && *version != ProtocolVersion::V3_1;
     assert_eq!(connack.session_present, is_told, "{name}");
-    if lasts {
+    if is_persistent {
         let mut waiting = expected("missed", is_retained);
         // For a share group waits what was published above QoS 0, whatever its members asked for.
         let waits = |(text, qos, ..): &Got| match filter.is_shared() {

@@ -29,7 +29,7 @@ impl Cluster {
     /// [`Error::NotProposed`], [`Error::Unknown`] (close the connection), [`Error::Full`], [`Error::Foreign`], [`Error::Stopping`]. The
     /// connection is then not attached.
     pub fn attach(&self, attach: Attach) -> BoxFuture<'_, Result<Attached, Error>> {
-        let seen = (attach.session_expiry_s > 0).then(|| Record::Seen {
+        let seen = (attach.session_expiry_s > 0).then(|| Record::ClientSeen {
             client: attach.client.clone(),
             at_ms: wall_ms(),
         });
@@ -163,7 +163,7 @@ impl Cluster {
     ) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             metrics::counter!("magpie_session_progress_total").increment(1);
-            let alive = Some(Record::Alive { at_ms: wall_ms() });
+            let alive = Some(Record::NodeAlive { at_ms: wall_ms() });
             let mut records = vec![progress];
             records.extend(alive.filter(|it| self.allows(it.version())));
             let done = self.stream(partition).commit(&records).await;

@@ -98,7 +98,7 @@ impl Attempt<'_> {
         // This command changes nothing and is known to every release. Its index serves as a read index.
         let partitions = Vec::new();
         let control = &self.cluster.inner.control;
-        let proposed = control.propose(ControlCommand::Founded { partitions });
+        let proposed = control.propose(ControlCommand::MarkFounded { partitions });
         let Ok((index, _)) = proposed.await else {
             return Err(self.unavailable("the control group has no quorum".to_owned()));
         };

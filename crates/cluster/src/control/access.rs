@@ -61,12 +61,12 @@ impl ControlPlane {
     /// delayed.
     pub(super) async fn follow_policy(&self) {
         let known = Arc::clone(&self.inner.policy.borrow());
-        let here = self.life();
-        let (has_life, tables) = self.state(|state| {
+        let here = self.local();
+        let (is_recorded, tables) = self.state(|state| {
             let tables = state.access();
-            let known_life = state.members().get(&here.node);
+            let recorded = state.members().get(&here.node);
             (
-                known_life.is_some_and(|member| member.incarnation == here.incarnation),
+                recorded.is_some_and(|member| member.incarnation == here.incarnation),
                 (tables.revision() != known.revision()).then(|| tables.snapshot()),
             )
         });
@@ -76,7 +76,7 @@ impl ControlPlane {
             let Ok(policy) = compiled.await else { return };
             self.inner.policy.send_replace(Arc::new(policy));
         }
-        if has_life {
+        if is_recorded {
             self.inner.is_policy_current.store(true, Ordering::Relaxed);
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use magpie_rpc::PeerChannel;
 use magpie_state::control::Member;
-use magpie_state::{NodeId, NodeLife};
+use magpie_state::{NodeId, NodeIncarnation};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -39,21 +39,21 @@ pub(super) struct AddressBook {
 struct KnownAddress {
     address: String,
     /// The counter of the incarnation that had this address.
-    life: u64,
+    counter: u64,
     /// When the member last reported its address directly.
     met: Option<Instant>,
 }
 
 impl AddressBook {
     /// Records a second-hand address. Returns whether it is from a newer incarnation than the known one.
-    fn told(&self, node: NodeId, life: u64, address: &str) -> bool {
+    fn told(&self, node: NodeId, counter: u64, address: &str) -> bool {
         let mut places = self.places.lock();
         let before = places.get(&node);
-        let is_news = before.is_none_or(|place| place.life < life);
+        let is_news = before.is_none_or(|place| place.counter < counter);
         if is_news {
             let place = KnownAddress {
                 address: address.to_owned(),
-                life,
+                counter,
                 met: before.and_then(|place| place.met),
             };
             places.insert(node, place);
@@ -62,10 +62,10 @@ impl AddressBook {
     }
 
     /// Records an address that the member reported directly.
-    fn met(&self, node: NodeId, life: u64, address: &str) {
+    fn met(&self, node: NodeId, counter: u64, address: &str) {
         let place = KnownAddress {
             address: address.to_owned(),
-            life,
+            counter,
             met: Some(Instant::now()),
         };
         self.places.lock().insert(node, place);
@@ -86,20 +86,20 @@ impl AddressBook {
 
 impl ControlPlane {
     /// Uses an address from the control state, the identity file or another node, if it is from a newer incarnation.
-    pub(super) fn place(&self, node: NodeId, life: u64, address: &str) {
-        if self.inner.address_book.told(node, life, address) {
+    pub(super) fn place(&self, node: NodeId, counter: u64, address: &str) {
+        if self.inner.address_book.told(node, counter, address) {
             self.inner.channels.move_to(node, address);
         }
     }
 
     /// Uses the address that an unreachable member reports directly. It overrides second-hand addresses.
     pub(super) fn meet(&self, member: &Member) {
-        let life = NodeLife {
+        let id = NodeIncarnation {
             node: member.id,
             incarnation: member.incarnation,
         };
         // A member that still responds at its old address is not moved: the caller may run on a copy of its data directory.
-        if self.is_over(life) || !self.missing().contains_key(&member.id) {
+        if self.has_ended(id) || !self.missing().contains_key(&member.id) {
             return;
         }
         let (counter, address) = (member.incarnation.counter, &member.cluster_addr);
@@ -112,7 +112,7 @@ impl ControlPlane {
         let places = self.inner.address_book.places.lock();
         let places = places.iter().map(|(node, place)| proto::Place {
             node: node.0,
-            life: place.life,
+            life: place.counter,
             address: place.address.clone(),
         });
         places.collect()

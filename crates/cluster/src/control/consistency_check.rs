@@ -88,7 +88,7 @@ impl ControlPlane {
         let rows = group.with_state(PartitionState::row_count);
         let parts = u32::try_from(rows / PART_ROWS + 1).unwrap_or(u32::MAX);
         let part = last.as_ref().map_or(0, |last| last.next) % parts;
-        let compare = PartitionCommand::Compare { part, parts };
+        let compare = PartitionCommand::ComputeDigest { part, parts };
         if let Some(index) = propose(group, &compare).await {
             *last = Some(Last {
                 at: Instant::now(),

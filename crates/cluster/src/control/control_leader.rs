@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use magpie_raft::{Members, RaftGroup};
 use magpie_state::control::{ControlCommand, ControlState, Member, MemberState, Zones, plan};
-use magpie_state::{NodeId, NodeLife, PartitionId};
+use magpie_state::{NodeId, NodeIncarnation, PartitionId};
 use tokio::time::Instant;
 
 use super::ControlPlane;
@@ -85,25 +85,26 @@ impl ControlPlane {
     }
 
     async fn declare_down(&self, detector: &mut FailureDetector) {
-        let lives: Vec<NodeLife> = self.state(|state| {
+        let incarnations: Vec<NodeIncarnation> = self.state(|state| {
             let up = state.members().values();
             let up =
                 up.filter(|member| member.state == MemberState::Up && member.id != self.node());
-            up.map(|member| NodeLife {
+            up.map(|member| NodeIncarnation {
                 node: member.id,
                 incarnation: member.incarnation,
             })
             .collect()
         });
         let (peers, config) = (&self.inner.peers, &self.inner.config);
-        let heard = |life| peers.heard(life);
+        let heard = |id| peers.heard(id);
         let asks_since = peers.asks_since(config.quorum_lost_after);
         // By then a node without a confirmed leader has disconnected its clients; see `watch_readiness`.
         let grace = config.down_after / 2 + config.quorum_lost_after;
-        for life in detector.unresponsive(&lives, heard, asks_since, grace, config.down_after) {
-            tracing::warn!(node = %life.node, life = %life.incarnation, "member declared down");
-            let NodeLife { node, incarnation } = life;
-            self.command(ControlCommand::Down { node, incarnation })
+        for id in detector.unresponsive(&incarnations, heard, asks_since, grace, config.down_after)
+        {
+            tracing::warn!(node = %id.node, life = %id.incarnation, "member declared down");
+            let NodeIncarnation { node, incarnation } = id;
+            self.command(ControlCommand::MarkDown { node, incarnation })
                 .await;
         }
     }
@@ -149,7 +150,7 @@ impl ControlPlane {
                 .collect()
         });
         if !founded.is_empty() {
-            self.command(ControlCommand::Founded {
+            self.command(ControlCommand::MarkFounded {
                 partitions: founded,
             })
             .await;
@@ -164,7 +165,7 @@ impl ControlPlane {
             }
             tracing::info!(%partition, ?replicas, "placing a partition");
             let is_placed = self
-                .command(ControlCommand::Place {
+                .command(ControlCommand::SetReplicas {
                     partition,
                     replicas,
                 })

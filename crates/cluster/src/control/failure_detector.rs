@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use magpie_state::NodeLife;
+use magpie_state::NodeIncarnation;
 use tokio::time::Instant;
 
 /// The failure detector of one leadership. It also counts the time before this node became leader. Otherwise the clients of a failed leader
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 pub(super) struct FailureDetector {
     leads_since: Instant,
     /// When each incarnation was first seen; the baseline for those that have never responded to this node.
-    seen: HashMap<NodeLife, Instant>,
+    seen: HashMap<NodeIncarnation, Instant>,
 }
 
 impl FailureDetector {
@@ -25,23 +25,23 @@ impl FailureDetector {
         }
     }
 
-    /// The incarnations in `lives` that have not responded for `down_after`.
+    /// The incarnations in `incarnations` that have not responded for `down_after`.
     ///
     /// Returns none until this node has both led, and pinged without interruption (`asks_since`), for `grace`. It may have been stalled or
     /// partitioned itself, and needs time to reach the others again. A node that only this leader cannot reach disconnects its clients in
     /// that time, because it cannot confirm a leader.
     pub(super) fn unresponsive(
         &mut self,
-        lives: &[NodeLife],
-        heard: impl Fn(NodeLife) -> Option<Instant>,
+        incarnations: &[NodeIncarnation],
+        heard: impl Fn(NodeIncarnation) -> Option<Instant>,
         asks_since: Instant,
         grace: Duration,
         down_after: Duration,
-    ) -> Vec<NodeLife> {
-        self.seen.retain(|life, _| lives.contains(life));
-        let silent = lives.iter().copied().filter(|life| {
-            let seen = *self.seen.entry(*life).or_insert_with(Instant::now);
-            heard(*life).unwrap_or(seen).elapsed() > down_after
+    ) -> Vec<NodeIncarnation> {
+        self.seen.retain(|id, _| incarnations.contains(id));
+        let silent = incarnations.iter().copied().filter(|id| {
+            let seen = *self.seen.entry(*id).or_insert_with(Instant::now);
+            heard(*id).unwrap_or(seen).elapsed() > down_after
         });
         let silent = silent.collect();
         match self.leads_since.max(asks_since).elapsed() > grace {
@@ -57,7 +57,7 @@ mod tests {
 
     use super::*;
 
-    const LIFE: NodeLife = NodeLife {
+    const PEER: NodeIncarnation = NodeIncarnation {
         node: NodeId(7),
         incarnation: Incarnation {
             counter: 1,
@@ -78,7 +78,7 @@ mod tests {
         asks_since: Instant,
         expected: bool,
     ) {
-        let over = detector.unresponsive(&[LIFE], |_| heard, asks_since, GRACE, DOWN_AFTER);
+        let over = detector.unresponsive(&[PEER], |_| heard, asks_since, GRACE, DOWN_AFTER);
         assert_eq!(!over.is_empty(), expected);
     }
 

@@ -28,8 +28,8 @@ impl ControlPlane {
     /// Starts the control group, once the cluster is known.
     pub(super) async fn start_control(&self) -> Result<(), Fatal> {
         let inner = &self.inner;
-        for (node, life, address) in self.recorded() {
-            self.place(node, life, &address);
+        for (node, counter, address) in self.recorded() {
+            self.place(node, counter, &address);
         }
         let group = RaftGroup::<ControlState>::start(GroupParts {
             group: CONTROL,
@@ -84,28 +84,28 @@ impl ControlPlane {
 
     fn follow_state(&self) {
         let inner = &self.inner;
-        let known = inner.lives.load();
-        let (lives, settings) = self.state(|state| {
+        let known = inner.incarnations.load();
+        let (incarnations, settings) = self.state(|state| {
             let members = state.members().values();
-            let lives: BTreeMap<_, _> = members
+            let incarnations: BTreeMap<_, _> = members
                 .map(|member| (member.id, (member.incarnation, member.state)))
                 .collect();
             let settings = state.cluster().map(|_| state.settings().clone());
-            (lives, settings)
+            (incarnations, settings)
         });
         inner.settings.send_if_modified(|known| {
             let changed = *known != settings;
             *known = settings;
             changed
         });
-        if lives.is_empty() {
+        if incarnations.is_empty() {
             return;
         }
-        for (node, life, address) in self.recorded() {
-            self.place(node, life, &address);
+        for (node, counter, address) in self.recorded() {
+            self.place(node, counter, &address);
         }
-        if **known != lives {
-            let members: BTreeSet<NodeId> = lives.keys().copied().collect();
+        if **known != incarnations {
+            let members: BTreeSet<NodeId> = incarnations.keys().copied().collect();
             let before = inner.channels.directory().watch().borrow().clone();
             for gone in before.keys().filter(|node| !members.contains(node)) {
                 inner.channels.directory().remove(*gone);
@@ -113,7 +113,7 @@ impl ControlPlane {
             }
             inner.peers.retain(&members);
             inner.address_book.retain(&members);
-            inner.lives.store(Arc::new(lives));
+            inner.incarnations.store(Arc::new(incarnations));
         }
         self.follow_version();
         let is_used = self.state(ControlState::uses_topic_memberships);
@@ -126,7 +126,7 @@ impl ControlPlane {
 
     /// Stops the node if the state shows that it was removed, declared down or superseded.
     fn check_own_incarnation(&self) {
-        let here = self.life();
+        let here = self.local();
         let (known, is_former) = self.state(|state| {
             let known = state.members().get(&here.node);
             let known = known.map(|member| (member.incarnation, member.state));
@@ -134,12 +134,12 @@ impl ControlPlane {
         });
         match known {
             None if is_former => self.left(),
-            Some((life, MemberState::Down)) if life == here.incarnation => self.declared_down(),
-            Some((life, _)) if life.counter > here.incarnation.counter => self.fenced(life),
-            Some((life, _))
-                if life.counter == here.incarnation.counter && life != here.incarnation =>
+            Some((seen, MemberState::Down)) if seen == here.incarnation => self.declared_down(),
+            Some((seen, _)) if seen.counter > here.incarnation.counter => self.fenced(seen),
+            Some((seen, _))
+                if seen.counter == here.incarnation.counter && seen != here.incarnation =>
             {
-                self.fenced(life);
+                self.fenced(seen);
             }
             _ => {}
         }

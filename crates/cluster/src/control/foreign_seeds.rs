@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use magpie_rpc::Peer;
 use magpie_state::control::ControlState;
-use magpie_state::{ClusterId, NodeLife};
+use magpie_state::{ClusterId, NodeIncarnation};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -39,7 +39,7 @@ pub(super) struct SeedCheck {
 
 struct Outsider {
     seed: ForeignSeed,
-    life: NodeLife,
+    id: NodeIncarnation,
     /// Whether it counts as a split.
     is_foreign: bool,
     /// The first and the last answer of this incarnation.
@@ -66,9 +66,9 @@ enum Relation {
 /// Classifies the node `other` of `cluster`. The last two results hold only if `state` is at least as new as that node's claim.
 fn relation(
     state: &ControlState,
-    this: (Option<ClusterId>, NodeLife),
+    this: (Option<ClusterId>, NodeIncarnation),
     cluster: Option<ClusterId>,
-    other: NodeLife,
+    other: NodeIncarnation,
 ) -> Relation {
     let (own_cluster, this) = this;
     match cluster {
@@ -128,7 +128,7 @@ impl ControlPlane {
             self.expire(seed);
             return true;
         };
-        let relation = self.relation_of(first.cluster, first.life());
+        let relation = self.relation_of(first.cluster, first.id());
         if !matches!(relation, Relation::Copy | Relation::Unregistered) {
             self.record(seed, &first, relation);
             return true;
@@ -136,9 +136,9 @@ impl ControlPlane {
         // The local state may lack the seed's join or start. The second request shows that its incarnation has not ended meanwhile.
         let caught_up = tokio::time::timeout(self.inner.config.quorum_lost_after, self.catch_up());
         if matches!(caught_up.await, Ok(Ok(()))) {
-            let relation = self.relation_of(first.cluster, first.life());
+            let relation = self.relation_of(first.cluster, first.id());
             let second = self.ask_seed(seed, &channel).await;
-            if second.is_ok_and(|second| second.life() == first.life()) {
+            if second.is_ok_and(|second| second.id() == first.id()) {
                 self.record(seed, &first, relation);
                 return true;
             }
@@ -149,8 +149,8 @@ impl ControlPlane {
 
     fn record(&self, seed: &str, said: &NodeInfo, relation: Relation) {
         let mut outsiders = self.inner.seed_check.outsiders.lock();
-        let (life, now) = (said.life(), Instant::now());
-        let before = outsiders.remove(seed).filter(|it| it.life == life);
+        let (id, now) = (said.id(), Instant::now());
+        let before = outsiders.remove(seed).filter(|it| it.id == id);
         let since = before.map_or(now, |it| it.since);
         let is_foreign = match relation {
             Relation::Harmless => return,
@@ -168,7 +168,7 @@ impl ControlPlane {
                 cluster_id: said.cluster.unwrap_or_default().to_string(),
                 is_copy: said.cluster == self.inner.identity.cluster(),
             },
-            life,
+            id,
             is_foreign,
             since,
             answered: now,
@@ -184,20 +184,20 @@ impl ControlPlane {
 
     /// Starts a check if the caller is an outsider that is not known yet, because it may be a seed that has just started.
     pub(super) fn handle_caller(&self, peer: &Peer) {
-        let life = NodeLife {
+        let id = NodeIncarnation {
             node: peer.node,
             incarnation: peer.incarnation,
         };
-        let relation = self.relation_of(peer.cluster, life);
+        let relation = self.relation_of(peer.cluster, id);
         let check = &self.inner.seed_check;
-        let is_known = check.outsiders.lock().values().any(|it| it.life == life);
+        let is_known = check.outsiders.lock().values().any(|it| it.id == id);
         if !is_known && matches!(relation, Relation::OtherCluster | Relation::Copy) {
             check.wake.notify_one();
         }
     }
 
-    fn relation_of(&self, cluster: Option<ClusterId>, other: NodeLife) -> Relation {
-        let this = (self.inner.identity.cluster(), self.life());
+    fn relation_of(&self, cluster: Option<ClusterId>, other: NodeIncarnation) -> Relation {
+        let this = (self.inner.identity.cluster(), self.local());
         self.state(|state| relation(state, this, cluster, other))
     }
 
@@ -227,7 +227,7 @@ impl ControlPlane {
     }
 
     fn is_only_member(&self) -> bool {
-        self.inner.lives.load().len() == 1
+        self.inner.incarnations.load().len() == 1
     }
 
     fn split_problem(&self) -> Option<String> {

@@ -20,7 +20,7 @@ use std::time::Duration;
 use magpie_router::NODES_MAX;
 use magpie_rpc::{PeerChannel, Purpose};
 use magpie_state::control::{Member, Settings};
-use magpie_state::{ClusterId, NodeId, NodeLife, Version};
+use magpie_state::{ClusterId, NodeId, NodeIncarnation, Version};
 use tonic::{Code, Status};
 
 use super::proto::formation_client::FormationClient;
@@ -67,8 +67,8 @@ pub(super) struct NodeInfo {
 }
 
 impl NodeInfo {
-    pub(super) const fn life(&self) -> NodeLife {
-        NodeLife {
+    pub(super) const fn id(&self) -> NodeIncarnation {
+        NodeIncarnation {
             node: self.member.id,
             incarnation: self.member.incarnation,
         }

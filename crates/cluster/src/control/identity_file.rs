@@ -355,14 +355,14 @@ mod tests {
     fn each_start_is_a_new_life_of_the_same_node() {
         let dir = tempfile::tempdir().unwrap();
         let first = open(dir.path()).unwrap();
-        let (node, life) = (first.node(), first.incarnation());
-        assert_eq!((first.previous().counter, life.counter), (0, 1));
+        let (node, incarnation) = (first.node(), first.incarnation());
+        assert_eq!((first.previous().counter, incarnation.counter), (0, 1));
         drop(first);
         let second = open(dir.path()).unwrap();
         assert_eq!(second.node(), node);
-        assert_eq!(second.previous(), life);
+        assert_eq!(second.previous(), incarnation);
         assert_eq!(second.incarnation().counter, 2);
-        assert_ne!(second.incarnation().nonce, life.nonce);
+        assert_ne!(second.incarnation().nonce, incarnation.nonce);
     }
 
     #[test]

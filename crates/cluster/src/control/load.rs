@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use magpie_state::control::MemberState;
 use magpie_state::partition::PartitionState;
-use magpie_state::{NodeId, NodeLife};
+use magpie_state::{NodeId, NodeIncarnation};
 use parking_lot::Mutex;
 
 use super::ControlPlane;
@@ -96,23 +96,23 @@ impl ControlPlane {
         let members = self.state(|state| {
             let up = state.members().values();
             let up = up.filter(|member| member.state == MemberState::Up);
-            let life = |member: &magpie_state::control::Member| NodeLife {
+            let id = |member: &magpie_state::control::Member| NodeIncarnation {
                 node: member.id,
                 incarnation: member.incarnation,
             };
-            up.map(|member| (life(member), member.name.clone()))
+            up.map(|member| (id(member), member.name.clone()))
                 .collect::<Vec<_>>()
         });
         let mut loads: Vec<NodeLoad> = members
             .into_iter()
-            .filter_map(|(life, name)| {
-                let is_this = life.node == self.node();
+            .filter_map(|(id, name)| {
+                let is_this = id.node == self.node();
                 let load = match is_this {
                     true => Some(self.own_load()),
-                    false => self.inner.peers.load_of(life, OLD_AFTER),
+                    false => self.inner.peers.load_of(id, OLD_AFTER),
                 };
                 load.map(|load| NodeLoad {
-                    node: life.node,
+                    node: id.node,
                     name,
                     is_this,
                     load,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use magpie_raft::Metrics;
 use magpie_state::control::MemberState;
 use magpie_state::partition::{PartitionCommand, PartitionState, PushStep};
-use magpie_state::{NodeId, NodeLife, PartitionId, Record, Version};
+use magpie_state::{NodeId, NodeIncarnation, PartitionId, Record, Version};
 use tokio::time::Instant;
 
 use super::{ControlPlane, consistency_check};
@@ -135,7 +135,7 @@ impl ControlPlane {
             limits.keys_max = u64::MAX;
         }
         if group.with_state(PartitionState::limits) != limits {
-            let command = PartitionCommand::Limit(limits).encode();
+            let command = PartitionCommand::SetLimits(limits).encode();
             // The next round retries on failure.
             let _ = tokio::time::timeout(CHANGE_WITHIN, group.propose(command)).await;
         }
@@ -145,10 +145,10 @@ impl ControlPlane {
     async fn publish_events(&self, group: &Partition) {
         let is_on = self.inner.config.events && self.allows(Version::SECOND);
         let (is_so, has_untold) =
-            group.with_state(|state| (state.makes_events() == is_on, state.has_untold_events()));
+            group.with_state(|state| (state.emits_events() == is_on, state.has_pending_events()));
         let command = match (is_so, has_untold) {
-            (false, _) => PartitionCommand::MakeEvents { is_on },
-            (true, true) => PartitionCommand::Tell,
+            (false, _) => PartitionCommand::SetEvents { is_on },
+            (true, true) => PartitionCommand::EmitEvents,
             (true, false) => return,
         };
         // The next round retries on failure.
@@ -286,47 +286,47 @@ impl ControlPlane {
 
     /// Ends the streams of ended incarnations, which releases everything that they hold.
     async fn end_streams(&self, group: &Partition, term: &mut Term) {
-        let lives = self.lives_hash();
+        let incarnations = self.incarnations_hash();
         let is_done = term
             .ended
-            .is_some_and(|(then, at)| then == lives && at.elapsed() < END_EVERY);
+            .is_some_and(|(then, at)| then == incarnations && at.elapsed() < END_EVERY);
         if is_done {
             return;
         }
         let holders = group.with_state(PartitionState::holders);
-        let over: Vec<NodeLife> = self.state(|state| {
+        let over: Vec<NodeIncarnation> = self.state(|state| {
             let holders = holders.into_iter();
-            holders.filter(|life| state.is_over(*life)).collect()
+            holders.filter(|stream| state.has_ended(*stream)).collect()
         });
-        for life in over {
-            self.refuse_everywhere(life).await;
-            tracing::debug!(group = %group.group(), node = %life.node, life = %life.incarnation, "ending a stream");
-            let command = PartitionCommand::EndStream { stream: life }.encode();
+        for stream in over {
+            self.refuse_everywhere(stream).await;
+            tracing::debug!(group = %group.group(), node = %stream.node, life = %stream.incarnation, "ending a stream");
+            let command = PartitionCommand::EndStream { stream }.encode();
             // A stream with many connections takes several commands to end.
             loop {
                 let proposal = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.clone()));
                 if !proposal.await.is_ok_and(|outcome| outcome.is_ok()) {
                     return;
                 }
-                if !group.with_state(|state| state.holds_connections(life)) {
+                if !group.with_state(|state| state.holds_connections(stream)) {
                     break;
                 }
             }
         }
-        term.ended = Some((lives, Instant::now()));
+        term.ended = Some((incarnations, Instant::now()));
     }
 
     /// Makes every partition refuse batches from an incarnation before its sessions are released. Otherwise a late batch could commit after
     /// the writes of their new holders. A partition that does not respond in time has no leader that could accept one.
-    async fn refuse_everywhere(&self, life: NodeLife) {
+    async fn refuse_everywhere(&self, stream: NodeIncarnation) {
         let known = |this: &Self| {
             let refused = &this.inner.refused;
-            refused.lock().contains(&life)
+            refused.lock().contains(&stream)
         };
         let Some(streams) = self.inner.streams.get().filter(|_| !known(self)) else {
             return;
         };
-        let record = [Record::Refuse { life }];
+        let record = [Record::FenceStream { stream }];
         let refusals = streams.iter().map(|into| into.commit(&record));
         let refused =
             tokio::time::timeout(CHANGE_WITHIN, futures::future::join_all(refusals)).await;
@@ -336,16 +336,16 @@ impl ControlPlane {
             if refused.len() == REFUSED_MAX {
                 refused.pop_first();
             }
-            refused.insert(life);
+            refused.insert(stream);
         }
     }
 
     /// A hash that changes whenever a member's incarnation or state does.
-    fn lives_hash(&self) -> u64 {
+    fn incarnations_hash(&self) -> u64 {
         use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
         let mut hasher = foldhash::fast::FixedState::default().build_hasher();
-        for (node, (life, state)) in self.inner.lives.load().iter() {
-            (node, life, *state == MemberState::Up).hash(&mut hasher);
+        for (node, (incarnation, state)) in self.inner.incarnations.load().iter() {
+            (node, incarnation, *state == MemberState::Up).hash(&mut hasher);
         }
         hasher.finish()
     }

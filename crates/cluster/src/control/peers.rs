@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_raft::{GroupId, Members};
-use magpie_state::{NodeId, NodeLife};
+use magpie_state::{NodeId, NodeIncarnation};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -36,7 +36,7 @@ pub(super) struct Answer {
     /// When the ping was sent.
     pub(super) asked: Instant,
     /// The incarnation that replied.
-    pub(super) life: NodeLife,
+    pub(super) id: NodeIncarnation,
     /// How far its clock is ahead of ours, in milliseconds.
     pub(super) clock_ahead_ms: i64,
     /// The groups that it has a replica of.
@@ -54,7 +54,7 @@ pub(super) struct Answer {
     /// Its configured zone.
     pub(super) zone: Option<String>,
     /// The previous incarnation, and the time of its last reply. Set by [`Peers::answered`].
-    pub(super) former: Option<(NodeLife, Instant)>,
+    pub(super) former: Option<(NodeIncarnation, Instant)>,
 }
 
 /// A leader's report of its group's members.
@@ -94,9 +94,9 @@ impl Peers {
         known.asking.remove(&node);
         if let Some(mut answer) = answer {
             let before = known.answers.remove(&node);
-            answer.former = before.and_then(|before| match before.life == answer.life {
+            answer.former = before.and_then(|before| match before.id == answer.id {
                 true => before.former,
-                false => Some((before.life, before.asked)),
+                false => Some((before.id, before.asked)),
             });
             known.answers.insert(node, answer);
         }
@@ -130,12 +130,12 @@ impl Peers {
     }
 
     /// Whether this incarnation of a node answered a ping sent within the last `age`.
-    pub(super) fn is_reachable(&self, life: NodeLife, age: Duration) -> bool {
+    pub(super) fn is_reachable(&self, id: NodeIncarnation, age: Duration) -> bool {
         self.known
             .lock()
             .answers
-            .get(&life.node)
-            .is_some_and(|answer| answer.life == life && answer.asked.elapsed() <= age)
+            .get(&id.node)
+            .is_some_and(|answer| answer.id == id && answer.asked.elapsed() <= age)
     }
 
     /// Whether `node` answered a ping sent within the last `age`.
@@ -176,21 +176,21 @@ impl Peers {
     }
 
     /// The send time of the last ping that this incarnation answered.
-    pub(super) fn heard(&self, life: NodeLife) -> Option<Instant> {
+    pub(super) fn heard(&self, id: NodeIncarnation) -> Option<Instant> {
         let known = self.known.lock();
-        let answer = known.answers.get(&life.node)?;
-        if answer.life == life {
+        let answer = known.answers.get(&id.node)?;
+        if answer.id == id {
             return Some(answer.asked);
         }
-        let former = answer.former.filter(|(former, _)| *former == life);
+        let former = answer.former.filter(|(former, _)| *former == id);
         former.map(|(_, asked)| asked)
     }
 
     /// The load of this incarnation, if it answered within the last `age`.
-    pub(super) fn load_of(&self, life: NodeLife, age: Duration) -> Option<Load> {
+    pub(super) fn load_of(&self, id: NodeIncarnation, age: Duration) -> Option<Load> {
         let known = self.known.lock();
-        let answer = known.answers.get(&life.node)?;
-        (answer.life == life && answer.asked.elapsed() <= age).then_some(answer.load)
+        let answer = known.answers.get(&id.node)?;
+        (answer.id == id && answer.asked.elapsed() <= age).then_some(answer.load)
     }
 
     /// The zone that `node` last reported, or `assumed` if it has never answered.
@@ -285,14 +285,14 @@ mod tests {
     /// A node that was restarted answers before it has announced itself. Its former life has been silent since its own last answer, and not for ever.
     #[tokio::test(start_paused = true)]
     async fn the_last_answer_of_a_former_life_is_remembered() {
-        let life = |counter| NodeLife {
+        let id = |counter| NodeIncarnation {
             node: NodeId(7),
             incarnation: Incarnation { counter, nonce: 0 },
         };
         let peers = Peers::default();
         let answer = |counter| Answer {
             asked: Instant::now(),
-            life: life(counter),
+            id: id(counter),
             clock_ahead_ms: 0,
             hosted: HashSet::new(),
             is_draining: false,
@@ -308,7 +308,7 @@ mod tests {
             peers.answered(NodeId(7), Some(answer(counter)));
             tokio::time::advance(Duration::from_secs(1)).await;
         }
-        let heard = [1, 2, 3].map(|counter| peers.heard(life(counter)));
+        let heard = [1, 2, 3].map(|counter| peers.heard(id(counter)));
         let last = start + Duration::from_secs(2);
         assert_eq!(heard, [Some(start), Some(last), None]);
     }

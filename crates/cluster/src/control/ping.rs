@@ -6,7 +6,7 @@ use magpie_failpoint::wall_ms;
 use magpie_raft::{GroupId, Members, RaftGroup};
 use magpie_rpc::Purpose;
 use magpie_state::control::Zones;
-use magpie_state::{Incarnation, NodeId, NodeLife};
+use magpie_state::{Incarnation, NodeId, NodeIncarnation};
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -85,7 +85,7 @@ impl ControlPlane {
         let here_ms = wall_ms() as i64 - (asked.elapsed().as_millis() / 2) as i64;
         Answer {
             asked,
-            life: NodeLife {
+            id: NodeIncarnation {
                 node,
                 incarnation: Incarnation {
                     counter: reply.counter,
@@ -141,7 +141,7 @@ impl ControlPlane {
 
     /// Builds the reply to another member's ping.
     pub(super) fn answer_ping(&self) -> proto::PingReply {
-        let life = self.inner.identity.incarnation;
+        let incarnation = self.inner.identity.incarnation;
         let groups = &self.inner.groups;
         let partitions = groups.partitions();
         let digests = self.inner.compared.digests().into_iter();
@@ -156,8 +156,8 @@ impl ControlPlane {
             .map(|(partition, _)| group_of(*partition).0);
         let supported_versions = self.supported_versions();
         proto::PingReply {
-            counter: life.counter,
-            nonce: life.nonce,
+            counter: incarnation.counter,
+            nonce: incarnation.nonce,
             wall_ms: wall_ms(),
             led: self.led_here(),
             hosted: control.into_iter().chain(partitions).collect(),

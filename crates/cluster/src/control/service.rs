@@ -2,7 +2,7 @@
 
 use magpie_rpc::{MESSAGE_BYTES_MAX, MemberGuard, Peer, StrangerGuard};
 use magpie_state::control::{ControlAnswer, ControlCommand, Member, MemberState};
-use magpie_state::{ClusterId, Incarnation, NodeId, NodeLife, Version};
+use magpie_state::{ClusterId, Incarnation, NodeId, NodeIncarnation, Version};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status};
 
@@ -60,7 +60,7 @@ impl ControlPlane {
     ) -> Result<(Member, Incarnation), Status> {
         let peer = self.same_cluster(&request)?;
         // Two copies of one directory may each lead a cluster, and neither may fence or supersede the other.
-        if peer.node == self.node() && peer.incarnation != self.life().incarnation {
+        if peer.node == self.node() && peer.incarnation != self.local().incarnation {
             return Err(Status::failed_precondition("this node has the caller's id"));
         }
         let version = self.state(|state| state.version());
@@ -221,7 +221,7 @@ impl Formation for ControlPlane {
             Ok(replaces) => replaces,
             Err(why) => return refused(why),
         };
-        if let Some(why) = self.state(|state| state.objection_to_join(&member, replaces)) {
+        if let Some(why) = self.state(|state| state.join_refusal(&member, replaces)) {
             return refused(why);
         }
         let join = ControlCommand::Join {
@@ -272,12 +272,12 @@ impl Formation for ControlPlane {
         request: Request<proto::AnnounceRequest>,
     ) -> Result<Response<proto::ProposeReply>, Status> {
         let (member, previous) = self.announced_by(request)?;
-        let life = NodeLife {
+        let id = NodeIncarnation {
             node: member.id,
             incarnation: member.incarnation,
         };
         let answer = self.state(|state| match state.cluster() {
-            Some(_) => state.judge(life, previous),
+            Some(_) => state.check_announce(id, previous),
             // This node has no control state yet, and so no objection.
             None => ControlAnswer::Done,
         });

@@ -354,7 +354,7 @@ impl ControlPlane {
             .all(|(_, supported_versions)| has_confirmed(supported_versions))
         {
             let confirmed = member_versions.into_iter().map(|(node, _)| node).collect();
-            let command = ControlCommand::Raise { raise, confirmed };
+            let command = ControlCommand::CommitRaise { raise, confirmed };
             if let Ok((_, ControlAnswer::Done)) = self.propose(command).await {
                 tracing::info!(format = %raise.to, "the cluster writes a new data format");
             }
@@ -399,7 +399,7 @@ impl ControlPlane {
         let to = self.state(|state| state.version());
         if group.with_state(PartitionState::version) < to {
             // The next round retries on failure.
-            let _ = propose(group, &PartitionCommand::Raise { to }).await;
+            let _ = propose(group, &PartitionCommand::RaiseVersion { to }).await;
         }
     }
 }

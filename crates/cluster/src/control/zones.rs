@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use magpie_state::control::{ControlCommand, MemberState, Zones};
-use magpie_state::{NodeId, NodeLife, PartitionId, Version};
+use magpie_state::{NodeId, NodeIncarnation, PartitionId, Version};
 
 use super::ControlPlane;
 use crate::ZoneStatus;
@@ -21,7 +21,7 @@ impl ControlPlane {
         let (recorded, up) = self.state(|state| {
             let up = state.members().values();
             let up = up.filter(|member| member.state == MemberState::Up);
-            let up = up.map(|member| NodeLife {
+            let up = up.map(|member| NodeIncarnation {
                 node: member.id,
                 incarnation: member.incarnation,
             });
@@ -32,9 +32,9 @@ impl ControlPlane {
             return true;
         }
         let mut is_current = true;
-        for life in up {
-            let node = life.node;
-            if !self.is_reachable(life) {
+        for id in up {
+            let node = id.node;
+            if !self.is_reachable(id) {
                 is_current = false;
             } else if reported.of(node) != recorded.of(node) {
                 is_current = false;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use magpie_codec::TopicName;
 use magpie_state::control::ControlState;
-use magpie_state::{NodeId, NodeLife, Version};
+use magpie_state::{NodeId, NodeIncarnation, Version};
 use smallvec::SmallVec;
 
 use crate::control::ControlPlane;
@@ -137,7 +137,8 @@ impl Forwarder {
         node == self.node
             || state.members().get(&node).is_some_and(|member| {
                 let incarnation = member.incarnation;
-                self.control.is_reachable(NodeLife { node, incarnation })
+                self.control
+                    .is_reachable(NodeIncarnation { node, incarnation })
             })
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use magpie_codec::TopicFilter;
 use magpie_rpc::{Channels, Purpose};
 use magpie_state::control::{ControlAnswer, ControlCommand, MemberState, RouteChange};
-use magpie_state::{NodeId, NodeLife};
+use magpie_state::{NodeId, NodeIncarnation};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -36,7 +36,7 @@ pub(crate) struct Routes {
 }
 
 struct RouteAnnouncer {
-    life: NodeLife,
+    local: NodeIncarnation,
     control: ControlPlane,
     channels: Channels,
     linger: Duration,
@@ -75,14 +75,14 @@ struct Route {
 
 impl Routes {
     pub(crate) fn start(
-        life: NodeLife,
+        local: NodeIncarnation,
         control: ControlPlane,
         channels: Channels,
         linger: Duration,
         stop: CancellationToken,
     ) -> Self {
         let inner = RouteAnnouncer {
-            life,
+            local,
             control,
             channels,
             linger,
@@ -246,7 +246,7 @@ impl Routes {
 
     /// Proposes the changes. Returns the index in the control log and the ordinals of the refused changes, or `None` on failure.
     async fn announce(&self, changes: &[RouteChange]) -> Option<(u64, Vec<u32>)> {
-        let NodeLife { node, incarnation } = self.inner.life;
+        let NodeIncarnation { node, incarnation } = self.inner.local;
         let command = ControlCommand::Routes {
             node,
             incarnation,
@@ -298,7 +298,7 @@ impl Routes {
 
     /// Resolves when every other live member has applied an index of the control log.
     async fn applied_everywhere(&self, index: u64) {
-        let ours = self.inner.life.node;
+        let ours = self.inner.local.node;
         let others: Vec<NodeId> = self.inner.control.state(|state| {
             let live = state
                 .members()

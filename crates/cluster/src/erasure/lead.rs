@@ -99,7 +99,7 @@ impl Eraser {
             && let Some((positions, next)) = index.erased_kept(&erasures, after).await.ok()?
         {
             if !positions.is_empty() {
-                propose(group, &PartitionCommand::Forget { positions }).await?;
+                propose(group, &PartitionCommand::ForgetKept { positions }).await?;
             }
             after = next;
         }
@@ -162,7 +162,7 @@ pub(crate) async fn serve_status(
     }
     if request.drains_outbox {
         for (target, seq) in group.with_state(PartitionState::outbox_ends) {
-            while group.with_state(|state| state.outbox_waits(target, seq)) {
+            while group.with_state(|state| state.outbox_contains(target, seq)) {
                 tokio::time::sleep(OUTBOX_LOOK_EVERY).await;
             }
         }

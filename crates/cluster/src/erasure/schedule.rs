@@ -53,7 +53,7 @@ mod tests {
     use bytes::BytesMut;
     use magpie_codec::TopicName;
     use magpie_state::partition::{Append, PartitionCommand};
-    use magpie_state::{NodeLife, Record, StateMachine as _};
+    use magpie_state::{NodeIncarnation, Record, StateMachine as _};
 
     use super::*;
 
@@ -67,7 +67,7 @@ mod tests {
                 ((*erasure).clone(), minute * MINUTE, BytesMut::new());
             Record::Erase { erasure, at_ms }.encode(&mut records);
             let append = Append {
-                stream: NodeLife::default(),
+                stream: NodeIncarnation::default(),
                 seq: index,
                 has_control: true,
                 count: 1,

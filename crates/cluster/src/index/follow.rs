@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use magpie_codec::TopicName;
 use magpie_raft::Stored;
-use magpie_state::partition::{PartitionCommand, PartitionState, Skip, waiting};
+use magpie_state::partition::{PartitionCommand, PartitionState, Skip, queueable};
 use magpie_state::{Position, Record, published_ms};
 
 use super::PartitionIndex;
@@ -201,11 +201,11 @@ impl Followed {
 fn step(index: u64, command: &Bytes, skipped: &[u32]) -> Option<Step> {
     match PartitionCommand::decode(command).ok()? {
         PartitionCommand::Append(append) => {
-            let waiting = waiting(command, &append, Skip::Records(skipped));
-            let times = waiting.iter();
+            let queueable = queueable(command, &append, Skip::Records(skipped));
+            let times = queueable.iter();
             let times = times.filter_map(|it| published_ms(&command[it.offset as usize..]));
             let published_ms = times.max().unwrap_or(0);
-            let messages = waiting.into_iter();
+            let messages = queueable.into_iter();
             let messages = messages.map(|message| {
                 let found = Found {
                     position: Position::at(index, message.ordinal),
@@ -217,9 +217,9 @@ fn step(index: u64, command: &Bytes, skipped: &[u32]) -> Option<Step> {
             Some(Step::Add(messages.collect(), published_ms))
         }
         PartitionCommand::Trim { upto, keep } => Some(Step::Trim { upto, keep }),
-        PartitionCommand::Forget { positions } => Some(Step::Forget(positions)),
-        PartitionCommand::Lose { upto, .. } => Some(Step::Lose(upto)),
-        PartitionCommand::LoseAt { positions, .. } => Some(Step::LoseAt(positions)),
+        PartitionCommand::ForgetKept { positions } => Some(Step::Forget(positions)),
+        PartitionCommand::EvictUpTo { upto, .. } => Some(Step::Lose(upto)),
+        PartitionCommand::Evict { positions, .. } => Some(Step::LoseAt(positions)),
         _ => None,
     }
 }

@@ -6,7 +6,7 @@ pub(crate) mod harness;
 use bytes::Bytes;
 use magpie_codec::{QoS, TopicFilter};
 use magpie_state::partition::{AppendAnswer, PartitionCommand, PartitionState};
-use magpie_state::{Epoch, Incarnation, NodeId, NodeLife, Position, Publish, Record};
+use magpie_state::{Epoch, Incarnation, NodeId, NodeIncarnation, Position, Publish, Record};
 
 use harness::{Replica, Replicas, client, publish, publishes};
 
@@ -110,7 +110,7 @@ fn append(replicas: &mut Replicas, waiting: &mut Waiting, chance: &mut Chance) {
     }
     let records: Vec<Record> = batch.iter().cloned().map(Record::Publish).collect();
     let (index, answer) = replicas.append(&records);
-    let AppendAnswer::Taken(outcome) = answer else {
+    let AppendAnswer::Accepted(outcome) = answer else {
         panic!("{answer:?}");
     };
     for (ordinal, publish) in (0..).zip(batch) {
@@ -158,7 +158,7 @@ fn forget(replicas: &Replicas, waiting: &mut Waiting, chance: &mut Chance) {
         .retain(|(position, _)| !positions.contains(position));
     replicas
         .first()
-        .propose(&PartitionCommand::Forget { positions });
+        .propose(&PartitionCommand::ForgetKept { positions });
 }
 
 fn lose(replicas: &Replicas, waiting: &mut Waiting, chance: &mut Chance) {
@@ -172,9 +172,9 @@ fn lose(replicas: &Replicas, waiting: &mut Waiting, chance: &mut Chance) {
         *upto
     };
     waiting.messages.retain(|(position, _)| *position > upto);
-    replicas.first().propose(&PartitionCommand::Lose {
+    replicas.first().propose(&PartitionCommand::EvictUpTo {
         upto,
-        told: Vec::new(),
+        lost: Vec::new(),
     });
 }
 
@@ -182,7 +182,7 @@ fn fenced() -> Record {
     Record::Fence {
         client: client("fenced"),
         epoch: Epoch(9),
-        against: NodeLife {
+        against: NodeIncarnation {
             node: NodeId(98),
             incarnation: Incarnation {
                 counter: 1,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use magpie_codec::Text;
 use magpie_state::partition::StoredSession;
-use magpie_state::{ClientId, Departure, Epoch, Record, SessionProgress, StoredWill};
+use magpie_state::{ClientId, CloseKind, Epoch, Record, SessionProgress, StoredWill};
 
 /// Request to make a connection the client's only one.
 #[derive(Debug, Clone)]
@@ -43,7 +43,7 @@ pub struct Detach {
     /// The epoch that the connection got when it was attached.
     pub epoch: Epoch,
     /// How the connection ended, which decides whether the will is published.
-    pub departure: Departure,
+    pub close_kind: CloseKind,
     /// The connection's final Session Expiry Interval, seconds.
     pub session_expiry_s: Option<u32>,
     /// The session's final progress, if the connection knows all of it.
@@ -67,7 +67,7 @@ impl Attach {
 }
 
 impl Attached {
-    /// Reverts an attachment that no connection has used: see [`Departure::Unused`]. The progress that the previous node handed over is
+    /// Reverts an attachment that no connection has used: see [`CloseKind::Unused`]. The progress that the previous node handed over is
     /// kept.
     #[must_use]
     pub fn undo(self, client: ClientId) -> Detach {
@@ -80,7 +80,7 @@ impl Attached {
         Detach {
             client,
             epoch: self.epoch,
-            departure: Departure::Unused,
+            close_kind: CloseKind::Unused,
             session_expiry_s: None,
             last,
             last_seen_ms: None,
@@ -93,19 +93,19 @@ impl Detach {
         let Self {
             client,
             epoch,
-            departure,
+            close_kind,
             session_expiry_s,
             last,
             last_seen_ms,
         } = self;
-        let seen = last_seen_ms.map(|at_ms| Record::Seen {
+        let seen = last_seen_ms.map(|at_ms| Record::ClientSeen {
             client: client.clone(),
             at_ms,
         });
         let detach = Record::Detach {
             client,
             epoch,
-            departure,
+            close_kind,
             session_expiry_s,
             last,
         };

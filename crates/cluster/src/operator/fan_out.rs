@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_rpc::Purpose;
 use magpie_state::control::MemberState;
-use magpie_state::{NodeId, NodeLife};
+use magpie_state::{NodeId, NodeIncarnation};
 use tonic::{Code, Request, Status};
 
 use crate::api::Cluster;
@@ -131,7 +131,8 @@ impl Cluster {
             let member = state.members().get(&node);
             member.map(|member| member.incarnation)
         });
-        incarnation.is_some_and(|incarnation| control.is_reachable(NodeLife { node, incarnation }))
+        incarnation
+            .is_some_and(|incarnation| control.is_reachable(NodeIncarnation { node, incarnation }))
     }
 
     /// Runs a query on this node, with bounded concurrency.

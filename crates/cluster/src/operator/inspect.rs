@@ -11,8 +11,8 @@ use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
 use magpie_rpc::MESSAGE_BYTES_MAX;
 use magpie_state::partition::{PartitionState, SessionSummary, StoredSession};
 use magpie_state::{
-    ClientId, Epoch, Incarnation, LogMessage, NodeId, NodeLife, PartitionId, Position, Publish,
-    Record, Version,
+    ClientId, Epoch, Incarnation, LogMessage, NodeId, NodeIncarnation, PartitionId, Position,
+    Publish, Record, Version,
 };
 use tonic::{Request, Status};
 
@@ -217,7 +217,7 @@ impl Cluster {
                 // No quota applies, because this session ends at once.
                 user_sessions_max: Some(0),
             };
-            let deleted = Record::Deleted {
+            let deleted = Record::MarkDeleted {
                 client: client.clone(),
             };
             let attached = self.attach_with(attach, Some(deleted)).await?;
@@ -395,7 +395,7 @@ fn row(session: SessionSummary) -> proto::SessionRow {
 
 fn summary(row: proto::SessionRow) -> Option<SessionSummary> {
     let attached = row.attached.map(|attachment| {
-        let holder = NodeLife {
+        let holder = NodeIncarnation {
             node: NodeId(attachment.node),
             incarnation: Incarnation {
                 counter: attachment.counter,

@@ -271,7 +271,7 @@ fn away_sessions(group: &Partition) -> impl Iterator<Item = (ClientId, StoredSes
     let mut next = Some(0);
     let pieces = std::iter::from_fn(move || {
         let from = next?;
-        let (sessions, more) = group.with_state(|state| state.sessions_behind(from, SESSIONS));
+        let (sessions, more) = group.with_state(|state| state.offline_sessions(from, SESSIONS));
         next = more;
         Some(sessions)
     });

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magpie_history::{Entry, Error, Series, Span, Store};
-use magpie_state::partition::{HistoryExtent, PartitionCommand, SeriesSpec, Skip, waiting};
+use magpie_state::partition::{HistoryExtent, PartitionCommand, SeriesSpec, Skip, queueable};
 use magpie_state::{Archived, HistoryRule, PartitionId, Position};
 
 use super::replica_task::Partition;
@@ -243,7 +243,7 @@ fn append(rules: &[AnySeries], entries: &[Applied], upto: Position) {
         let Ok(PartitionCommand::Append(batch)) = PartitionCommand::decode(command) else {
             continue;
         };
-        for message in waiting(command, &batch, Skip::Records(skipped)) {
+        for message in queueable(command, &batch, Skip::Records(skipped)) {
             let record = &command[message.offset as usize..][..message.bytes as usize];
             let position = Position::at(*index, message.ordinal);
             for (AnySeries { spec, .. }, matched) in rules.iter().zip(&mut matched) {

@@ -82,9 +82,9 @@ impl Eviction<'_> {
     async fn tell(&self, steps: impl Iterator<Item = Vec<LostTopic>>) -> u64 {
         let within = self.config.log_retain.max(TELL_WITHIN_MIN);
         let mut messages = 0;
-        for told in steps.take_while(|_| self.began.elapsed() < within) {
-            let (positions, more) = (Vec::new(), messages_of(&told));
-            let command = PartitionCommand::LoseAt { positions, told };
+        for lost in steps.take_while(|_| self.began.elapsed() < within) {
+            let (positions, more) = (Vec::new(), messages_of(&lost));
+            let command = PartitionCommand::Evict { positions, lost };
             if propose(self.group, &command).await.is_none() {
                 break;
             }

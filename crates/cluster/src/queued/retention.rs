@@ -254,7 +254,7 @@ async fn enforce_hold_bytes(
     } else {
         return Some(());
     };
-    let removal = |told| PartitionCommand::Lose { upto, told };
+    let removal = |lost| PartitionCommand::EvictUpTo { upto, lost };
     let lost = evictor.remove(Limit::Room, topics, removal).await?;
     tracing::warn!(partition = %evictor.partition, %upto, lost, limit, "queued messages exceed cluster.message_hold_bytes, oldest dropped");
     Some(())
@@ -311,7 +311,7 @@ pub(crate) async fn sweep(
             .map(|message| message.position)
             .collect();
         if !positions.is_empty() {
-            propose(group, &PartitionCommand::Forget { positions }).await?;
+            propose(group, &PartitionCommand::ForgetKept { positions }).await?;
         }
         *swept = last;
     }

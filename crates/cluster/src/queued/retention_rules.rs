@@ -114,7 +114,7 @@ async fn evict(evictor: &Eviction<'_>, old: &Waiting, limit: Limit) -> Option<()
         return Some(());
     }
     let positions = old.messages.iter().map(|it| it.position).collect();
-    let removal = |told| PartitionCommand::LoseAt { positions, told };
+    let removal = |lost| PartitionCommand::Evict { positions, lost };
     let lost = evictor.remove(limit, by_topic(old), removal).await?;
     tracing::info!(partition = %evictor.partition, limit = limit.name(), lost, "queued messages exceed a retention limit, oldest dropped");
     Some(())

@@ -51,7 +51,7 @@ impl Retention {
         while let Some(from) = next
             && group.is_leader()
         {
-            let (sessions, more) = group.with_state(|state| state.sessions_behind(from, PAGE));
+            let (sessions, more) = group.with_state(|state| state.offline_sessions(from, PAGE));
             next = more;
             let began = Instant::now();
             let mut losses = Vec::new();
@@ -91,7 +91,7 @@ async fn drop_excess(group: &Partition, losses: Vec<Loss>) -> Option<()> {
     }
     let (sessions, messages) = (losses.len(), losses.iter().map(|loss| loss.messages));
     let messages = messages.sum();
-    propose(group, &PartitionCommand::LoseWaiting { losses }).await?;
+    propose(group, &PartitionCommand::DropQueued { losses }).await?;
     metrics::counter!("magpie_sessions_cut_total").increment(sessions as u64);
     metrics::counter!("magpie_session_messages_lost_total").increment(messages);
     Some(())

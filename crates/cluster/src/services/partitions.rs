@@ -8,7 +8,7 @@ use std::pin::Pin;
 use futures::Stream as FutureStream;
 use magpie_raft::ProposeError;
 use magpie_rpc::Peer;
-use magpie_state::{NodeId, NodeLife, PartitionId};
+use magpie_state::{NodeId, NodeIncarnation, PartitionId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -216,7 +216,7 @@ impl PartitionService {
     /// Proposes one sender's batches in order, until either side closes the call.
     async fn take_batches(
         self,
-        stream: NodeLife,
+        stream: NodeIncarnation,
         mut batches: Streaming<proto::AppendBatch>,
         answers: mpsc::Sender<Result<proto::AppendAnswer, Status>>,
     ) {
@@ -250,7 +250,7 @@ impl PartitionService {
                     Ok(None) | Err(_) => return,
                 },
             };
-            if !stream.is_outbox() && self.control.is_over(stream) {
+            if !stream.is_outbox() && self.control.has_ended(stream) {
                 // Another partition may already have reassigned this incarnation's sessions, so none of its batches may commit any more.
                 return;
             }
@@ -295,18 +295,18 @@ impl PartitionService {
 
 impl PartitionService {
     /// The stream identity of a partition's outbox, if `sender` may lead that partition.
-    fn outbox_of(&self, source: u32, sender: NodeId) -> Option<NodeLife> {
+    fn outbox_of(&self, source: u32, sender: NodeId) -> Option<NodeIncarnation> {
         let source = partition_id(source).ok()?;
         self.control
             .may_lead(source, sender)
-            .then(|| NodeLife::outbox(source))
+            .then(|| NodeIncarnation::outbox(source))
     }
 }
 
 /// The incarnation of the calling node, which the RPC guard has checked.
-fn sender_of<T>(request: &Request<T>) -> Result<NodeLife, Status> {
+fn sender_of<T>(request: &Request<T>) -> Result<NodeIncarnation, Status> {
     let peer = Peer::of(request)?;
-    Ok(NodeLife {
+    Ok(NodeIncarnation {
         node: peer.node,
         incarnation: peer.incarnation,
     })

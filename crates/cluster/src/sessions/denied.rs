@@ -111,8 +111,8 @@ fn suspension(policy: &Policy, client: ClientId, session: StoredSession) -> Opti
             && !it.filter.is_shared()
             && policy.denies_by_name(&subject, it.filter.as_str())
     });
-    subscriptions.iter_mut().for_each(|it| it.rest());
-    (!subscriptions.is_empty()).then_some(Record::SubscribeAway {
+    subscriptions.iter_mut().for_each(|it| it.suspend());
+    (!subscriptions.is_empty()).then_some(Record::SubscribeOffline {
         client,
         session: session.session,
         subscriptions,

@@ -22,7 +22,7 @@ use magpie_rpc::Channels;
 use magpie_state::partition::{
     AppendAnswer, OutboxBatch, PartitionAnswer, PartitionCommand, PartitionState,
 };
-use magpie_state::{Epoch, NodeId, NodeLife, PartitionId, Publish, Record};
+use magpie_state::{Epoch, NodeId, NodeIncarnation, PartitionId, Publish, Record};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -244,7 +244,7 @@ impl Outbox {
             .groups
             .partition(self.target)
             .ok_or(SendError::Broken)?;
-        let stream = NodeLife::outbox(self.source);
+        let stream = NodeIncarnation::outbox(self.source);
         let mut answers = Vec::with_capacity(batches.len());
         for batch in batches {
             let (answer, answered) = tokio::sync::oneshot::channel();
@@ -336,13 +336,13 @@ impl Outbox {
     ) -> Result<(), SendError> {
         let seq = batch.seq;
         match answer {
-            AppendAnswer::Taken(_) | AppendAnswer::Repeat { .. } => {
+            AppendAnswer::Accepted(_) | AppendAnswer::Duplicate { .. } => {
                 let messages = messages(batch);
                 confirmed.seq = seq;
                 confirmed.index = index;
                 confirmed.has_messages |= !messages.is_empty();
                 confirmed.has_will |= messages.iter().any(|it| it.epoch != Epoch::default());
-                if let AppendAnswer::Taken(_) = answer {
+                if let AppendAnswer::Accepted(_) = answer {
                     let OutboxParts {
                         forwarder, events, ..
                     } = &*self.parts;

@@ -169,7 +169,7 @@ impl Leader<'_> {
             self.lag.set([wall_ms().saturating_sub(oldest_ms) / 1000]);
             let (is_current, has_room) = self.group.with_state(|state| {
                 let is_current = state.push_cursor() == Some(&cursor);
-                (is_current, state.has_room_for_events())
+                (is_current, state.can_emit_events())
             });
             if !is_current || !self.group.is_leader() {
                 return None;

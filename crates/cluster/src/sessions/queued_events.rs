@@ -5,14 +5,14 @@
 //!
 //! Each message is reported twice: immediately, for offline clients, and some seconds later, for clients that were connected but have not
 //! acknowledged it, or have disconnected since. Only the newest message per topic and second is reported, and only while
-//! [events](magpie_state::partition::PartitionState::makes_events) are enabled.
+//! [events](magpie_state::partition::PartitionState::emits_events) are enabled.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::TopicName;
-use magpie_state::partition::{Awaited, PartitionCommand, PartitionState};
+use magpie_state::partition::{PartitionCommand, PartitionState, QueuedMessage};
 use magpie_state::{PartitionId, Position};
 use tokio::time::Instant;
 use tonic::Status;
@@ -59,7 +59,7 @@ async fn tend(parts: Arc<ShareParts>, partition: PartitionId, group: Partition) 
 }
 
 fn is_enabled(group: &Partition) -> bool {
-    group.is_leader() && group.with_state(PartitionState::makes_events)
+    group.is_leader() && group.with_state(PartitionState::emits_events)
 }
 
 /// The position of the newest message of each topic.
@@ -118,7 +118,7 @@ fn merge(topics: &mut Topics, older: Topics) {
 }
 
 fn note(entry: &Entry, topics: &mut Topics) {
-    for (position, message) in entry.waiting() {
+    for (position, message) in entry.queueable() {
         // Events must not cause further events.
         if message.topic.as_str().starts_with('$') {
             continue;
@@ -180,10 +180,11 @@ pub(crate) async fn serve(
         let position = Position(position);
         is_pending = is_pending
             || late && group.with_state(|state| state.awaits_progress(partition, &topic, position));
-        let awaited = Awaited { topic, position };
+        let queued = QueuedMessage { topic, position };
         // Release the state lock between topics: one with many sessions takes long.
-        if group.with_state(|state: &PartitionState| state.awaits(partition, &awaited, late)) {
-            messages.push(awaited);
+        if group.with_state(|state: &PartitionState| state.is_unannounced(partition, &queued, late))
+        {
+            messages.push(queued);
         }
         if messages.len() == PROPOSED_MAX {
             // Propose now, so that the remaining topics skip the sessions that get an event.
@@ -205,9 +206,9 @@ async fn propose(
     group: &Partition,
     partition: PartitionId,
     late: bool,
-    messages: Vec<Awaited>,
+    messages: Vec<QueuedMessage>,
 ) -> Result<(), Status> {
-    let command = PartitionCommand::Await {
+    let command = PartitionCommand::AnnounceQueued {
         partition,
         late,
         messages,

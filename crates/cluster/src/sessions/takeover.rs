@@ -42,7 +42,9 @@ use bytes::{Bytes, BytesMut};
 use magpie_codec::Text;
 use magpie_rpc::{Channels, MESSAGE_BYTES_MAX, Purpose};
 use magpie_state::partition::Superseded;
-use magpie_state::{ClientId, Departure, Epoch, NodeLife, PartitionId, Record, SessionProgress};
+use magpie_state::{
+    ClientId, CloseKind, Epoch, NodeIncarnation, PartitionId, Record, SessionProgress,
+};
 use magpie_task::OpaqueArc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -83,7 +85,7 @@ pub(crate) struct Takeover {
 /// The dependencies of [`Takeover`].
 pub(crate) struct TakeoverParts {
     /// This node and its incarnation.
-    pub(crate) life: NodeLife,
+    pub(crate) local: NodeIncarnation,
     /// Indexed by partition.
     pub(crate) streams: Vec<Stream>,
     pub(crate) control: ControlPlane,
@@ -184,7 +186,7 @@ impl Takeover {
             self.detach(Detach {
                 client,
                 epoch,
-                departure: Departure::Unused,
+                close_kind: CloseKind::Unused,
                 session_expiry_s: Some(0),
                 last: None,
                 last_seen_ms: None,
@@ -267,7 +269,7 @@ impl Takeover {
         attaching: &Attaching,
     ) -> Result<SupersedeResult, Error> {
         let holder = superseded.holder;
-        let ours = self.inner.parts.life;
+        let ours = self.inner.parts.local;
         if holder.node == ours.node && holder != ours {
             // An earlier incarnation of this node held the connection, so it cannot confirm. Its last batches may still commit in a
             // partition that this incarnation has not written to yet.
@@ -346,7 +348,7 @@ impl Takeover {
         &self,
         client: &ClientId,
         epoch: Epoch,
-        holder: NodeLife,
+        holder: NodeIncarnation,
         first: impl Future<Output = SupersedeResult>,
         result: &mut Option<SupersedeResult>,
     ) {
@@ -366,7 +368,12 @@ impl Takeover {
 
     /// Commits a fence in every partition. Retries until all have it, or until the incarnation `against` is over, which makes fences
     /// unnecessary.
-    async fn fence(&self, client: &ClientId, epoch: Epoch, against: NodeLife) -> Result<(), Error> {
+    async fn fence(
+        &self,
+        client: &ClientId,
+        epoch: Epoch,
+        against: NodeIncarnation,
+    ) -> Result<(), Error> {
         let record = [Record::Fence {
             client: client.clone(),
             epoch,
@@ -387,10 +394,14 @@ impl Takeover {
     }
 
     /// Returns when an incarnation is over and every leader has had time to learn that. Such a leader refuses the incarnation's batches.
-    async fn wait_until_over(&self, life: NodeLife) {
+    async fn wait_until_over(&self, holder: NodeIncarnation) {
         let control = &self.inner.parts.control;
         let mut applied = control.applied();
-        if applied.wait_for(|_| control.is_over(life)).await.is_err() {
+        if applied
+            .wait_for(|_| control.has_ended(holder))
+            .await
+            .is_err()
+        {
             // The node is stopping.
             std::future::pending::<()>().await;
         }
@@ -398,10 +409,10 @@ impl Takeover {
     }
 
     /// Asks the previous node to close its fenced connection and lower the fences, until it confirms or its incarnation is over.
-    async fn supersede_until_gone(&self, client: ClientId, epoch: Epoch, holder: NodeLife) {
+    async fn supersede_until_gone(&self, client: ClientId, epoch: Epoch, holder: NodeIncarnation) {
         let parts = &self.inner.parts;
         loop {
-            if parts.control.state(|state| state.is_over(holder)) {
+            if parts.control.state(|state| state.has_ended(holder)) {
                 return;
             }
             if self
@@ -422,10 +433,10 @@ impl Takeover {
         &self,
         client: &ClientId,
         epoch: Epoch,
-        holder: NodeLife,
+        holder: NodeIncarnation,
         fenced: bool,
     ) -> SupersedeResult {
-        if holder == self.inner.parts.life {
+        if holder == self.inner.parts.local {
             return self.end_held(client, epoch, fenced).await;
         }
         let channel = self.inner.parts.channels.to(holder.node, Purpose::Waiting);

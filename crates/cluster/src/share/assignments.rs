@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use magpie_codec::{QoS, TopicFilter};
 use magpie_rpc::MESSAGE_BYTES_MAX;
-use magpie_state::partition::{Dealt, PartitionState};
-use magpie_state::{LogMessage, MembershipId, NodeId, NodeLife, PartitionId, Position};
+use magpie_state::partition::{Assigned, PartitionState};
+use magpie_state::{JoinId, LogMessage, NodeId, NodeIncarnation, PartitionId, Position};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
@@ -53,7 +53,7 @@ pub struct AssignmentTail {
 /// A message that is assigned to a member of a share group.
 pub struct AssignedMessage {
     /// The member, and the QoS at which it receives the message.
-    pub dealt: Dealt,
+    pub assigned: Assigned,
     /// `None` if a limit has deleted the message, or if it did not fit into this read.
     pub message: Option<LogMessage>,
 }
@@ -83,11 +83,11 @@ impl AssignmentTail {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return None,
-                dealt = self.read() => {
-                    let (dealt, upto) = dealt?;
+                assigned = self.read() => {
+                    let (assigned, upto) = assigned?;
                     let messages = tokio::select! {
                         () = stop.cancelled() => return None,
-                        messages = self.with_messages(dealt) => messages,
+                        messages = self.with_messages(assigned) => messages,
                     };
                     self.after = self.after.max(upto);
                     if !messages.is_empty() {
@@ -99,7 +99,7 @@ impl AssignmentTail {
     }
 
     /// Returns the next assignments, and the log index up to which they are complete.
-    async fn read(&mut self) -> Option<(Vec<Dealt>, u64)> {
+    async fn read(&mut self) -> Option<(Vec<Assigned>, u64)> {
         let control = self.control.clone();
         let groups = control.asking().groups;
         let partition = self.partition;
@@ -109,7 +109,7 @@ impl AssignmentTail {
             if let Some(group) = groups.current(partition) {
                 self.remote = None;
                 tokio::select! {
-                    dealt = next_assignments(&group, control.life(), self.after) => return Some(dealt),
+                    assigned = next_assignments(&group, control.local(), self.after) => return Some(assigned),
                     () = group.stopped() => {}
                     _ = replicas_changed.changed() => {}
                 }
@@ -129,7 +129,7 @@ impl AssignmentTail {
         }
     }
 
-    async fn read_remote(&mut self) -> Option<(Vec<Dealt>, u64)> {
+    async fn read_remote(&mut self) -> Option<(Vec<Assigned>, u64)> {
         let asking = self.control.asking();
         let group = group_of(self.partition);
         if self.remote.is_none() {
@@ -160,8 +160,8 @@ impl AssignmentTail {
         }
     }
 
-    async fn with_messages(&self, dealt: Vec<Dealt>) -> Vec<AssignedMessage> {
-        let mut wanted: Vec<Position> = dealt.iter().map(|dealt| dealt.position).collect();
+    async fn with_messages(&self, assigned: Vec<Assigned>) -> Vec<AssignedMessage> {
+        let mut wanted: Vec<Position> = assigned.iter().map(|assigned| assigned.position).collect();
         wanted.sort_unstable();
         wanted.dedup();
         // The feed does not know of erasures, so messages that precede one are fetched.
@@ -180,14 +180,14 @@ impl AssignmentTail {
             items.extend(self.fetch(&wanted).await);
             items.sort_unstable_by_key(|item| item.position);
         }
-        let with_message = |dealt: Dealt| {
-            let at = items.binary_search_by_key(&dealt.position, |item| item.position);
+        let with_message = |assigned: Assigned| {
+            let at = items.binary_search_by_key(&assigned.position, |item| item.position);
             AssignedMessage {
                 message: at.ok().map(|at| items[at].clone()),
-                dealt,
+                assigned,
             }
         };
-        dealt.into_iter().map(with_message).collect()
+        assigned.into_iter().map(with_message).collect()
     }
 
     /// Fetches as many of these messages as fit into one response, to bound memory. Connections fetch the rest when they have capacity.
@@ -215,14 +215,19 @@ impl AssignmentTail {
 }
 
 /// Waits until a node has assignments above the log index `after`, and returns them with the index up to which they are complete.
-async fn next_assignments(group: &Partition, life: NodeLife, after: u64) -> (Vec<Dealt>, u64) {
+async fn next_assignments(
+    group: &Partition,
+    holder: NodeIncarnation,
+    after: u64,
+) -> (Vec<Assigned>, u64) {
     let mut applied = group.watch_applied();
     loop {
         applied.mark_unchanged();
-        let (dealt, upto, _) = group
-            .with_state(|state: &PartitionState| state.dealt_to(life, after, ASSIGNMENTS_PER_READ));
-        if !dealt.is_empty() {
-            return (dealt, upto);
+        let (assigned, upto, _) = group.with_state(|state: &PartitionState| {
+            state.assigned_to(holder, after, ASSIGNMENTS_PER_READ)
+        });
+        if !assigned.is_empty() {
+            return (assigned, upto);
         }
         if applied.changed().await.is_err() {
             // The Raft group has stopped; the caller watches for that.
@@ -234,25 +239,25 @@ async fn next_assignments(group: &Partition, life: NodeLife, after: u64) -> (Vec
 /// Streams assignments to a node without a replica, until either side ends the stream.
 pub(crate) fn serve_assignments(
     group: Partition,
-    reader: NodeLife,
+    reader: NodeIncarnation,
     mut after: u64,
     stop: CancellationToken,
 ) -> mpsc::Receiver<Result<proto::DealtChunk, Status>> {
     let (chunks, sent) = mpsc::channel(CHUNKS_MAX);
     magpie_task::spawn(async move {
         loop {
-            let (dealt, upto) = tokio::select! {
+            let (assigned, upto) = tokio::select! {
                 () = stop.cancelled() => return,
                 () = group.stopped() => return,
                 () = chunks.closed() => return,
-                dealt = next_assignments(&group, reader, after) => dealt,
+                assigned = next_assignments(&group, reader, after) => assigned,
             };
-            let mut deals: Vec<_> = dealt.into_iter().map(to_proto).collect();
+            let mut deals: Vec<_> = assigned.into_iter().map(to_proto).collect();
             while !deals.is_empty() {
                 let mut bytes = 0;
-                let fitting = deals.iter().take_while(|deal| {
+                let fitting = deals.iter().take_while(|it| {
                     let fits = bytes < CHUNK_BYTES;
-                    bytes += deal.filter.len() + ASSIGNMENT_BYTES;
+                    bytes += it.filter.len() + ASSIGNMENT_BYTES;
                     fits
                 });
                 let count = fitting.count();
@@ -271,31 +276,31 @@ pub(crate) fn serve_assignments(
     sent
 }
 
-fn to_proto(dealt: Dealt) -> proto::Dealt {
+fn to_proto(assigned: Assigned) -> proto::Dealt {
     proto::Dealt {
-        member: dealt.member,
-        membership: dealt.membership.0.0,
-        filter: dealt.filter.to_string(),
-        position: dealt.position.0,
-        qos: dealt.qos as u32,
-        index: dealt.index,
+        member: assigned.member,
+        membership: assigned.join_id.0.0,
+        filter: assigned.filter.to_string(),
+        position: assigned.position.0,
+        qos: assigned.qos as u32,
+        index: assigned.index,
     }
 }
 
 /// Returns `None` if any assignment is invalid. Skipping it would leave its message with a member that never receives it.
-fn from_chunk(chunk: proto::DealtChunk) -> Option<(Vec<Dealt>, u64)> {
+fn from_chunk(chunk: proto::DealtChunk) -> Option<(Vec<Assigned>, u64)> {
     let deals: Option<_> = chunk.deals.into_iter().map(from_proto).collect();
     Some((deals?, chunk.upto))
 }
 
-fn from_proto(dealt: proto::Dealt) -> Option<Dealt> {
-    Some(Dealt {
-        member: dealt.member,
-        membership: MembershipId(Position(dealt.membership)),
-        filter: TopicFilter::try_from(dealt.filter).ok()?,
-        position: Position(dealt.position),
-        qos: QoS::from_u8(u8::try_from(dealt.qos).ok()?)?,
-        index: dealt.index,
+fn from_proto(assigned: proto::Dealt) -> Option<Assigned> {
+    Some(Assigned {
+        member: assigned.member,
+        join_id: JoinId(Position(assigned.membership)),
+        filter: TopicFilter::try_from(assigned.filter).ok()?,
+        position: Position(assigned.position),
+        qos: QoS::from_u8(u8::try_from(assigned.qos).ok()?)?,
+        index: assigned.index,
     })
 }
 
@@ -305,14 +310,14 @@ mod tests {
 
     #[test]
     fn an_invalid_assignment_is_not_skipped() {
-        let deal = |qos| proto::Dealt {
+        let with_qos = |qos| proto::Dealt {
             filter: "$share/g/a".to_owned(),
             qos,
             ..proto::Dealt::default()
         };
         let count =
             |deals| from_chunk(proto::DealtChunk { upto: 9, deals }).map(|(deals, _)| deals.len());
-        assert_eq!(count(vec![deal(1), deal(2)]), Some(2));
-        assert_eq!(count(vec![deal(1), deal(3)]), None);
+        assert_eq!(count(vec![with_qos(1), with_qos(2)]), Some(2));
+        assert_eq!(count(vec![with_qos(1), with_qos(3)]), None);
     }
 }

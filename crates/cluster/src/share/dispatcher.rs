@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use magpie_codec::{QoS, TopicName};
 use magpie_state::partition::{
-    GroupDeals, OrderedDeals, PartitionCommand, PartitionState, ShareGroup, ShareMember,
+    GroupAssignments, OrderedAssignments, PartitionCommand, PartitionState, ShareGroup, ShareMember,
 };
 use magpie_state::{PartitionId, Position, ShareGroupId};
 use tokio::time::Instant;
@@ -140,9 +140,9 @@ impl Dispatcher {
                 .start_if_due(&self.parts, self.partition, &self.group);
             let mut round = self.find_work();
             self.fetch(&mut round).await;
-            let deals = self.assign(&mut round);
+            let assignments = self.assign(&mut round);
             let ordered = self.assign_in_order(&round);
-            if deals.is_empty() && ordered.is_empty() {
+            if assignments.is_empty() && ordered.is_empty() {
                 tokio::select! {
                     _ = applied.changed() => {}
                     _ = leadership.changed() => {}
@@ -150,10 +150,12 @@ impl Dispatcher {
                 }
                 continue;
             }
-            let deals = (!deals.is_empty()).then_some(PartitionCommand::Deal { deals });
-            let ordered =
-                (!ordered.is_empty()).then_some(PartitionCommand::DealInOrder { deals: ordered });
-            for command in deals.into_iter().chain(ordered) {
+            let assignments =
+                (!assignments.is_empty()).then_some(PartitionCommand::Assign { assignments });
+            let ordered = (!ordered.is_empty()).then_some(PartitionCommand::AssignInOrder {
+                assignments: ordered,
+            });
+            for command in assignments.into_iter().chain(ordered) {
                 // The outcome of a failed proposal is unknown, so a new dispatcher starts from the state.
                 if propose(&self.group, &command).await.is_none() {
                     return;
@@ -222,7 +224,7 @@ impl Dispatcher {
     }
 
     fn handle_entry(&mut self, entry: &Entry) {
-        for (position, message) in entry.waiting() {
+        for (position, message) in entry.queueable() {
             self.by_topic.for_each_match(&message.topic, |id| {
                 if let Some(pending) = self.groups.get_mut(&id).filter(|it| it.is_live) {
                     pending.handle_message(position, message.qos, &message.topic);
@@ -246,7 +248,7 @@ impl Dispatcher {
                 }
                 let reachable = with_capacity(group, window).filter_map(|(member, capacity)| {
                     let at = member.at()?;
-                    control.is_reachable(at.life).then_some(AvailableMember {
+                    control.is_reachable(at.stream).then_some(AvailableMember {
                         member: member.id(),
                         capacity,
                     })
@@ -319,9 +321,9 @@ impl Dispatcher {
         }
     }
 
-    fn assign(&mut self, round: &mut [GroupWork]) -> Vec<GroupDeals> {
+    fn assign(&mut self, round: &mut [GroupWork]) -> Vec<GroupAssignments> {
         let read = Position::end_of(self.reader.position());
-        let (mut deals, mut remaining) = (Vec::new(), ASSIGNMENTS_MAX);
+        let (mut assignments, mut remaining) = (Vec::new(), ASSIGNMENTS_MAX);
         for work in round {
             let Some(pending) = self.groups.get_mut(&work.group) else {
                 continue;
@@ -335,35 +337,35 @@ impl Dispatcher {
             };
             let assigned = pending.assign(returned, &mut work.members, limit, read);
             if let Some(assigned) = assigned {
-                remaining -= assigned.deals.len();
-                let reassigned = assigned.deals.len().min(returned_count) as u64;
+                remaining -= assigned.assignments.len();
+                let reassigned = assigned.assignments.len().min(returned_count) as u64;
                 metrics::counter!("magpie_share_redelivered_total").increment(reassigned);
-                deals.push(assigned);
+                assignments.push(assigned);
             }
             if !pending.is_in_order && pending.ready() == 0 && pending.is_live {
                 self.active.remove(&work.group);
             }
         }
-        deals
+        assignments
     }
 
     /// Plans the assignments of the ordered groups, all from one version of the state.
-    fn assign_in_order(&mut self, round: &[GroupWork]) -> Vec<OrderedDeals> {
+    fn assign_in_order(&mut self, round: &[GroupWork]) -> Vec<OrderedAssignments> {
         let read = Position::end_of(self.reader.position());
         let (group, groups, active) = (&self.group, &mut self.groups, &mut self.active);
         group.with_state(|state: &PartitionState| {
-            let mut deals = Vec::new();
+            let mut assignments = Vec::new();
             for work in round {
                 let pending = groups.get_mut(&work.group).filter(|it| it.is_in_order);
                 let (Some(pending), Some(known)) = (pending, state.share_group(work.group)) else {
                     continue;
                 };
-                deals.extend(pending.plan(known, &work.queues, &work.members, read));
+                assignments.extend(pending.plan(known, &work.queues, &work.members, read));
                 if pending.ready() == 0 && pending.is_live {
                     active.remove(&work.group);
                 }
             }
-            deals
+            assignments
         })
     }
 

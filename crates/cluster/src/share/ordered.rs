@@ -7,8 +7,8 @@
 use std::collections::HashMap;
 
 use magpie_codec::{QoS, TopicFilter, TopicName};
-use magpie_state::partition::{OrderedDeals, ShareGroup, TopicDeals};
-use magpie_state::{MembershipId, PartitionId, Position};
+use magpie_state::partition::{OrderedAssignments, ShareGroup, TopicAssignments};
+use magpie_state::{JoinId, PartitionId, Position};
 
 use super::pending::{AvailableMember, Pending};
 use crate::index::PartitionIndex;
@@ -82,7 +82,7 @@ impl Pending {
         behind: &[TopicQueue],
         members: &[AvailableMember],
         read: Position,
-    ) -> Option<OrderedDeals> {
+    ) -> Option<OrderedAssignments> {
         self.remove_assigned(group.next());
         let mut plan = Plan {
             group,
@@ -108,7 +108,7 @@ impl Pending {
             plan.upto = plan.upto.max(self.upto).max(is_read);
         }
         let (upto, topics) = (plan.upto, plan.topics);
-        (examined > 0 || !topics.is_empty()).then(|| OrderedDeals {
+        (examined > 0 || !topics.is_empty()).then(|| OrderedAssignments {
             group: group.id(),
             round: group.round(),
             upto,
@@ -128,7 +128,7 @@ impl Pending {
 struct Plan<'a> {
     group: &'a ShareGroup,
     capacities: Capacities<'a>,
-    topics: HashMap<TopicName, TopicDeals>,
+    topics: HashMap<TopicName, TopicAssignments>,
     upto: Position,
 }
 
@@ -152,14 +152,14 @@ impl Plan<'_> {
         } else {
             due[..assigned].last().map_or(behind.after, |it| it.0)
         };
-        let deals = TopicDeals {
+        let assignments = TopicAssignments {
             topic: topic.clone(),
             member,
             messages: due[..assigned].iter().map(|it| **it).collect(),
             behind: (after < upto).then_some(after),
         };
-        if deals.behind != Some(behind.after) {
-            self.topics.insert(topic.clone(), deals);
+        if assignments.behind != Some(behind.after) {
+            self.topics.insert(topic.clone(), assignments);
         }
     }
 
@@ -186,18 +186,18 @@ impl Plan<'_> {
         };
         self.upto = position;
         let fits = self.capacities.take(member, 1) == 1;
-        let deals = self.topics.entry(topic.clone());
-        let deals = deals.or_insert_with(|| TopicDeals {
+        let assignments = self.topics.entry(topic.clone());
+        let assignments = assignments.or_insert_with(|| TopicAssignments {
             topic: topic.clone(),
             member,
             messages: Vec::new(),
             behind: None,
         });
         if fits {
-            deals.member = member;
-            deals.messages.push((position, qos));
+            assignments.member = member;
+            assignments.messages.push((position, qos));
         } else {
-            deals.behind = Some(Position(position.0 - 1));
+            assignments.behind = Some(Position(position.0 - 1));
         }
         true
     }
@@ -205,8 +205,8 @@ impl Plan<'_> {
 
 /// The remaining capacity of the members during one plan.
 struct Capacities<'a> {
-    order: Vec<MembershipId>,
-    by_member: HashMap<MembershipId, usize>,
+    order: Vec<JoinId>,
+    by_member: HashMap<JoinId, usize>,
     total: usize,
     turn: &'a mut usize,
 }
@@ -227,7 +227,7 @@ impl<'a> Capacities<'a> {
     }
 
     /// Picks the member for a topic without a holder: the one with the most capacity, round robin among equals.
-    fn pick(&mut self) -> Option<MembershipId> {
+    fn pick(&mut self) -> Option<JoinId> {
         let count = self.order.len();
         let mut best: Option<(usize, usize)> = None;
         for at in (0..count).map(|step| (*self.turn + step) % count) {
@@ -242,7 +242,7 @@ impl<'a> Capacities<'a> {
     }
 
     /// Uses up to `wanted` units of a member's capacity, and returns how many.
-    fn take(&mut self, member: MembershipId, wanted: usize) -> usize {
+    fn take(&mut self, member: JoinId, wanted: usize) -> usize {
         let Some(capacity) = self.by_member.get_mut(&member) else {
             return 0;
         };

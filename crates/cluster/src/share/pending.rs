@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 
 use magpie_codec::{QoS, TopicFilter, TopicName};
-use magpie_state::partition::{Deal, GroupDeals};
-use magpie_state::{MembershipId, Position, ShareGroupId};
+use magpie_state::partition::{Assignment, GroupAssignments};
+use magpie_state::{JoinId, Position, ShareGroupId};
 
 /// The most unassigned messages that are queued from the live log. Further messages are fetched later.
 const READY_MAX: usize = 8192;
@@ -41,7 +41,7 @@ pub(super) struct Ready {
 /// A member that can be assigned messages.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct AvailableMember {
-    pub(super) member: MembershipId,
+    pub(super) member: JoinId,
     /// The number of messages that it can still be assigned.
     pub(super) capacity: usize,
 }
@@ -140,8 +140,8 @@ impl Pending {
         members: &mut [AvailableMember],
         mut limit: usize,
         read: Position,
-    ) -> Option<GroupDeals> {
-        let mut deals = Vec::new();
+    ) -> Option<GroupAssignments> {
+        let mut assignments = Vec::new();
         let mut assigned_upto = Position::START;
         let mut returned = returned.into_iter().peekable();
         while limit > 0 {
@@ -158,7 +158,7 @@ impl Pending {
                 assigned_upto = position;
             }
             limit -= 1;
-            deals.push(Deal {
+            assignments.push(Assignment {
                 position,
                 member,
                 qos,
@@ -169,15 +169,15 @@ impl Pending {
             None if self.is_live => self.upto.max(read),
             None => self.upto,
         };
-        (!deals.is_empty()).then_some(GroupDeals {
+        (!assignments.is_empty()).then_some(GroupAssignments {
             group: self.group,
             upto,
-            deals,
+            assignments,
         })
     }
 
     /// Picks the next member with capacity, and uses one unit of it.
-    fn next_member(&mut self, members: &mut [AvailableMember]) -> Option<MembershipId> {
+    fn next_member(&mut self, members: &mut [AvailableMember]) -> Option<JoinId> {
         for _ in 0..members.len() {
             let at = self.turn % members.len();
             self.turn = at + 1;
@@ -209,7 +209,7 @@ mod tests {
     }
 
     fn members(capacities: &[usize]) -> Vec<AvailableMember> {
-        let ids = (1..).map(|number| MembershipId(Position(number)));
+        let ids = (1..).map(|number| JoinId(Position(number)));
         let members = ids.zip(capacities);
         members
             .map(|(member, capacity)| AvailableMember {
@@ -219,10 +219,10 @@ mod tests {
             .collect()
     }
 
-    fn assigned(deals: &GroupDeals) -> Vec<(u64, u64)> {
-        let deals = deals.deals.iter();
-        deals
-            .map(|deal| (deal.position.0, deal.member.0.0))
+    fn assigned(assignments: &GroupAssignments) -> Vec<(u64, u64)> {
+        let assignments = assignments.assignments.iter();
+        assignments
+            .map(|assignment| (assignment.position.0, assignment.member.0.0))
             .collect()
     }
 
@@ -238,14 +238,14 @@ mod tests {
     fn round_robin_skips_members_without_capacity() {
         let mut pending = pending();
         ready(&mut pending, &[11, 12, 13, 14, 15, 16]);
-        let deals = pending
+        let assignments = pending
             .assign(vec![], &mut members(&[2, 1, 9]), 99, Position(20))
             .unwrap();
         assert_eq!(
-            assigned(&deals),
+            assigned(&assignments),
             [(11, 1), (12, 2), (13, 3), (14, 1), (15, 3), (16, 3)]
         );
-        assert_eq!(deals.upto, Position(20));
+        assert_eq!(assignments.upto, Position(20));
     }
 
     #[test]
@@ -253,8 +253,11 @@ mod tests {
         let mut pending = pending();
         for position in 11..15 {
             ready(&mut pending, &[position]);
-            let deals = pending.assign(vec![], &mut members(&[9, 9]), 99, Position(20));
-            assert_eq!(assigned(&deals.unwrap()), [(position, 2 - position % 2)]);
+            let assignments = pending.assign(vec![], &mut members(&[9, 9]), 99, Position(20));
+            assert_eq!(
+                assigned(&assignments.unwrap()),
+                [(position, 2 - position % 2)]
+            );
         }
     }
 
@@ -263,18 +266,18 @@ mod tests {
         let mut pending = pending();
         ready(&mut pending, &[11, 12, 13]);
         let returned = vec![(Position(3), AT_LEAST_ONCE), (Position(5), AT_LEAST_ONCE)];
-        let deals = pending
+        let assignments = pending
             .assign(returned.clone(), &mut members(&[1]), 99, Position(20))
             .unwrap();
         assert_eq!(
-            (assigned(&deals), deals.upto),
+            (assigned(&assignments), assignments.upto),
             (vec![(3, 1)], Position::START)
         );
-        let deals = pending
+        let assignments = pending
             .assign(returned, &mut members(&[3]), 99, Position(20))
             .unwrap();
         assert_eq!(
-            (assigned(&deals), deals.upto),
+            (assigned(&assignments), assignments.upto),
             (vec![(3, 1), (5, 1), (11, 1)], Position(11))
         );
         assert!(
@@ -295,7 +298,7 @@ mod tests {
         }
         assert_eq!((pending.ready(), pending.is_live), (READY_MAX, false));
         assert_eq!(pending.fetch_after(), None);
-        let deals = pending
+        let assignments = pending
             .assign(
                 vec![],
                 &mut members(&[READY_MAX]),
@@ -303,7 +306,7 @@ mod tests {
                 Position(99_999),
             )
             .unwrap();
-        assert_eq!(deals.upto, Position(last));
+        assert_eq!(assignments.upto, Position(last));
         assert_eq!(pending.fetch_after(), Some(Position(last)));
         let topic = topic();
         let more = [last, last + 1, last + 2].map(|it| (Position(it), AT_LEAST_ONCE, &topic));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use magpie_codec::{Text, TopicFilter};
 use magpie_state::partition::{PartitionCommand, PartitionState, ShareMember};
-use magpie_state::{ClientId, Epoch, MembershipId, PartitionId, partition_of};
+use magpie_state::{ClientId, Epoch, JoinId, PartitionId, partition_of};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::Status;
@@ -32,15 +32,15 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 pub(super) struct Sweep {
     started_at: Option<Instant>,
     /// The members that were offline in the last round, each with the epoch of its last connection.
-    offline: HashMap<MembershipId, Epoch>,
+    offline: HashMap<JoinId, Epoch>,
     /// The last member that was checked. The next round continues after it.
-    last_checked: Option<MembershipId>,
+    last_checked: Option<JoinId>,
     task: Option<JoinHandle<()>>,
 }
 
 /// An offline member, and the subscription that its session should have.
 struct OfflineMember {
-    membership: MembershipId,
+    join_id: JoinId,
     epoch: Epoch,
     subscriber: proto::Subscriber,
 }
@@ -70,10 +70,10 @@ impl Sweep {
                     let Some((client, it)) = offline_member(member, share_group.filter()) else {
                         continue;
                     };
-                    offline.insert(it.membership, it.epoch);
-                    if self.offline.get(&it.membership) == Some(&it.epoch) {
+                    offline.insert(it.join_id, it.epoch);
+                    if self.offline.get(&it.join_id) == Some(&it.epoch) {
                         let sessions = partition_of(&client.0, parts.partitions);
-                        due.push((it.membership, (sessions, it)));
+                        due.push((it.join_id, (sessions, it)));
                     }
                 }
             }
@@ -90,7 +90,7 @@ impl Sweep {
     }
 
     /// Selects the members of this round. They take turns, because most offline members are valid and stay for many rounds.
-    fn next_batch<T>(&mut self, mut due: Vec<(MembershipId, T)>) -> Vec<(MembershipId, T)> {
+    fn next_batch<T>(&mut self, mut due: Vec<(JoinId, T)>) -> Vec<(JoinId, T)> {
         due.sort_unstable_by_key(|(id, _)| (Some(*id) <= self.last_checked, *id));
         due.truncate(MEMBERS_MAX);
         self.last_checked = due.last().map(|(id, _)| *id);
@@ -104,7 +104,7 @@ fn offline_member<'a>(
 ) -> Option<(&'a ClientId, OfflineMember)> {
     let session = member.session().filter(|_| member.at().is_none())?;
     let offline = OfflineMember {
-        membership: member.id(),
+        join_id: member.id(),
         epoch: session.epoch,
         subscriber: proto::Subscriber {
             client: session.client.to_string(),
@@ -121,7 +121,7 @@ async fn remove_orphans(
     group: Partition,
     candidates: HashMap<PartitionId, Vec<OfflineMember>>,
 ) {
-    let mut memberships = Vec::new();
+    let mut join_ids = Vec::new();
     for (sessions, candidates) in candidates {
         let request = proto::SubscribedRequest {
             sessions: u32::from(sessions.0),
@@ -137,14 +137,14 @@ async fn remove_orphans(
                 .iter()
                 .zip(reply.subscribed)
                 .filter(|(_, is_subscribed)| !is_subscribed);
-            memberships.extend(orphans.map(|(it, _)| (it.membership, it.epoch)));
+            join_ids.extend(orphans.map(|(it, _)| (it.join_id, it.epoch)));
         }
     }
-    if memberships.is_empty() {
+    if join_ids.is_empty() {
         return;
     }
-    tracing::info!(%partition, count = memberships.len(), "removing share group members whose sessions have ended");
-    let _ = propose(&group, &PartitionCommand::DropShares { memberships }).await;
+    tracing::info!(%partition, count = join_ids.len(), "removing share group members whose sessions have ended");
+    let _ = propose(&group, &PartitionCommand::DropMembers { join_ids }).await;
 }
 
 /// Reports whether each session has its subscription, with a linearizable read of a partition that this node leads.
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn every_offline_member_gets_its_turn() {
-        let members = (0..MEMBERS_MAX as u64 * 5 / 2).map(|it| (MembershipId(Position(it)), ()));
+        let members = (0..MEMBERS_MAX as u64 * 5 / 2).map(|it| (JoinId(Position(it)), ()));
         let members: Vec<_> = members.collect();
         let mut sweep = Sweep::default();
         for _pass in 0..2 {

@@ -213,7 +213,7 @@ impl<'a> Delivery<'a> {
     /// Commits the dead letter before any later message is sent. Otherwise the next leader could deliver this one out of order.
     async fn reject(&mut self, event: &Event, reason: String, cursor: SinkCursor) -> Option<()> {
         let group = &self.archive.group;
-        while !group.with_state(PartitionState::has_room_for_events) {
+        while !group.with_state(PartitionState::can_emit_events) {
             tokio::time::sleep(RETRY_AFTER).await;
             (!self.outlet.is_closed()).then_some(())?;
         }

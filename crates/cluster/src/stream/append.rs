@@ -7,7 +7,7 @@ use magpie_raft::{ProposeError, RaftGroup};
 use magpie_state::partition::{
     Append, AppendAnswer, PartitionAnswer, PartitionCommand, PartitionState,
 };
-use magpie_state::{DecodeError, NodeLife, PartitionId, Record};
+use magpie_state::{DecodeError, NodeIncarnation, PartitionId, Record};
 
 use crate::proto;
 
@@ -31,7 +31,10 @@ pub(crate) struct PendingWill {
 }
 
 /// Checks that this version can read another node's batch. Call it before proposing: an unreadable entry would stop every replica.
-pub(crate) fn check(stream: NodeLife, batch: &proto::AppendBatch) -> Result<(), DecodeError> {
+pub(crate) fn check(
+    stream: NodeIncarnation,
+    batch: &proto::AppendBatch,
+) -> Result<(), DecodeError> {
     let append = Append {
         stream,
         seq: batch.seq,
@@ -45,7 +48,7 @@ pub(crate) fn check(stream: NodeLife, batch: &proto::AppendBatch) -> Result<(), 
 /// Proposes a batch of `stream` on the leader.
 pub(crate) async fn propose_append(
     group: &RaftGroup<PartitionState>,
-    stream: NodeLife,
+    stream: NodeIncarnation,
     batch: proto::AppendBatch,
     done: impl FnOnce(Result<Appended, ProposeError>) + Send + 'static,
 ) {
@@ -82,7 +85,7 @@ fn last_words(
     answer: &PartitionAnswer,
 ) -> Vec<PendingWill> {
     let PartitionAnswer::Append(
-        AppendAnswer::Taken(outcome) | AppendAnswer::Repeat { outcome, .. },
+        AppendAnswer::Accepted(outcome) | AppendAnswer::Duplicate { outcome, .. },
     ) = answer
     else {
         return Vec::new();

@@ -160,7 +160,7 @@ impl Sender {
     async fn connect(&mut self) -> Option<(NodeId, Link)> {
         let (leaders, id) = (&self.parts.leaders, group_of(self.partition));
         let leader = leaders.leader(id)?;
-        if leader == self.parts.life.node {
+        if leader == self.parts.local.node {
             let group = self.parts.groups.partition(self.partition)?;
             let (answers, answered) = mpsc::channel(2 * WINDOW);
             return Some((
@@ -342,7 +342,7 @@ impl Sender {
             Link::Remote { batches, .. } => batches.send(message).await.is_ok(),
             Link::Local { group, answers, .. } => {
                 let (seq, answers) = (message.seq, answers.clone());
-                propose_append(group, self.parts.life, message, move |outcome| {
+                propose_append(group, self.parts.local, message, move |outcome| {
                     let answer = match outcome {
                         Ok(Appended {
                             index,
@@ -370,10 +370,10 @@ impl Sender {
     /// Handles a response, and returns how many batches it completed.
     fn handle(&mut self, seq: u64, answer: LinkAnswer) -> Result<usize, LinkEnd> {
         let (index, outcome, last_words) = match answer {
-            LinkAnswer::Answer(index, AppendAnswer::Taken(outcome), last_words) => {
+            LinkAnswer::Answer(index, AppendAnswer::Accepted(outcome), last_words) => {
                 (Some(index), outcome, last_words)
             }
-            LinkAnswer::Answer(_, AppendAnswer::Repeat { outcome, index }, last_words) => {
+            LinkAnswer::Answer(_, AppendAnswer::Duplicate { outcome, index }, last_words) => {
                 (index, outcome, last_words)
             }
             LinkAnswer::Answer(_, AppendAnswer::Gap { last }, _) => {
@@ -509,7 +509,7 @@ impl Batch {
         for member in self.members {
             let Some(done) = member.done else { continue };
             let first = index.map(|index| Position::at(index, member.first));
-            if outcome.is_plain() {
+            if outcome.is_empty() {
                 done(Done::Taken {
                     committed: Committed {
                         first,
@@ -563,11 +563,11 @@ fn exceptions(outcome: &Outcome) -> Vec<(u32, Exception)> {
             .map(move |of| (*of, exception))
             .collect::<Vec<_>>()
     };
-    let repeated = outcome.repeated.iter().map(|of| {
-        let first = outcome.first.iter().find(|(it, _)| it == of);
+    let duplicates = outcome.duplicates.iter().map(|of| {
+        let first = outcome.originals.iter().find(|(it, _)| it == of);
         (*of, Exception::Repeated(first.map(|(_, first)| *first)))
     });
-    let mut exceptions: Vec<_> = repeated.collect();
+    let mut exceptions: Vec<_> = duplicates.collect();
     exceptions.extend(all(&outcome.refused, Exception::Refused));
     exceptions.extend(all(&outcome.full, Exception::Full));
     exceptions.extend(all(&outcome.conflicting, Exception::Conflicting));
@@ -579,7 +579,7 @@ fn exceptions(outcome: &Outcome) -> Vec<(u32, Exception)> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use magpie_state::{Incarnation, NodeLife};
+    use magpie_state::{Incarnation, NodeIncarnation};
     use tokio::sync::Semaphore;
     use tokio::time::sleep;
     use tokio_util::sync::CancellationToken;
@@ -595,16 +595,16 @@ mod tests {
 
     /// A sender with one batch on the way.
     fn sender(leaders: Leaders) -> Sender {
-        let life = NodeLife {
+        let local = NodeIncarnation {
             node: NodeId(1),
             incarnation: Incarnation {
                 counter: 1,
                 nonce: 1,
             },
         };
-        let identity = Identity::new(life.node, life.incarnation, Secret::new(b"secret"));
+        let identity = Identity::new(local.node, local.incarnation, Secret::new(b"secret"));
         let parts = StreamParts {
-            life,
+            local,
             groups: Groups::default(),
             leaders,
             channels: Channels::new(identity, Directory::default()),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use magpie_rpc::{Channels, Purpose};
 use magpie_state::control::MemberState;
-use magpie_state::{NodeId, NodeLife, PartitionId};
+use magpie_state::{NodeId, NodeIncarnation, PartitionId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -98,7 +98,9 @@ impl TailBarrier {
         let will_wait = self.control.will_wait();
         let waits = members.into_iter().map(async |(node, incarnation, name)| {
             let passed = self.passed_on(node, partition, index);
-            let has_passed = self.control.is_reachable(NodeLife { node, incarnation })
+            let has_passed = self
+                .control
+                .is_reachable(NodeIncarnation { node, incarnation })
                 && self.timeout.run(node, will_wait, passed).await == Some(true);
             (!has_passed).then_some(name)
         });

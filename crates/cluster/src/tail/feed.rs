@@ -82,11 +82,11 @@ impl Observer<PartitionState> for Feed {
             // Any first entry counts, with or without messages: a reader that starts here misses nothing.
             ring.complete_from = index;
         }
-        if let PartitionAnswer::Append(AppendAnswer::Taken(outcome)) = answer {
+        if let PartitionAnswer::Append(AppendAnswer::Accepted(outcome)) = answer {
             ring.push(Entry {
                 index,
                 command: command.clone(),
-                refused: Refused(outcome.passed_over()),
+                refused: Refused(outcome.skipped()),
                 ordinals: None,
             });
         }

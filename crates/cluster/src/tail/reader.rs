@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magpie_raft::RaftGroup;
 use magpie_state::Position;
-use magpie_state::partition::{PartitionCommand, PartitionState, Skip, Waiting, waiting};
+use magpie_state::partition::{PartitionCommand, PartitionState, Queueable, Skip, queueable};
 use tokio::sync::watch;
 
 use super::feed::{Fed, Feed};
@@ -26,7 +26,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     /// The entry's messages that may be queued for sessions and share groups, with their positions.
-    pub(crate) fn waiting(&self) -> Vec<(Position, Waiting)> {
+    pub(crate) fn queueable(&self) -> Vec<(Position, Queueable)> {
         let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(&self.command) else {
             return Vec::new();
         };
@@ -34,7 +34,7 @@ impl Entry {
             [] => Skip::Nothing,
             refused => Skip::Records(refused),
         };
-        let messages = waiting(&self.command, &append, skip).into_iter();
+        let messages = queueable(&self.command, &append, skip).into_iter();
         messages
             .map(|message| (Position::at(self.index, message.ordinal), message))
             .collect()

@@ -31,7 +31,7 @@ fn purged(feed: &Feed, before: u64, fed: u64) -> (Replicas, u64, u64) {
     let (mut first_fed, mut last) = (0, 0);
     for number in 0..before + fed {
         let (index, answer) = replicas.append(&[message()]);
-        let AppendAnswer::Taken(_) = &answer else {
+        let AppendAnswer::Accepted(_) = &answer else {
             panic!("{answer:?}");
         };
         if number == before {
@@ -100,7 +100,7 @@ async fn a_silent_leader_is_given_up_as_source_when_another_is_elected() {
     let leader = SilentLeader::of(partition);
     let parts = TailParts {
         partition,
-        life: leader.life,
+        local: leader.local,
         groups: Default::default(),
         leaders: leader.leaders.clone(),
         channels: leader.channels.clone(),

@@ -45,9 +45,9 @@ async fn publish_jobs(node: &Node, numbers: std::ops::Range<u32>) {
 }
 
 /// What was dealt to a member of a node next.
-async fn dealt(node: &mut Node) -> (PartitionId, AssignedMessage) {
-    let dealt = timeout(PATIENCE, node.dealt.recv()).await;
-    dealt.expect("dealt in time").unwrap()
+async fn assigned(node: &mut Node) -> (PartitionId, AssignedMessage) {
+    let assigned = timeout(PATIENCE, node.assigned.recv()).await;
+    assigned.expect("dealt in time").unwrap()
 }
 
 fn payload(message: &AssignedMessage) -> u32 {
@@ -59,7 +59,7 @@ fn payload(message: &AssignedMessage) -> u32 {
 }
 
 async fn done(node: &Node, partition: PartitionId, message: &AssignedMessage) {
-    let done = vec![(message.dealt.membership, vec![message.dealt.position])];
+    let done = vec![(message.assigned.join_id, vec![message.assigned.position])];
     let record = [Record::ShareDone { done }];
     node.cluster
         .commit_shares(partition, &record)
@@ -68,7 +68,7 @@ async fn done(node: &Node, partition: PartitionId, message: &AssignedMessage) {
 }
 
 async fn part(node: &Node, member: u64) {
-    let record = [Record::PartShare {
+    let record = [Record::DetachShare {
         member,
         sent: Some(Vec::new()),
     }];
@@ -90,9 +90,9 @@ async fn each_message_is_dealt_to_one_member_and_again_when_that_one_goes() {
     let mut got = BTreeMap::new();
     for (number, node) in (0..).zip(&mut nodes) {
         for _ in 0..10 {
-            let (partition, message) = dealt(node).await;
+            let (partition, message) = assigned(node).await;
             assert_eq!(
-                (message.dealt.member, message.dealt.qos),
+                (message.assigned.member, message.assigned.qos),
                 (number, QoS::AtLeastOnce)
             );
             assert!(
@@ -106,7 +106,7 @@ async fn each_message_is_dealt_to_one_member_and_again_when_that_one_goes() {
     part(&nodes[0], 0).await;
     nodes[1].cluster.stop().await;
     while got.len() < 90 {
-        let (partition, message) = dealt(&mut nodes[2]).await;
+        let (partition, message) = assigned(&mut nodes[2]).await;
         got.entry(payload(&message)).or_insert(2);
         done(&nodes[2], partition, &message).await;
     }
@@ -125,7 +125,7 @@ type Written = BTreeMap<String, Vec<u32>>;
 /// Takes what is dealt to a member, until all is written. Some are slower than others.
 async fn write(mut node: Node, written: &Mutex<Written>, total: usize, pause: Duration) -> Node {
     while written.lock().values().map(Vec::len).sum::<usize>() < total {
-        let next = timeout(Duration::from_millis(200), node.dealt.recv()).await;
+        let next = timeout(Duration::from_millis(200), node.assigned.recv()).await;
         let Ok(Some((partition, message))) = next else {
             continue;
         };
@@ -200,22 +200,22 @@ async fn messages_wait_for_a_session_and_its_window_bounds_what_it_has() {
     publish_jobs(&nodes[0], 0..60).await;
     // Long enough for the log to be trimmed.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    assert!(nodes[0].dealt.try_recv().is_err(), "nobody is there");
+    assert!(nodes[0].assigned.try_recv().is_err(), "nobody is there");
     let mut seen = BTreeSet::new();
     let mut open = Vec::new();
     join(&nodes[3], 7, session("worker", 2)).await;
     let partitions = usize::from(nodes[3].cluster.partitions());
     for _ in 0..5 * partitions {
-        let next = dealt(&mut nodes[3]).await;
-        assert_eq!(next.1.dealt.member, 7);
+        let next = assigned(&mut nodes[3]).await;
+        assert_eq!(next.1.assigned.member, 7);
         open.push(next);
     }
-    let more = timeout(Duration::from_secs(3), nodes[3].dealt.recv()).await;
+    let more = timeout(Duration::from_secs(3), nodes[3].assigned.recv()).await;
     assert!(more.is_err(), "a window for each partition");
     while seen.len() < 60 {
         let (partition, message) = match open.pop() {
             Some(next) => next,
-            None => dealt(&mut nodes[3]).await,
+            None => assigned(&mut nodes[3]).await,
         };
         assert!(seen.insert(payload(&message)), "dealt once");
         done(&nodes[3], partition, &message).await;

@@ -435,7 +435,7 @@ impl Session {
         cluster.detach(Detach {
             client: self.client.clone(),
             epoch: self.epoch,
-            departure: magpie_state::Departure::Clean,
+            close_kind: magpie_state::CloseKind::Clean,
             session_expiry_s: Some(0),
             last: None,
             last_seen_ms: None,

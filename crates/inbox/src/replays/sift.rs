@@ -47,7 +47,7 @@ impl Inbox {
             .then(|| replays.ends.clone().into_iter().collect());
         let (taken, is_past) = queue.with_queue(|queue| {
             let lanes = queue.lanes.as_deref();
-            replays.backlogs.retain(|partition, end| {
+            replays.queued_ends.retain(|partition, end| {
                 let unread = lanes.and_then(|it| it.unread(*partition));
                 unread.is_some_and(|unread| {
                     *end = unread.end.min(*end);
@@ -61,7 +61,7 @@ impl Inbox {
                 && queue.deliveries.is_empty()
                 && !can_read()
             {
-                replays.backlogs.clear();
+                replays.queued_ends.clear();
             }
             let is_past = ends.as_ref().is_some_and(|ends| {
                 ends.iter()
@@ -75,7 +75,9 @@ impl Inbox {
             session,
             has_rule,
             now_ms: now.wall_ms,
-            is_idle: is_sent && replays.is_step_done(self.lasts) && !replays.step.is_resumed,
+            is_idle: is_sent
+                && replays.is_step_done(self.is_persistent)
+                && !replays.step.is_resumed,
         };
         let arrived = replays.arrived.take();
         let mut has_any = self.sift_all(taken, &mut pass);
@@ -144,7 +146,7 @@ impl Inbox {
                     }
                     None => {
                         self.freed += Weight::of(&delivery);
-                        if self.lasts && delivery.qos > QoS::AtMostOnce {
+                        if self.is_persistent && delivery.qos > QoS::AtMostOnce {
                             self.finished.push(place);
                         }
                         continue;
@@ -182,7 +184,7 @@ impl Replays {
                 && cursor.terms.allow(position, published_ms)
                 && (pass.has_rule)(replay, topic);
             if is_replayed && is_live {
-                (self.holds_live, track.has_backlog) = (true, false);
+                (self.holds_live, track.has_queued) = (true, false);
                 return None;
             }
             // Later messages must not overtake a held one.
@@ -202,11 +204,11 @@ impl Replays {
                 continue;
             }
             // The oldest messages of history are the next to be dropped. If their page is about to be read, it decides on them.
-            let ends_backlog = kept
+            let ends_queued = kept
                 .iter()
                 .all(|it| it.reaches(position, published_ms, now_ms));
-            track.has_backlog &= !ends_backlog;
-            if track.is_opening || is_unread && ends_backlog && pass.is_idle {
+            track.has_queued &= !ends_queued;
+            if track.is_opening || is_unread && ends_queued && pass.is_idle {
                 return None;
             }
             if position <= cursor.terms.live_above {

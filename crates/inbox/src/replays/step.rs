@@ -23,7 +23,7 @@ impl Inbox {
     #[inline]
     pub fn poll_replay(&mut self, queue: &impl QueueLock) -> Option<ReplayRead> {
         let replays = self.replays.as_mut()?;
-        if replays.wants_step(self.lasts)
+        if replays.wants_step(self.is_persistent)
             && !replays.step.has_unsent(&self.batch)
             && let Some(read) = replays.begin_step()
         {
@@ -120,7 +120,7 @@ impl Replays {
                 .replay
                 .cursor_of(*partition)
                 .expect("a turn is that of a cursor");
-            let waits = running.tracks[at].has_backlog && self.backlogs.contains_key(partition);
+            let waits = running.tracks[at].has_queued && self.queued_ends.contains_key(partition);
             // A message must not be in a step twice, because its origin identifies it there.
             let overlaps = |it: &ReplayPart| {
                 it.cursor.partition == *partition && it.filter.overlaps(&running.replay.filter)
@@ -195,7 +195,7 @@ impl Replays {
         let is_noticed = tracks[at]
             .had_gap
             .unwrap_or_else(|| tracks.iter().any(|it| it.had_gap == Some(true)));
-        (tracks[at].had_gap, tracks[at].has_backlog) = (Some(page.notice.is_some()), false);
+        (tracks[at].had_gap, tracks[at].has_queued) = (Some(page.notice.is_some()), false);
         let mut cursor = part.cursor;
         // The terms may have narrowed during the read.
         cursor.terms = replay.cursors[at].terms.clone();

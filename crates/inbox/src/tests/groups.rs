@@ -3,7 +3,7 @@
 use super::*;
 
 fn worker() -> World {
-    let mut world = World::lasting(1, 1000).subscribed(GROUP);
+    let mut world = World::persistent(1, 1000).subscribed(GROUP);
     world.publish("jobs", 9);
     world
 }
@@ -11,46 +11,46 @@ fn worker() -> World {
 #[test]
 fn deals_without_room_are_read_in_order_and_one_read_at_a_time() {
     let mut world = worker();
-    let deals = [1, 2, 3].map(|number| world.deal(number, QOS1));
+    let shared = [1, 2, 3].map(|number| world.assign(number, QOS1));
     assert_eq!(world.take(9), [1]);
-    world.deal(4, QOS1);
+    world.assign(4, QOS1);
     let failed = world.start_read(0);
     assert!(world.ask().is_none());
     world.answer(failed).unwrap();
     assert_eq!(world.receive(), [2, 3, 4]);
     assert_eq!(
         world.acknowledge(2),
-        Some(Done::Dealt(DealDone::Unbound(deals[1])))
+        Some(Done::Shared(ShareDone::Unbound(shared[1])))
     );
 }
 
 #[test]
 fn a_deal_that_the_log_has_dropped_is_done() {
     let mut world = worker();
-    let deals = [1, 2, 3].map(|number| world.deal(number, QOS1));
+    let shared = [1, 2, 3].map(|number| world.assign(number, QOS1));
     world.take(9);
     world.trimmed = 2;
     let answer = world.start_read(9);
-    assert_eq!(world.answer(answer), Ok(vec![deals[1]]));
+    assert_eq!(world.answer(answer), Ok(vec![shared[1]]));
     assert_eq!(world.receive(), [3]);
 }
 
 #[test]
 fn only_deals_of_qos_2_stay_with_the_session() {
     let mut world = worker();
-    let deal_all = |world: &mut World| {
+    let assign_all = |world: &mut World| {
         [(1, QOS1), (2, QoS::ExactlyOnce), (3, QoS::ExactlyOnce)]
-            .map(|(number, qos)| world.deal(number, qos))
+            .map(|(number, qos)| world.assign(number, qos))
     };
-    let deals = deal_all(&mut world);
+    let shared = assign_all(&mut world);
     world.receive();
     assert_eq!(
         world.acknowledge(3),
-        Some(Done::Dealt(DealDone::Bound(deals[2])))
+        Some(Done::Shared(ShareDone::Bound(shared[2])))
     );
     world.reconnect();
     assert_eq!(world.unacknowledged(), [2]);
-    assert_eq!(world.queue.get_mut().unsettled_deals(), [deals[2]]);
-    deal_all(&mut world);
+    assert_eq!(world.queue.get_mut().unsettled_shared(), [shared[2]]);
+    assign_all(&mut world);
     assert_eq!(world.receive(), [1]);
 }

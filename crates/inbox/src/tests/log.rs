@@ -2,13 +2,13 @@
 
 use super::*;
 
-fn lasting() -> World {
-    World::lasting(100, 1000).subscribed("t/a")
+fn persistent() -> World {
+    World::persistent(100, 1000).subscribed("t/a")
 }
 
 #[test]
 fn a_new_subscription_gets_what_follows_it_without_a_read() {
-    let mut world = World::lasting(100, 1000);
+    let mut world = World::persistent(100, 1000);
     world.publish("t/a", 1);
     world = world.subscribed("t/a");
     world.publish("t/a", 2);
@@ -25,7 +25,7 @@ fn a_new_subscription_gets_what_follows_it_without_a_read() {
 /// Otherwise it would hold the log.
 #[test]
 fn a_session_with_nothing_open_is_as_far_as_the_tail() {
-    let mut world = lasting();
+    let mut world = persistent();
     world.publish("other", 9);
     assert_eq!(world.close().cursors[0].floor, Position::end_of(9));
 }
@@ -38,7 +38,7 @@ fn one_open_message_limits_how_many_follow_it() {
         (World::reconnect, &[]),
         (World::crash, &[1]),
     ] {
-        let mut world = World::lasting(100, 3).subscribed("t/a");
+        let mut world = World::persistent(100, 3).subscribed("t/a");
         world.publish("t/a", 5);
         assert_eq!(world.receive(), [1, 2, 3]);
         world.acknowledge(2);
@@ -55,7 +55,7 @@ fn one_open_message_limits_how_many_follow_it() {
 
 #[test]
 fn a_full_queue_turns_to_the_log_and_back() {
-    for world in [World::clean(2), World::lasting(2, 1000)] {
+    for world in [World::clean(2), World::persistent(2, 1000)] {
         let mut world = world.subscribed("t/+");
         world.publish("t/a", 3);
         assert!(world.ask().is_none(), "there is no room");
@@ -86,7 +86,7 @@ fn a_full_queue_turns_to_the_log_and_back() {
 fn a_trimmed_log_is_a_gap_only_for_a_session_that_does_not_last() {
     for (world, expected) in [
         (World::clean(1), Err(Gap)),
-        (World::lasting(1, 1000), Ok(vec![])),
+        (World::persistent(1, 1000), Ok(vec![])),
     ] {
         let mut world = world.subscribed("t/a");
         world.publish("t/a", 3);
@@ -103,7 +103,7 @@ fn a_trimmed_log_is_a_gap_only_for_a_session_that_does_not_last() {
 
 #[test]
 fn a_new_subscription_begins_behind_what_a_read_has_passed() {
-    let mut world = lasting();
+    let mut world = persistent();
     world.reconnect();
     world.commit("t/a", 7);
     world.receive();
@@ -116,14 +116,14 @@ fn a_new_subscription_begins_behind_what_a_read_has_passed() {
 
 #[test]
 fn the_log_is_not_read_while_a_subscription_takes_effect() {
-    let mut world = lasting();
+    let mut world = persistent();
     world.reconnect();
     world.inbox.exchange(world.queue.get_mut(), false);
     let session = world.session();
     let mut ask = |is_subscribing| {
         world
             .inbox
-            .poll_question(&world.queue, &session, PARTITIONS, is_subscribing)
+            .poll_read(&world.queue, &session, PARTITIONS, is_subscribing)
     };
     assert!(ask(true).is_none());
     assert!(ask(false).is_some());
@@ -131,14 +131,14 @@ fn the_log_is_not_read_while_a_subscription_takes_effect() {
 
 #[test]
 fn a_read_for_fewer_subscriptions_is_repeated() {
-    let mut world = World::lasting(1, 1000).subscribed("t/+");
+    let mut world = World::persistent(1, 1000).subscribed("t/+");
     world.reconnect();
     world.commit("other", 1);
     // Up to the read that passes over it.
     let answer = loop {
         match world.start_read(9) {
-            Answer::Log(read, page) if read.partition == home(&world.log[0]) => {
-                break Answer::Log(read, page);
+            ReadResult::Log(read, page) if read.partition == home(&world.log[0]) => {
+                break ReadResult::Log(read, page);
             }
             answer => world.answer(answer).unwrap(),
         };
@@ -151,7 +151,7 @@ fn a_read_for_fewer_subscriptions_is_repeated() {
 
 #[test]
 fn a_read_that_comes_after_the_lane_is_live_passes_over_nothing() {
-    let mut world = lasting();
+    let mut world = persistent();
     world.reconnect();
     world.commit("t/a", 2);
     let answer = world.start_read(9);
@@ -163,7 +163,7 @@ fn a_read_that_comes_after_the_lane_is_live_passes_over_nothing() {
 
 #[test]
 fn a_restored_session_gets_what_is_neither_done_nor_sent() {
-    let mut world = lasting();
+    let mut world = persistent();
     world.publish("t/a", 5);
     world.take(4);
     world.acknowledge(2);
@@ -187,7 +187,7 @@ fn only_a_live_session_with_nothing_open_is_done() {
             .borrow()
             .is_done_upto(|_| Position::end_of(number))
     };
-    let mut world = lasting();
+    let mut world = persistent();
     world.reconnect();
     assert!(!is_done_upto(&world, 0));
     world.activate();
@@ -200,7 +200,7 @@ fn only_a_live_session_with_nothing_open_is_done() {
 
 #[test]
 fn what_is_offered_before_a_restored_session_is_active_is_read() {
-    let mut world = lasting();
+    let mut world = persistent();
     world.reconnect();
     let answer = world.start_read(9);
     world.publish("t/a", 1);
@@ -212,7 +212,7 @@ fn what_is_offered_before_a_restored_session_is_active_is_read() {
 /// A restored session is not active until all partitions have answered, and one may have no leader for long.
 #[test]
 fn messages_come_while_another_partition_does_not_answer() {
-    let mut world = lasting();
+    let mut world = persistent();
     world.reconnect();
     let nothing = world.start_read(9);
     world.publish("t/a", 1);
@@ -227,7 +227,7 @@ fn messages_come_while_another_partition_does_not_answer() {
 
 #[test]
 fn a_lane_without_a_subscription_is_not_read_for_ever() {
-    let mut world = lasting().subscribed(elsewhere());
+    let mut world = persistent().subscribed(elsewhere());
     world.publish(elsewhere(), 1);
     world.receive();
     world.subscriptions.pop();
@@ -243,7 +243,7 @@ fn a_lane_without_a_subscription_is_not_read_for_ever() {
 #[test]
 fn what_is_in_flight_stays_open_in_whichever_order_it_is_stored() {
     for subscriptions in [0, 1] {
-        let mut world = lasting();
+        let mut world = persistent();
         world.publish("t/a", 2);
         world.receive();
         let mut progress = world.close();
@@ -262,7 +262,7 @@ fn what_is_in_flight_stays_open_in_whichever_order_it_is_stored() {
 
 #[test]
 fn partitions_are_read_in_turn() {
-    let mut world = World::lasting(1, 1000).subscribed("t/+");
+    let mut world = World::persistent(1, 1000).subscribed("t/+");
     world.publish("t/a", 3);
     world.publish(elsewhere(), 2);
     let came = world.receive();
@@ -275,7 +275,7 @@ fn partitions_are_read_in_turn() {
 #[test]
 fn it_knows_up_to_where_nothing_is_left_in_the_log() {
     let has_read = |world: &World, number| world.queue.borrow().has_read(&everywhere(number));
-    let mut world = World::lasting(1, 1000).subscribed("t/a");
+    let mut world = World::persistent(1, 1000).subscribed("t/a");
     world.publish("t/a", 1);
     world.publish("other", 1);
     world.publish("t/a", 1);
@@ -292,7 +292,7 @@ fn what_the_tail_has_lost_is_read() {
         (World::reconnect, nothing),
         (nothing, World::crash),
     ] {
-        let mut world = lasting();
+        let mut world = persistent();
         before(&mut world);
         world.commit("t/a", 4);
         world.offer(1);
@@ -306,7 +306,7 @@ fn what_the_tail_has_lost_is_read() {
 
 #[test]
 fn what_a_read_has_passed_is_no_gap() {
-    let mut world = lasting();
+    let mut world = persistent();
     world.commit("t/a", 3);
     world.lose(1);
     let answer = world.start_read(9);
@@ -317,7 +317,7 @@ fn what_a_read_has_passed_is_no_gap() {
 
 #[test]
 fn what_passes_while_the_connection_ends_comes_on_the_next_one() {
-    let mut world = lasting();
+    let mut world = persistent();
     world.queue.get_mut().stop();
     world.publish("t/a", 1);
     assert_eq!(world.take(9), NOTHING);
@@ -341,7 +341,7 @@ fn what_waits_comes_as_the_subscription_was_then() {
         ([live, live, kept], &[4]),
         ([kept, kept, live], &[2, 3]),
     ] {
-        let mut world = World::lasting(100, 1000).subscribed("other/+");
+        let mut world = World::persistent(100, 1000).subscribed("other/+");
         world.commit("t/a", 4);
         world.lose(1);
         for options in subscribes {

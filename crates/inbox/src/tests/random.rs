@@ -18,7 +18,7 @@ enum Step {
     Offer(usize),
     Lose(u64),
     /// A job is published, and dealt to the client.
-    Deal,
+    Assign,
     /// The client subscribes to one more topic.
     Subscribe,
     /// The next question is read, with so many messages at most. Its answer is under way from then on.
@@ -38,7 +38,7 @@ fn step() -> impl Strategy<Value = Step> {
         8 => any::<Index>().prop_map(|topic| Step::Commit { topic }),
         6 => (1..4usize).prop_map(Step::Offer),
         1 => (1..5u64).prop_map(Step::Lose),
-        2 => Just(Step::Deal),
+        2 => Just(Step::Assign),
         1 => Just(Step::Subscribe),
         8 => (0..=READ_MAX).prop_map(Step::Read),
         8 => any::<Index>().prop_map(Step::Answer),
@@ -53,8 +53,8 @@ fn step() -> impl Strategy<Value = Step> {
 
 struct Run {
     world: World,
-    lasts: bool,
-    under_way: Vec<Answer>,
+    is_persistent: bool,
+    under_way: Vec<ReadResult>,
     acknowledged: BTreeSet<u64>,
     /// Messages to `late` are for the client from behind this one on.
     late_since: Option<u64>,
@@ -68,10 +68,10 @@ impl Run {
                 world.commit(topic.get::<&str>(&["t/a", elsewhere(), "late", "other"]), 1)
             }
             Step::Offer(count) => world.offer(count),
-            Step::Lose(count) if self.lasts => world.lose(count),
-            Step::Deal => {
+            Step::Lose(count) if self.is_persistent => world.lose(count),
+            Step::Assign => {
                 world.commit("jobs", 1);
-                world.deal(world.end(), QOS1);
+                world.assign(world.end(), QOS1);
             }
             Step::Subscribe if self.late_since.is_none() => {
                 // A SUBSCRIBE waits until the tails have passed what was committed before it.
@@ -81,7 +81,7 @@ impl Run {
             }
             Step::Read(most) => self
                 .under_way
-                .extend(world.ask().map(|question| world.read(question, most))),
+                .extend(world.ask().map(|request| world.read(request, most))),
             Step::Answer(which) if !self.under_way.is_empty() => {
                 let answer = self.under_way.remove(which.index(self.under_way.len()));
                 assert_eq!(world.answer(answer), Ok(Vec::new()));
@@ -95,13 +95,13 @@ impl Run {
                 .inbox
                 .shrink(&world.queue, |_| Position::end_of(world.passed)),
             Step::Activate => world.activate(),
-            Step::Reconnect(offered) if self.lasts => {
+            Step::Reconnect(offered) if self.is_persistent => {
                 world.queue.get_mut().stop();
                 world.offer(offered);
                 world.reconnect();
                 self.go_on();
             }
-            Step::Crash if self.lasts => {
+            Step::Crash if self.is_persistent => {
                 world.crash();
                 self.go_on();
             }
@@ -116,7 +116,7 @@ impl Run {
         self.under_way.clear();
         for number in self.due() {
             if self.topic(number) == "jobs" {
-                self.world.deal(number, QOS1);
+                self.world.assign(number, QOS1);
             }
         }
     }
@@ -177,14 +177,14 @@ proptest! {
 
     #[test]
     fn nothing_is_lost_doubled_or_reordered(
-        lasts in prop::bool::weighted(0.8),
+        is_persistent in prop::bool::weighted(0.8),
         room in 1..8usize,
         ahead_max in 1..12usize,
         steps in prop::collection::vec(step(), 1..300),
     ) {
-        let world = if lasts { World::lasting(room, ahead_max) } else { World::clean(room) };
+        let world = if is_persistent { World::persistent(room, ahead_max) } else { World::clean(room) };
         let world = world.subscribed("t/+").subscribed(GROUP);
-        let mut run = Run { world, lasts, under_way: Vec::new(), acknowledged: BTreeSet::new(), late_since: None };
+        let mut run = Run { world, is_persistent, under_way: Vec::new(), acknowledged: BTreeSet::new(), late_since: None };
         steps.iter().for_each(|step| run.step(step));
         run.finish();
     }

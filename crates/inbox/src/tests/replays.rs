@@ -123,8 +123,8 @@ impl Run {
             Step::Commit(topic) => world.commit(TOPICS[topic], 1),
             Step::Offer(count) => world.offer(count),
             Step::ReadLane => {
-                if let Some(question) = world.ask() {
-                    world.answer(world.read(question, 3)).unwrap();
+                if let Some(request) = world.ask() {
+                    world.answer(world.read(request, 3)).unwrap();
                 }
             }
             Step::Replay { fails } => self.replay(fails),
@@ -134,7 +134,7 @@ impl Run {
                     world.acknowledge(*first);
                 }
             }
-            Step::Reconnect | Step::Crash if !world.inbox.lasts => {}
+            Step::Reconnect | Step::Crash if !world.inbox.is_persistent => {}
             Step::Reconnect | Step::Crash => {
                 let is_crash = matches!(step, Step::Crash);
                 if is_crash {
@@ -252,7 +252,7 @@ proptest! {
         page in 1..6usize,
         steps in prop::collection::vec(step(), 0..300),
     ) {
-        let world = if is_persistent { World::lasting(room, 8) } else { World::clean(room) };
+        let world = if is_persistent { World::persistent(room, 8) } else { World::clean(room) };
         let mut run = begin(world, stored, was_subscribed, dropped, page);
         let rest = [Step::Offer(9), Step::ReadLane, Step::Replay { fails: false }, Step::Take(9), Step::Acknowledge];
         steps.iter().chain(rest.iter().cycle().take(3000)).for_each(|step| run.take(step));
@@ -294,7 +294,7 @@ fn live_messages_do_not_pile_up_behind_a_stalled_replay() {
 
 #[test]
 fn a_replay_that_ends_with_its_connection_does_not_return_at_a_higher_qos() {
-    let mut run = begin(World::lasting(8, 8), 20, false, 0, 2);
+    let mut run = begin(World::persistent(8, 8), 20, false, 0, 2);
     for (qos, rounds) in [(QoS::AtMostOnce, 4), (QOS1, 0)] {
         run.world.subscribe(FILTER, options(qos), None);
         run.take(&Step::Reconnect);

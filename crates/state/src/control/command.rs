@@ -11,9 +11,9 @@ use super::member::{Member, Settings};
 use super::raise::Raise;
 
 use crate::wire::{
-    finish, from_json, put_life, put_text, read_filter, read_life, read_u8, read_u32,
+    finish, from_json, put_node, put_text, read_filter, read_node, read_u8, read_u32,
 };
-use crate::{ClusterId, DecodeError, Incarnation, NodeId, NodeLife, PartitionId, Version};
+use crate::{ClusterId, DecodeError, Incarnation, NodeId, NodeIncarnation, PartitionId, Version};
 
 /// A command of the control group's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub enum ControlCommand {
         previous: Incarnation,
     },
     /// A member's life is over.
-    Down {
+    MarkDown {
         /// The member that is meant.
         node: NodeId,
         /// Which life; a newer one is not touched.
@@ -65,14 +65,14 @@ pub enum ControlCommand {
         zone: Option<String>,
     },
     /// Where a partition's replicas are to be.
-    Place {
+    SetReplicas {
         /// Partition that this is about.
         partition: PartitionId,
         /// The preferred leader first.
         replicas: Vec<NodeId>,
     },
     /// Partitions that have had a leader: nobody may found them any more.
-    Founded {
+    MarkFounded {
         /// Partitions that had one.
         partitions: Vec<PartitionId>,
     },
@@ -108,7 +108,7 @@ pub enum ControlCommand {
     /// Cancel a raise of the version that has not taken effect.
     CancelRaise,
     /// The second step, which cannot be taken back.
-    Raise {
+    CommitRaise {
         /// As it was prepared.
         raise: Raise,
         /// Who has confirmed it: all members, or the raise does not count.
@@ -155,7 +155,7 @@ pub enum ControlAnswer {
 
 /// The commands that are JSON in the log.
 #[derive(Serialize, Deserialize)]
-enum Rare {
+enum JsonCommand {
     Form {
         cluster: ClusterId,
         settings: Settings,
@@ -173,7 +173,8 @@ enum Rare {
         member: Member,
         previous: Incarnation,
     },
-    Down {
+    #[serde(rename = "Down")]
+    MarkDown {
         node: NodeId,
         incarnation: Incarnation,
     },
@@ -184,11 +185,13 @@ enum Rare {
         node: NodeId,
         zone: Option<String>,
     },
-    Place {
+    #[serde(rename = "Place")]
+    SetReplicas {
         partition: PartitionId,
         replicas: Vec<NodeId>,
     },
-    Founded {
+    #[serde(rename = "Founded")]
+    MarkFounded {
         partitions: Vec<PartitionId>,
     },
     SetDirect {
@@ -203,13 +206,14 @@ enum Rare {
     History(crate::HistoryChange),
     PrepareRaise(Raise),
     CancelRaise,
-    Raise {
+    #[serde(rename = "Raise")]
+    CommitRaise {
         raise: Raise,
         confirmed: Vec<NodeId>,
     },
 }
 
-const RARE: u8 = 1;
+const JSON: u8 = 1;
 const ROUTES: u8 = 2;
 
 impl ControlCommand {
@@ -217,14 +221,14 @@ impl ControlCommand {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        let rare = match self.clone() {
+        let json = match self.clone() {
             Self::Routes {
                 node,
                 incarnation,
                 changes,
             } => {
                 out.put_u8(ROUTES);
-                put_life(&mut out, NodeLife { node, incarnation });
+                put_node(&mut out, NodeIncarnation { node, incarnation });
                 out.put_u32_le(u32::try_from(changes.len()).expect("bounded by the batch"));
                 for RouteChange { filter, members } in &changes {
                     put_text(&mut out, filter.as_str());
@@ -237,7 +241,7 @@ impl ControlCommand {
                 settings,
                 members,
                 version,
-            } => Rare::Form {
+            } => JsonCommand::Form {
                 cluster,
                 settings,
                 members,
@@ -247,35 +251,35 @@ impl ControlCommand {
                 member,
                 replaces,
                 newest,
-            } => Rare::Join {
+            } => JsonCommand::Join {
                 member,
                 replaces,
                 newest,
             },
-            Self::Announce { member, previous } => Rare::Announce { member, previous },
-            Self::Down { node, incarnation } => Rare::Down { node, incarnation },
-            Self::Remove { node } => Rare::Remove { node },
-            Self::SetZone { node, zone } => Rare::SetZone { node, zone },
-            Self::Place {
+            Self::Announce { member, previous } => JsonCommand::Announce { member, previous },
+            Self::MarkDown { node, incarnation } => JsonCommand::MarkDown { node, incarnation },
+            Self::Remove { node } => JsonCommand::Remove { node },
+            Self::SetZone { node, zone } => JsonCommand::SetZone { node, zone },
+            Self::SetReplicas {
                 partition,
                 replicas,
-            } => Rare::Place {
+            } => JsonCommand::SetReplicas {
                 partition,
                 replicas,
             },
-            Self::Founded { partitions } => Rare::Founded { partitions },
-            Self::SetDirect { filters } => Rare::SetDirect { filters },
-            Self::History(change) => Rare::History(change),
-            Self::Sinks(change) => Rare::Sinks(change),
-            Self::Access(change) => Rare::Access(change),
-            Self::RecordBackup { started_ms } => Rare::RecordBackup { started_ms },
-            Self::PrepareRaise(raise) => Rare::PrepareRaise(raise),
-            Self::UseTopicMemberships => Rare::UseTopicMemberships,
-            Self::CancelRaise => Rare::CancelRaise,
-            Self::Raise { raise, confirmed } => Rare::Raise { raise, confirmed },
+            Self::MarkFounded { partitions } => JsonCommand::MarkFounded { partitions },
+            Self::SetDirect { filters } => JsonCommand::SetDirect { filters },
+            Self::History(change) => JsonCommand::History(change),
+            Self::Sinks(change) => JsonCommand::Sinks(change),
+            Self::Access(change) => JsonCommand::Access(change),
+            Self::RecordBackup { started_ms } => JsonCommand::RecordBackup { started_ms },
+            Self::PrepareRaise(raise) => JsonCommand::PrepareRaise(raise),
+            Self::UseTopicMemberships => JsonCommand::UseTopicMemberships,
+            Self::CancelRaise => JsonCommand::CancelRaise,
+            Self::CommitRaise { raise, confirmed } => JsonCommand::CommitRaise { raise, confirmed },
         };
-        out.put_u8(RARE);
-        serde_json::to_writer((&mut out).writer(), &rare)
+        out.put_u8(JSON);
+        serde_json::to_writer((&mut out).writer(), &json)
             .expect("plain data always has a JSON form");
         out.freeze()
     }
@@ -287,12 +291,12 @@ impl ControlCommand {
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let buf = &mut bytes.clone();
         match read_u8(buf, "command kind")? {
-            RARE => {
-                let rare: Rare = from_json(buf.chunk(), "control command")?;
-                Ok(Self::from(rare))
+            JSON => {
+                let json: JsonCommand = from_json(buf.chunk(), "control command")?;
+                Ok(Self::from(json))
             }
             ROUTES => {
-                let NodeLife { node, incarnation } = read_life(buf, "node")?;
+                let NodeIncarnation { node, incarnation } = read_node(buf, "node")?;
                 let mut changes = Vec::new();
                 for _ in 0..read_u32(buf, "route changes")? {
                     let filter = read_filter(buf, "route")?;
@@ -313,10 +317,10 @@ impl ControlCommand {
     }
 }
 
-impl From<Rare> for ControlCommand {
-    fn from(rare: Rare) -> Self {
-        match rare {
-            Rare::Form {
+impl From<JsonCommand> for ControlCommand {
+    fn from(json: JsonCommand) -> Self {
+        match json {
+            JsonCommand::Form {
                 cluster,
                 settings,
                 members,
@@ -327,7 +331,7 @@ impl From<Rare> for ControlCommand {
                 members,
                 version,
             },
-            Rare::Join {
+            JsonCommand::Join {
                 member,
                 replaces,
                 newest,
@@ -336,27 +340,27 @@ impl From<Rare> for ControlCommand {
                 replaces,
                 newest,
             },
-            Rare::Announce { member, previous } => Self::Announce { member, previous },
-            Rare::Down { node, incarnation } => Self::Down { node, incarnation },
-            Rare::Remove { node } => Self::Remove { node },
-            Rare::SetZone { node, zone } => Self::SetZone { node, zone },
-            Rare::Place {
+            JsonCommand::Announce { member, previous } => Self::Announce { member, previous },
+            JsonCommand::MarkDown { node, incarnation } => Self::MarkDown { node, incarnation },
+            JsonCommand::Remove { node } => Self::Remove { node },
+            JsonCommand::SetZone { node, zone } => Self::SetZone { node, zone },
+            JsonCommand::SetReplicas {
                 partition,
                 replicas,
-            } => Self::Place {
+            } => Self::SetReplicas {
                 partition,
                 replicas,
             },
-            Rare::Founded { partitions } => Self::Founded { partitions },
-            Rare::SetDirect { filters } => Self::SetDirect { filters },
-            Rare::History(change) => Self::History(change),
-            Rare::Sinks(change) => Self::Sinks(change),
-            Rare::Access(change) => Self::Access(change),
-            Rare::RecordBackup { started_ms } => Self::RecordBackup { started_ms },
-            Rare::PrepareRaise(raise) => Self::PrepareRaise(raise),
-            Rare::UseTopicMemberships => Self::UseTopicMemberships,
-            Rare::CancelRaise => Self::CancelRaise,
-            Rare::Raise { raise, confirmed } => Self::Raise { raise, confirmed },
+            JsonCommand::MarkFounded { partitions } => Self::MarkFounded { partitions },
+            JsonCommand::SetDirect { filters } => Self::SetDirect { filters },
+            JsonCommand::History(change) => Self::History(change),
+            JsonCommand::Sinks(change) => Self::Sinks(change),
+            JsonCommand::Access(change) => Self::Access(change),
+            JsonCommand::RecordBackup { started_ms } => Self::RecordBackup { started_ms },
+            JsonCommand::PrepareRaise(raise) => Self::PrepareRaise(raise),
+            JsonCommand::UseTopicMemberships => Self::UseTopicMemberships,
+            JsonCommand::CancelRaise => Self::CancelRaise,
+            JsonCommand::CommitRaise { raise, confirmed } => Self::CommitRaise { raise, confirmed },
         }
     }
 }

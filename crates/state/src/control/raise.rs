@@ -1,7 +1,7 @@
 //! Raising the cluster's version, in two steps.
 //!
 //! ```text
-//! version 1 ── PrepareRaise ──► every member writes the new number into its data directory ── Raise ──► version 2
+//! version 1 ── PrepareRaise ──► every member writes the new number into its data directory ── CommitRaise ──► version 2
 //!     ▲                                   │
 //!     └────────── CancelRaise ────────────┘
 //! ```
@@ -58,7 +58,7 @@ impl ControlState {
         ControlAnswer::Done
     }
 
-    pub(super) fn raise_version(&mut self, raise: Raise, confirmed: &[NodeId]) -> ControlAnswer {
+    pub(super) fn commit_raise(&mut self, raise: Raise, confirmed: &[NodeId]) -> ControlAnswer {
         if self.raise != Some(raise) {
             return refused("this data format upgrade is not prepared");
         }

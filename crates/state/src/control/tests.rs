@@ -53,7 +53,7 @@ fn settle(state: &mut ControlState) -> usize {
         assert_eq!(
             apply(
                 state,
-                ControlCommand::Place {
+                ControlCommand::SetReplicas {
                     partition,
                     replicas
                 }
@@ -180,7 +180,7 @@ fn a_node_that_is_down_keeps_its_replicas_until_it_is_removed() {
     settle(&mut state);
     apply(
         &mut state,
-        ControlCommand::Down {
+        ControlCommand::MarkDown {
             node: NodeId(4),
             incarnation: member(4, 1).incarnation,
         },
@@ -236,7 +236,7 @@ fn a_wiped_node_takes_the_place_of_its_former_self_only_when_that_is_down() {
     );
     apply(
         &mut state,
-        ControlCommand::Down {
+        ControlCommand::MarkDown {
             node: NodeId(3),
             incarnation: member(3, 1).incarnation,
         },
@@ -246,7 +246,7 @@ fn a_wiped_node_takes_the_place_of_its_former_self_only_when_that_is_down() {
     assert_eq!(settle(&mut state), 0, "nothing else moves");
     assert_eq!(loads(&state)[&9], before);
     assert!(state.is_former(NodeId(3)));
-    assert!(state.is_over(NodeLife {
+    assert!(state.has_ended(NodeIncarnation {
         node: NodeId(3),
         incarnation: member(3, 1).incarnation
     }));
@@ -271,7 +271,7 @@ fn successor_of_third(state: &mut ControlState) -> Member {
     } = member(3, 1);
     apply(
         state,
-        ControlCommand::Down {
+        ControlCommand::MarkDown {
             node: id,
             incarnation,
         },
@@ -355,7 +355,7 @@ fn only_the_first_replicas_found_a_partition_and_only_once() {
     let replicas = vec![first[1]];
     apply(
         &mut state,
-        ControlCommand::Place {
+        ControlCommand::SetReplicas {
             partition,
             replicas: replicas.clone(),
         },
@@ -363,13 +363,13 @@ fn only_the_first_replicas_found_a_partition_and_only_once() {
     assert!(state.founders()[&partition].len() == 3);
     apply(
         &mut state,
-        ControlCommand::Founded {
+        ControlCommand::MarkFounded {
             partitions: vec![partition],
         },
     );
     apply(
         &mut state,
-        ControlCommand::Place {
+        ControlCommand::SetReplicas {
             partition,
             replicas: first,
         },
@@ -380,26 +380,26 @@ fn only_the_first_replicas_found_a_partition_and_only_once() {
 #[test]
 fn a_life_declared_down_comes_back_only_as_a_new_one() {
     let mut state = formed(3);
-    let life = |counter| NodeLife {
+    let id = |counter| NodeIncarnation {
         node: NodeId(2),
         incarnation: member(2, counter).incarnation,
     };
     apply(
         &mut state,
-        ControlCommand::Down {
+        ControlCommand::MarkDown {
             node: NodeId(2),
             incarnation: member(2, 7).incarnation,
         },
     );
-    assert!(!state.is_over(life(1)), "another life was meant");
+    assert!(!state.has_ended(id(1)), "another life was meant");
     apply(
         &mut state,
-        ControlCommand::Down {
+        ControlCommand::MarkDown {
             node: NodeId(2),
             incarnation: member(2, 1).incarnation,
         },
     );
-    assert!(state.is_over(life(1)));
+    assert!(state.has_ended(id(1)));
     assert_eq!(
         apply(&mut state, announce(member(2, 1))),
         ControlAnswer::Down
@@ -408,8 +408,8 @@ fn a_life_declared_down_comes_back_only_as_a_new_one() {
         apply(&mut state, announce(member(2, 2))),
         ControlAnswer::Done
     );
-    assert!(state.is_over(life(1)) && !state.is_over(life(2)));
-    assert!(!state.is_over(life(3)), "not heard of yet");
+    assert!(state.has_ended(id(1)) && !state.has_ended(id(2)));
+    assert!(!state.has_ended(id(3)), "not heard of yet");
 }
 
 #[test]
@@ -527,7 +527,7 @@ fn changed_rows_carry_the_state_to_a_checkpoint() {
     save(&mut state);
     apply(
         &mut state,
-        ControlCommand::Down {
+        ControlCommand::MarkDown {
             node: NodeId(1),
             incarnation: member(1, 1).incarnation,
         },

@@ -4,9 +4,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::record::read_position;
 use crate::wire::{
-    put_count, put_life, read_flags, read_life, read_list, read_u8, read_u32, read_u64,
+    put_count, put_node, read_flags, read_list, read_node, read_u8, read_u32, read_u64,
 };
-use crate::{DecodeError, Epoch, NodeLife, Position};
+use crate::{DecodeError, Epoch, NodeIncarnation, Position};
 
 /// Answer to any command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,9 +23,9 @@ pub enum PartitionAnswer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AppendAnswer {
     /// The batch is in the log, by this command.
-    Taken(Outcome),
+    Accepted(Outcome),
     /// The batch is in the log already, by an earlier command with the same sequence number.
-    Repeat {
+    Duplicate {
         /// What that one had.
         outcome: Outcome,
         /// Its log index, in a state of version 2.
@@ -48,7 +48,7 @@ pub struct Outcome {
     pub refused: Vec<u32>,
     /// Ordinals (0-based) of publishes that were taken before: a success for the publisher, and passed over by readers of the log.
     /// Ascending.
-    pub repeated: Vec<u32>,
+    pub duplicates: Vec<u32>,
     /// Ordinals (0-based) of publishes that were not taken, because they would be retained for one topic more than there may be: nobody gets
     /// them. Ascending.
     pub full: Vec<u32>,
@@ -56,8 +56,8 @@ pub struct Outcome {
     pub foreign: Vec<u32>,
     /// Answers to the batch's attaches, ascending by ordinal.
     pub attached: Vec<Attached>,
-    /// Where those of the [repeated](Self::repeated) ones were taken of which it is known: by ordinal, ascending. Since version 2.
-    pub first: Vec<(u32, Position)>,
+    /// Where those of the [repeated](Self::duplicates) ones were taken of which it is known: by ordinal, ascending. Since version 2.
+    pub originals: Vec<(u32, Position)>,
     /// Ordinals (0-based) of publishes that were not taken, because their publisher has given their key to another message. Ascending. Since
     /// version 2.
     pub conflicting: Vec<u32>,
@@ -84,15 +84,15 @@ pub struct Superseded {
     /// Always lower than the epoch of the attach that replaced it.
     pub epoch: Epoch,
     /// The node, in which life, that held it.
-    pub holder: NodeLife,
+    pub holder: NodeIncarnation,
 }
 
 impl Outcome {
     /// Whether there is nothing to say.
     #[must_use]
-    pub const fn is_plain(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.refused.is_empty()
-            && self.repeated.is_empty()
+            && self.duplicates.is_empty()
             && self.full.is_empty()
             && self.foreign.is_empty()
             && self.attached.is_empty()
@@ -101,14 +101,14 @@ impl Outcome {
 
     /// Whether there is something that 0.1.0 does not know.
     const fn has_more(&self) -> bool {
-        !self.first.is_empty() || !self.conflicting.is_empty()
+        !self.originals.is_empty() || !self.conflicting.is_empty()
     }
 
     /// Ordinals (0-based) of the records that readers of the log pass over, ascending.
     #[must_use]
-    pub fn passed_over(&self) -> Vec<u32> {
+    pub fn skipped(&self) -> Vec<u32> {
         let mut ordinals = self.refused.clone();
-        ordinals.extend(&self.repeated);
+        ordinals.extend(&self.duplicates);
         ordinals.extend(&self.full);
         ordinals.extend(&self.conflicting);
         ordinals.sort_unstable();
@@ -118,7 +118,7 @@ impl Outcome {
     /// Appends the outcome's bytes, but for [what version 2 has brought](Self::encode_more).
     pub(super) fn encode(&self, out: &mut impl BufMut) {
         put_ordinals(out, &self.refused);
-        put_ordinals(out, &self.repeated);
+        put_ordinals(out, &self.duplicates);
         put_ordinals(out, &self.full);
         put_ordinals(out, &self.foreign);
         out.put_u32_le(
@@ -141,7 +141,7 @@ impl Outcome {
             );
             if let Some(Superseded { epoch, holder }) = superseded {
                 out.put_u64_le(epoch.0);
-                put_life(out, *holder);
+                put_node(out, *holder);
             }
             if *owned > 0 {
                 out.put_u32_le(*owned);
@@ -152,7 +152,7 @@ impl Outcome {
     /// The reverse of [`encode`](Self::encode).
     pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
         let refused = read_ordinals(buf)?;
-        let repeated = read_ordinals(buf)?;
+        let duplicates = read_ordinals(buf)?;
         let full = read_ordinals(buf)?;
         let foreign = read_ordinals(buf)?;
         let mut attached = Vec::new();
@@ -164,7 +164,7 @@ impl Outcome {
                 0 => None,
                 _ => Some(Superseded {
                     epoch: Epoch(read_u64(buf, "superseded epoch")?),
-                    holder: read_life(buf, "superseded holder")?,
+                    holder: read_node(buf, "superseded holder")?,
                 }),
             };
             let owned = match flags & 4 {
@@ -181,7 +181,7 @@ impl Outcome {
         }
         Ok(Self {
             refused,
-            repeated,
+            duplicates,
             full,
             foreign,
             attached,
@@ -191,8 +191,8 @@ impl Outcome {
 
     /// Appends what version 2 has brought.
     pub(super) fn encode_more(&self, out: &mut impl BufMut) {
-        put_count(out, self.first.len());
-        for (ordinal, position) in &self.first {
+        put_count(out, self.originals.len());
+        for (ordinal, position) in &self.originals {
             out.put_u32_le(*ordinal);
             out.put_u64_le(position.0);
         }
@@ -201,7 +201,7 @@ impl Outcome {
 
     /// The reverse of [`encode_more`](Self::encode_more).
     pub(super) fn decode_more(&mut self, buf: &mut Bytes) -> Result<(), DecodeError> {
-        self.first = read_list(buf, "original positions", |buf| {
+        self.originals = read_list(buf, "original positions", |buf| {
             Ok((read_u32(buf, "ordinal")?, read_position(buf)?))
         })?;
         self.conflicting = read_ordinals(buf)?;
@@ -209,14 +209,14 @@ impl Outcome {
     }
 }
 
-const TAKEN: u8 = 1;
+const ACCEPTED: u8 = 1;
 const GAP: u8 = 2;
 const APPEND_ENDED: u8 = 3;
 const DONE: u8 = 4;
 const UNREADABLE: u8 = 5;
-const REPEAT: u8 = 6;
-const TAKEN_MORE: u8 = 7;
-const REPEAT_AT: u8 = 8;
+const DUPLICATE: u8 = 6;
+const ACCEPTED_MORE: u8 = 7;
+const DUPLICATE_AT: u8 = 8;
 
 impl PartitionAnswer {
     /// Bytes for the way back to a proposer on another node.
@@ -224,16 +224,16 @@ impl PartitionAnswer {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
-            Self::Append(AppendAnswer::Taken(outcome)) => {
+            Self::Append(AppendAnswer::Accepted(outcome)) => {
                 let has_more = outcome.has_more();
-                out.put_u8(if has_more { TAKEN_MORE } else { TAKEN });
+                out.put_u8(if has_more { ACCEPTED_MORE } else { ACCEPTED });
                 outcome.encode(&mut out);
                 if has_more {
                     outcome.encode_more(&mut out);
                 }
             }
-            Self::Append(AppendAnswer::Repeat { outcome, index }) => {
-                out.put_u8(index.map_or(REPEAT, |_| REPEAT_AT));
+            Self::Append(AppendAnswer::Duplicate { outcome, index }) => {
+                out.put_u8(index.map_or(DUPLICATE, |_| DUPLICATE_AT));
                 outcome.encode(&mut out);
                 if let Some(index) = index {
                     outcome.encode_more(&mut out);
@@ -258,21 +258,21 @@ impl PartitionAnswer {
     pub fn decode(mut buf: Bytes) -> Result<Self, DecodeError> {
         let buf = &mut buf;
         Ok(match read_u8(buf, "answer kind")? {
-            TAKEN => Self::Append(AppendAnswer::Taken(Outcome::decode(buf)?)),
-            REPEAT => Self::Append(AppendAnswer::Repeat {
+            ACCEPTED => Self::Append(AppendAnswer::Accepted(Outcome::decode(buf)?)),
+            DUPLICATE => Self::Append(AppendAnswer::Duplicate {
                 outcome: Outcome::decode(buf)?,
                 index: None,
             }),
-            TAKEN_MORE => {
+            ACCEPTED_MORE => {
                 let mut outcome = Outcome::decode(buf)?;
                 outcome.decode_more(buf)?;
-                Self::Append(AppendAnswer::Taken(outcome))
+                Self::Append(AppendAnswer::Accepted(outcome))
             }
-            REPEAT_AT => {
+            DUPLICATE_AT => {
                 let mut outcome = Outcome::decode(buf)?;
                 outcome.decode_more(buf)?;
                 let index = Some(read_u64(buf, "index")?);
-                Self::Append(AppendAnswer::Repeat { outcome, index })
+                Self::Append(AppendAnswer::Duplicate { outcome, index })
             }
             GAP => Self::Append(AppendAnswer::Gap {
                 last: read_u64(buf, "last sequence number")?,

@@ -17,14 +17,14 @@ use super::share_groups::{Joining, ShareMemberId, TooLarge};
 use super::streams::Turn;
 
 use crate::record::skim;
-use crate::wire::{finish, put_life, read_bool, read_life, read_u32, read_u64};
-use crate::{DecodeError, Dedup, Epoch, NodeLife, Position, Publish, Record, Version};
+use crate::wire::{finish, put_node, read_bool, read_node, read_u32, read_u64};
+use crate::{DecodeError, Dedup, Epoch, NodeIncarnation, Position, Publish, Record, Version};
 
 /// A batch of records, number `seq` of its stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
     /// The sender: a node incarnation, or a partition's outbox.
-    pub stream: NodeLife,
+    pub stream: NodeIncarnation,
     /// Sequence number within the stream, from 1, without gaps.
     pub seq: u64,
     /// Whether `apply` must decode the records, because at least one of them [affects the state](Record::must_read).
@@ -83,7 +83,7 @@ impl Append {
 
     /// Encodes the batch, without the command's kind byte.
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        put_life(out, self.stream);
+        put_node(out, self.stream);
         out.put_u64_le(self.seq);
         out.put_u8(u8::from(self.has_control));
         out.put_u32_le(self.count);
@@ -92,7 +92,7 @@ impl Append {
 
     /// Decodes a batch, consuming the rest of `buf`. The records stay encoded.
     pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        let stream = read_life(buf, "stream")?;
+        let stream = read_node(buf, "stream")?;
         let seq = read_u64(buf, "sequence number")?;
         let has_control = read_bool(buf, "batch flags")?;
         let count = read_u32(buf, "record count")?;
@@ -114,8 +114,8 @@ impl PartitionState {
         append: &Append,
     ) -> Result<AppendAnswer, DecodeError> {
         let answer = match self.streams.turn(append.stream, append.seq) {
-            Turn::Next => return self.apply_batch(index, append).map(AppendAnswer::Taken),
-            Turn::Repeat { outcome, index } => AppendAnswer::Repeat { outcome, index },
+            Turn::Next => return self.apply_batch(index, append).map(AppendAnswer::Accepted),
+            Turn::Repeat { outcome, index } => AppendAnswer::Duplicate { outcome, index },
             Turn::Gap { last } => AppendAnswer::Gap { last },
             Turn::Ended => AppendAnswer::Ended,
         };
@@ -124,9 +124,9 @@ impl PartitionState {
     }
 
     fn apply_batch(&mut self, index: u64, append: &Append) -> Result<Outcome, DecodeError> {
-        if let Some(older) = self.streams.older_life(append.stream) {
+        if let Some(older) = self.streams.older_stream(append.stream) {
             // A batch from a newer incarnation proves that the older one is down.
-            self.end_life(older);
+            self.end_stream(older);
         }
         let mut outcome = Outcome::default();
         // Most batches hold only plain publishes. They are not decoded unless there is a fence to check them against.
@@ -139,7 +139,7 @@ impl PartitionState {
             }
             finish(&rest, "batch")?;
         }
-        let skipped = outcome.passed_over();
+        let skipped = outcome.skipped();
         if !skipped.is_empty() {
             self.skipped.records(index, skipped, &mut self.changed);
         }
@@ -154,7 +154,7 @@ impl PartitionState {
         &mut self,
         index: u64,
         ordinal: u32,
-        stream: NodeLife,
+        stream: NodeIncarnation,
         record: Record,
         outcome: &mut Outcome,
     ) {
@@ -208,12 +208,12 @@ impl PartitionState {
             Record::Detach {
                 client,
                 epoch,
-                departure,
+                close_kind,
                 session_expiry_s,
                 last,
             } => {
                 let ending = Ending {
-                    departure,
+                    close_kind,
                     session_expiry_s,
                 };
                 self.sessions
@@ -226,9 +226,11 @@ impl PartitionState {
             } => self
                 .sessions
                 .set_expiry(&client, epoch, session_expiry_s, changed),
-            Record::Seen { client, at_ms } => self.sessions.seen(stream, &client, at_ms, changed),
-            Record::Alive { at_ms } => self.sessions.alive(stream, at_ms, changed),
-            Record::Deleted { client } => {
+            Record::ClientSeen { client, at_ms } => {
+                self.sessions.seen(stream, &client, at_ms, changed)
+            }
+            Record::NodeAlive { at_ms } => self.sessions.alive(stream, at_ms, changed),
+            Record::MarkDeleted { client } => {
                 let attach = Epoch::at(index, ordinal.saturating_sub(1));
                 self.sessions.deleted(&client, attach);
             }
@@ -253,7 +255,7 @@ impl PartitionState {
                     .unsubscribe(&client, epoch, &filters, &inflight, changed);
                 outcome.refused.extend(done.err().map(|Superseded| ordinal));
             }
-            Record::SubscribeAway {
+            Record::SubscribeOffline {
                 client,
                 session,
                 subscriptions,
@@ -261,7 +263,7 @@ impl PartitionState {
             } => {
                 let sessions = &mut self.sessions;
                 let done =
-                    sessions.subscribe_away(&client, session, &subscriptions, &ended, changed);
+                    sessions.subscribe_offline(&client, session, &subscriptions, &ended, changed);
                 outcome.refused.extend(done.err().map(|Superseded| ordinal));
             }
             Record::Bind {
@@ -297,7 +299,7 @@ impl PartitionState {
                 }
                 self.received.release(&client, session, packet_id, changed);
             }
-            Record::Lost { partition, topics } => {
+            Record::ReportLost { partition, topics } => {
                 if stream.is_outbox() {
                     self.sessions.lost_elsewhere(partition, &topics, changed);
                 }
@@ -312,9 +314,9 @@ impl PartitionState {
                 }
             }
             Record::Unfence { client, epoch } => self.fences.lower(&client, epoch, stream, changed),
-            Record::Refuse { life } if life.is_outbox() => {}
-            Record::Refuse { life } => self.streams.end(life, changed),
-            Record::Settle {
+            Record::FenceStream { stream } if stream.is_outbox() => {}
+            Record::FenceStream { stream } => self.streams.end(stream, changed),
+            Record::SettleShare {
                 client,
                 epoch,
                 deliveries,
@@ -326,10 +328,7 @@ impl PartitionState {
                 session,
                 in_order,
             } => {
-                let at = ShareMemberId {
-                    life: stream,
-                    member,
-                };
+                let at = ShareMemberId { stream, member };
                 let joining = Joining {
                     at,
                     qos,
@@ -345,52 +344,37 @@ impl PartitionState {
                 session,
                 sent,
             } => {
-                let at = ShareMemberId {
-                    life: stream,
-                    member,
-                };
+                let at = ShareMemberId { stream, member };
                 self.share_groups
                     .leave(&filter, at, session.as_ref(), sent.as_deref(), changed);
             }
-            Record::PartShare { member, sent } => {
-                let at = ShareMemberId {
-                    life: stream,
-                    member,
-                };
+            Record::DetachShare { member, sent } => {
+                let at = ShareMemberId { stream, member };
                 self.share_groups.part(at, sent.as_deref(), changed);
             }
             Record::PauseShare { member, sent } => {
-                let at = ShareMemberId {
-                    life: stream,
-                    member,
-                };
+                let at = ShareMemberId { stream, member };
                 self.share_groups.pause(at, &sent, changed);
             }
             Record::ResumeShare { member } => {
-                let at = ShareMemberId {
-                    life: stream,
-                    member,
-                };
+                let at = ShareMemberId { stream, member };
                 self.share_groups.set_paused(at, false, changed);
             }
             Record::ShareDone { done } => {
-                for (membership, positions) in done {
-                    self.share_groups.done(membership, &positions, changed);
+                for (join_id, positions) in done {
+                    self.share_groups.done(join_id, &positions, changed);
                 }
             }
             Record::ShareTooLarge {
                 member,
-                membership,
+                join_id,
                 position,
                 packet_bytes_max,
             } => {
-                let at = ShareMemberId {
-                    life: stream,
-                    member,
-                };
+                let at = ShareMemberId { stream, member };
                 let too_large = TooLarge {
                     at,
-                    membership,
+                    join_id,
                     position,
                     packet_bytes_max,
                 };
@@ -428,7 +412,7 @@ impl PartitionState {
     fn apply_publish(
         &mut self,
         position: Position,
-        stream: NodeLife,
+        stream: NodeIncarnation,
         publish: &Publish,
         outcome: &mut Outcome,
     ) {
@@ -445,8 +429,10 @@ impl PartitionState {
             {
                 Taking::New => {}
                 Taking::Repeat(first) => {
-                    outcome.first.extend(first.map(|first| (ordinal, first)));
-                    return outcome.repeated.push(ordinal);
+                    outcome
+                        .originals
+                        .extend(first.map(|first| (ordinal, first)));
+                    return outcome.duplicates.push(ordinal);
                 }
                 Taking::Ended => return outcome.refused.push(ordinal),
             }
@@ -466,8 +452,8 @@ impl PartitionState {
                     if let Some(Dedup { packet_id, .. }) = publish.dedup {
                         self.received.place(&publish.client, packet_id, first);
                     }
-                    outcome.first.push((ordinal, first));
-                    return outcome.repeated.push(ordinal);
+                    outcome.originals.push((ordinal, first));
+                    return outcome.duplicates.push(ordinal);
                 }
                 Known::Conflict => {
                     self.forget_packet_id(publish);

@@ -6,14 +6,14 @@ use magpie_codec::{QoS, TopicName};
 use super::append::Append;
 use super::limits::PartitionLimits;
 use super::push::PushStep;
-use super::sessions::{Awaited, Loss};
-use crate::record::{put_lost_topics, read_lost_topics, read_membership, read_position};
+use super::sessions::{Loss, QueuedMessage};
+use crate::record::{put_lost_topics, read_join_id, read_lost_topics, read_position};
 use crate::wire::{
-    finish, put_count, put_life, put_text, read_bool, read_epoch, read_life, read_list, read_qos,
+    finish, put_count, put_node, put_text, read_bool, read_epoch, read_list, read_node, read_qos,
     read_topic, read_u8, read_u16, read_u32, read_u64,
 };
 use crate::{
-    DecodeError, Epoch, LostTopic, MembershipId, NodeLife, PartitionId, Position, ShareGroupId,
+    DecodeError, Epoch, JoinId, LostTopic, NodeIncarnation, PartitionId, Position, ShareGroupId,
     Version,
 };
 
@@ -26,7 +26,7 @@ pub enum PartitionCommand {
     /// [holders](super::PartitionState::holders).
     EndStream {
         /// Stream of that life.
-        stream: NodeLife,
+        stream: NodeIncarnation,
     },
     /// Log entries below an index are purged everywhere; what readers must skip below it need not be remembered.
     ForgetSkipped {
@@ -43,9 +43,9 @@ pub enum PartitionCommand {
     },
     /// What this partition takes at most, from now on. Proposed by a leader whose configuration says so while the state
     /// [knows](super::PartitionState::limits) something else.
-    Limit(PartitionLimits),
+    SetLimits(PartitionLimits),
     /// Too much waits for some Sessions that are stored here.
-    LoseWaiting {
+    DropQueued {
         /// One per Session.
         losses: Vec<Loss>,
     },
@@ -69,21 +69,21 @@ pub enum PartitionCommand {
         keep: Vec<Position>,
     },
     /// A limit: every message up to a place goes, needed or not.
-    Lose {
+    EvictUpTo {
         /// The last position that is removed.
         upto: Position,
         /// What of that is told to the Sessions.
-        told: Vec<LostTopic>,
+        lost: Vec<LostTopic>,
     },
     /// A limit: these kept messages go, needed or not.
-    LoseAt {
+    Evict {
         /// Positions of the messages; none, if it only tells of what an earlier command removed.
         positions: Vec<Position>,
         /// What of that is told to the Sessions.
-        told: Vec<LostTopic>,
+        lost: Vec<LostTopic>,
     },
     /// Kept messages that nobody needs any more.
-    Forget {
+    ForgetKept {
         /// Positions of the messages.
         positions: Vec<Position>,
     },
@@ -99,39 +99,39 @@ pub enum PartitionCommand {
         upto: Position,
     },
     /// Members of share groups get messages that are in the log. What another deal or the members' going has overtaken does not count.
-    Deal {
+    Assign {
         /// One entry for each share group that is dealt to.
-        deals: Vec<GroupDeals>,
+        assignments: Vec<GroupAssignments>,
     },
     /// The same for groups that keep the messages of each topic in order. Since version 3.
-    DealInOrder {
+    AssignInOrder {
         /// One entry for each share group that is dealt to.
-        deals: Vec<OrderedDeals>,
+        assignments: Vec<OrderedAssignments>,
     },
     /// The cluster's version was raised: what `apply` makes of records from here on may follow it. Proposed by a leader while the state is of an
     /// [older one](super::PartitionState::version).
-    Raise {
+    RaiseVersion {
         /// A version that is not above the partition's changes nothing.
         to: Version,
     },
     /// What happens to Sessions here is told from now on, or not any more. Proposed by a leader whose configuration says so while the state
-    /// [does](super::PartitionState::makes_events) something else. Since version 2.
-    MakeEvents {
+    /// [does](super::PartitionState::emits_events) something else. Since version 2.
+    SetEvents {
         /// True starts the events, false stops them.
         is_on: bool,
     },
-    /// These messages are committed in a partition, and nobody knows yet whether one of the Sessions here [waits](super::PartitionState::awaits)
+    /// These messages are committed in a partition, and nobody knows yet whether one of the Sessions here [waits](super::PartitionState::is_unannounced)
     /// for them. Since version 2.
-    Await {
+    AnnounceQueued {
         /// The partition whose log holds the messages.
         partition: PartitionId,
         /// Whether they have been there for some seconds.
         late: bool,
         /// The latest of each topic.
-        messages: Vec<Awaited>,
+        messages: Vec<QueuedMessage>,
     },
-    /// It is time to tell what has [happened](super::PartitionState::has_untold_events). Since version 2.
-    Tell,
+    /// It is time to tell what has [happened](super::PartitionState::has_pending_events). Since version 2.
+    EmitEvents,
     /// Changes the history rules or a floor. Since version 4.
     History(super::HistoryCommand),
     /// Changes the sinks, or moves the cursor of one. Since version 4.
@@ -139,7 +139,7 @@ pub enum PartitionCommand {
     /// Publishes push events, and moves their [cursor](super::PartitionState::push_cursor). Since version 4.
     Push(Box<PushStep>),
     /// Replicas are compared: each makes a [digest](super::PartitionState::digest) of the rows that fall into one part of so many. Since version 3.
-    Compare {
+    ComputeDigest {
         /// Which part, counted from 0.
         part: u32,
         /// Of how many.
@@ -147,9 +147,9 @@ pub enum PartitionCommand {
     },
     /// Memberships that their Sessions know nothing of, and nobody will end: those that no connection has, and that were joined last under
     /// that epoch.
-    DropShares {
+    DropMembers {
         /// Each with the epoch under which it was joined last.
-        memberships: Vec<(MembershipId, Epoch)>,
+        join_ids: Vec<(JoinId, Epoch)>,
     },
     /// Removes a bounded number of expired retained messages. A leader repeats it while the
     /// [next expiry](super::PartitionState::next_retained_expiry_ms) has passed. Since version 4.
@@ -166,47 +166,47 @@ pub enum PartitionCommand {
 
 /// Messages of one share group that are dealt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GroupDeals {
+pub struct GroupAssignments {
     /// The share group whose members get the messages.
     pub group: ShareGroupId,
     /// Every message of the group up to here is dealt, with these: those between where it was before and here that are not among them are
     /// not the group's.
     pub upto: Position,
     /// Messages above where the group was, and such as were returned to it.
-    pub deals: Vec<Deal>,
+    pub assignments: Vec<Assignment>,
 }
 
 /// A message for a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Deal {
+pub struct Assignment {
     /// Where the message is in this partition's log.
     pub position: Position,
     /// Who gets it.
-    pub member: MembershipId,
+    pub member: JoinId,
     /// QoS of its PUBLISH.
     pub qos: QoS,
 }
 
 /// Messages of one share group that keeps order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OrderedDeals {
+pub struct OrderedAssignments {
     /// The share group whose members get the messages.
     pub group: ShareGroupId,
     /// The group's [round](super::ShareGroup::round) when this was planned. In another one, nothing of it counts.
     pub round: u64,
-    /// As in [`GroupDeals`], but for the topics that are behind.
+    /// As in [`GroupAssignments`], but for the topics that are behind.
     pub upto: Position,
     /// What is dealt, and which topics come to be behind, or are not any more.
-    pub topics: Vec<TopicDeals>,
+    pub topics: Vec<TopicAssignments>,
 }
 
 /// Messages of one topic for a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TopicDeals {
+pub struct TopicAssignments {
     /// Topic of the messages.
     pub topic: TopicName,
     /// Who gets them: whoever has some of the topic already, else anybody.
-    pub member: MembershipId,
+    pub member: JoinId,
     /// With the QoS of the PUBLISH, ascending. None if the topic only comes to be behind.
     pub messages: Vec<(Position, QoS)>,
     /// From here on, messages of the topic wait that are not beyond `upto`.
@@ -220,21 +220,21 @@ const CONFIGURE: u8 = 4;
 const TICK: u8 = 5;
 const OUTBOX_DONE: u8 = 6;
 const TRIM: u8 = 7;
-const FORGET: u8 = 8;
-const LOSE: u8 = 9;
-const LIMIT: u8 = 20;
-const LOSE_WAITING: u8 = 21;
-const DEAL: u8 = 10;
-const DROP_SHARES: u8 = 11;
-const LOSE_AT: u8 = 22;
+const FORGET_KEPT: u8 = 8;
+const EVICT_UP_TO: u8 = 9;
+const SET_LIMITS: u8 = 20;
+const DROP_QUEUED: u8 = 21;
+const ASSIGN: u8 = 10;
+const DROP_MEMBERS: u8 = 11;
+const EVICT: u8 = 22;
 const RELEASE_ERASURES: u8 = 61;
 const FORGET_ERASURES: u8 = 62;
-const RAISE: u8 = 23;
-const MAKE_EVENTS: u8 = 24;
-const TELL: u8 = 25;
-const AWAIT: u8 = 26;
-const COMPARE: u8 = 27;
-const DEAL_IN_ORDER: u8 = 28;
+const RAISE_VERSION: u8 = 23;
+const SET_EVENTS: u8 = 24;
+const EMIT_EVENTS: u8 = 25;
+const ANNOUNCE_QUEUED: u8 = 26;
+const COMPUTE_DIGEST: u8 = 27;
+const ASSIGN_IN_ORDER: u8 = 28;
 const EXPIRE_RETAINED: u8 = 29;
 const PUSH: u8 = 40;
 const HISTORY: u8 = 60;
@@ -246,12 +246,14 @@ impl PartitionCommand {
     #[must_use]
     pub const fn version(&self) -> Version {
         match self {
-            Self::Raise { to } => *to,
+            Self::RaiseVersion { to } => *to,
             // A command of a later version is named here.
-            Self::MakeEvents { .. } | Self::Tell | Self::Await { .. } => Version::SECOND,
-            Self::Limit(limits) if limits.keys_max < u64::MAX => Version::SECOND,
+            Self::SetEvents { .. } | Self::EmitEvents | Self::AnnounceQueued { .. } => {
+                Version::SECOND
+            }
+            Self::SetLimits(limits) if limits.keys_max < u64::MAX => Version::SECOND,
             Self::ReleaseErasures { .. } | Self::ForgetErasures { .. } => Version::FOURTH,
-            Self::Compare { .. } | Self::DealInOrder { .. } => Version::THIRD,
+            Self::ComputeDigest { .. } | Self::AssignInOrder { .. } => Version::THIRD,
             Self::ExpireRetained { .. } | Self::Push(_) | Self::ConfirmMemberships { .. } => {
                 Version::FOURTH
             }
@@ -273,7 +275,7 @@ impl PartitionCommand {
             }
             Self::EndStream { stream } => {
                 out.put_u8(END_STREAM);
-                put_life(&mut out, *stream);
+                put_node(&mut out, *stream);
             }
             Self::ForgetSkipped { below } => {
                 out.put_u8(FORGET_SKIPPED);
@@ -287,12 +289,12 @@ impl PartitionCommand {
                 out.put_u16_le(partition.0);
                 out.put_u16_le(*partitions);
             }
-            Self::Limit(limits) => {
-                out.put_u8(LIMIT);
+            Self::SetLimits(limits) => {
+                out.put_u8(SET_LIMITS);
                 limits.encode(&mut out);
             }
-            Self::LoseWaiting { losses } => {
-                out.put_u8(LOSE_WAITING);
+            Self::DropQueued { losses } => {
+                out.put_u8(DROP_QUEUED);
                 put_count(&mut out, losses.len());
                 losses.iter().for_each(|loss| loss.encode(&mut out));
             }
@@ -310,18 +312,18 @@ impl PartitionCommand {
                 out.put_u64_le(*upto);
                 put_positions(&mut out, keep);
             }
-            Self::Lose { upto, told } => {
-                out.put_u8(LOSE);
+            Self::EvictUpTo { upto, lost } => {
+                out.put_u8(EVICT_UP_TO);
                 out.put_u64_le(upto.0);
-                put_lost_topics(&mut out, told);
+                put_lost_topics(&mut out, lost);
             }
-            Self::LoseAt { positions, told } => {
-                out.put_u8(LOSE_AT);
+            Self::Evict { positions, lost } => {
+                out.put_u8(EVICT);
                 put_positions(&mut out, positions);
-                put_lost_topics(&mut out, told);
+                put_lost_topics(&mut out, lost);
             }
-            Self::Forget { positions } => {
-                out.put_u8(FORGET);
+            Self::ForgetKept { positions } => {
+                out.put_u8(FORGET_KEPT);
                 put_positions(&mut out, positions);
             }
             Self::ReleaseErasures { upto } => {
@@ -332,26 +334,26 @@ impl PartitionCommand {
                 out.put_u8(FORGET_ERASURES);
                 out.put_u64_le(upto.0);
             }
-            Self::Deal { deals } => {
-                out.put_u8(DEAL);
-                put_count(&mut out, deals.len());
-                for group in deals {
-                    put_deals(&mut out, group);
+            Self::Assign { assignments } => {
+                out.put_u8(ASSIGN);
+                put_count(&mut out, assignments.len());
+                for group in assignments {
+                    put_group(&mut out, group);
                 }
             }
-            Self::DealInOrder { deals } => {
-                out.put_u8(DEAL_IN_ORDER);
-                put_count(&mut out, deals.len());
-                for group in deals {
+            Self::AssignInOrder { assignments } => {
+                out.put_u8(ASSIGN_IN_ORDER);
+                put_count(&mut out, assignments.len());
+                for group in assignments {
                     put_ordered(&mut out, group);
                 }
             }
-            Self::Raise { to } => {
-                out.put_u8(RAISE);
+            Self::RaiseVersion { to } => {
+                out.put_u8(RAISE_VERSION);
                 out.put_u32_le(to.0);
             }
-            Self::MakeEvents { is_on } => {
-                out.put_u8(MAKE_EVENTS);
+            Self::SetEvents { is_on } => {
+                out.put_u8(SET_EVENTS);
                 out.put_u8(u8::from(*is_on));
             }
             Self::History(command) => {
@@ -362,7 +364,7 @@ impl PartitionCommand {
                 out.put_u8(SINKS);
                 command.encode(&mut out);
             }
-            Self::Tell => out.put_u8(TELL),
+            Self::EmitEvents => out.put_u8(EMIT_EVENTS),
             Self::Push(step) => {
                 out.put_u8(PUSH);
                 step.encode(&mut out);
@@ -375,30 +377,30 @@ impl PartitionCommand {
                 out.put_u8(EXPIRE_RETAINED);
                 out.put_u64_le(*now_ms);
             }
-            Self::Await {
+            Self::AnnounceQueued {
                 partition,
                 late,
                 messages,
             } => {
-                out.put_u8(AWAIT);
+                out.put_u8(ANNOUNCE_QUEUED);
                 out.put_u16_le(partition.0);
                 out.put_u8(u8::from(*late));
                 put_count(&mut out, messages.len());
-                for Awaited { topic, position } in messages {
+                for QueuedMessage { topic, position } in messages {
                     put_text(&mut out, topic.as_str());
                     out.put_u64_le(position.0);
                 }
             }
-            Self::Compare { part, parts } => {
-                out.put_u8(COMPARE);
+            Self::ComputeDigest { part, parts } => {
+                out.put_u8(COMPUTE_DIGEST);
                 out.put_u32_le(*part);
                 out.put_u32_le(*parts);
             }
-            Self::DropShares { memberships } => {
-                out.put_u8(DROP_SHARES);
-                put_count(&mut out, memberships.len());
-                for (membership, epoch) in memberships {
-                    out.put_u64_le(membership.0.0);
+            Self::DropMembers { join_ids } => {
+                out.put_u8(DROP_MEMBERS);
+                put_count(&mut out, join_ids.len());
+                for (join_id, epoch) in join_ids {
+                    out.put_u64_le(join_id.0.0);
                     out.put_u64_le(epoch.0);
                 }
             }
@@ -415,7 +417,7 @@ impl PartitionCommand {
         let command = match read_u8(buf, "command kind")? {
             APPEND => Self::Append(Append::decode(buf)?),
             END_STREAM => Self::EndStream {
-                stream: read_life(buf, "stream")?,
+                stream: read_node(buf, "stream")?,
             },
             FORGET_SKIPPED => Self::ForgetSkipped {
                 below: read_u64(buf, "index")?,
@@ -427,8 +429,8 @@ impl PartitionCommand {
                     partitions => partitions,
                 },
             },
-            LIMIT => Self::Limit(PartitionLimits::decode(buf)?),
-            LOSE_WAITING => Self::LoseWaiting {
+            SET_LIMITS => Self::SetLimits(PartitionLimits::decode(buf)?),
+            DROP_QUEUED => Self::DropQueued {
                 losses: read_list(buf, "losses", Loss::decode)?,
             },
             TICK => Self::Tick {
@@ -442,15 +444,15 @@ impl PartitionCommand {
                 upto: read_u64(buf, "index")?,
                 keep: read_positions(buf)?,
             },
-            LOSE => Self::Lose {
+            EVICT_UP_TO => Self::EvictUpTo {
                 upto: Position(read_u64(buf, "position")?),
-                told: read_lost_topics(buf)?,
+                lost: read_lost_topics(buf)?,
             },
-            LOSE_AT => Self::LoseAt {
+            EVICT => Self::Evict {
                 positions: read_positions(buf)?,
-                told: read_lost_topics(buf)?,
+                lost: read_lost_topics(buf)?,
             },
-            FORGET => Self::Forget {
+            FORGET_KEPT => Self::ForgetKept {
                 positions: read_positions(buf)?,
             },
             RELEASE_ERASURES => Self::ReleaseErasures {
@@ -459,19 +461,19 @@ impl PartitionCommand {
             FORGET_ERASURES => Self::ForgetErasures {
                 upto: read_position(buf)?,
             },
-            DEAL => Self::Deal {
-                deals: read_list(buf, "deals", read_deals)?,
+            ASSIGN => Self::Assign {
+                assignments: read_list(buf, "assignments", read_group)?,
             },
-            DEAL_IN_ORDER => Self::DealInOrder {
-                deals: read_list(buf, "deals", read_ordered)?,
+            ASSIGN_IN_ORDER => Self::AssignInOrder {
+                assignments: read_list(buf, "assignments", read_ordered)?,
             },
-            RAISE => Self::Raise {
+            RAISE_VERSION => Self::RaiseVersion {
                 to: Version(read_u32(buf, "version")?),
             },
-            MAKE_EVENTS => Self::MakeEvents {
+            SET_EVENTS => Self::SetEvents {
                 is_on: read_bool(buf, "events")?,
             },
-            TELL => Self::Tell,
+            EMIT_EVENTS => Self::EmitEvents,
             HISTORY => Self::History(super::HistoryCommand::decode(buf)?),
             SINKS => Self::Sinks(Box::new(super::SinkCommand::decode(buf)?)),
             PUSH => Self::Push(Box::new(PushStep::decode(buf)?)),
@@ -481,26 +483,26 @@ impl PartitionCommand {
             EXPIRE_RETAINED => Self::ExpireRetained {
                 now_ms: read_u64(buf, "wall clock")?,
             },
-            AWAIT => Self::Await {
+            ANNOUNCE_QUEUED => Self::AnnounceQueued {
                 partition: PartitionId(read_u16(buf, "partition")?),
-                late: read_bool(buf, "awaited messages")?,
-                messages: read_list(buf, "awaited messages", |buf| {
-                    Ok(Awaited {
+                late: read_bool(buf, "queued messages")?,
+                messages: read_list(buf, "queued messages", |buf| {
+                    Ok(QueuedMessage {
                         topic: read_topic(buf, "topic name")?,
                         position: read_position(buf)?,
                     })
                 })?,
             },
-            COMPARE => Self::Compare {
+            COMPUTE_DIGEST => Self::ComputeDigest {
                 part: read_u32(buf, "part of the state")?,
                 parts: match read_u32(buf, "parts of the state")? {
                     0 => return Err(DecodeError::new("parts of the state", "zero")),
                     parts => parts,
                 },
             },
-            DROP_SHARES => Self::DropShares {
-                memberships: read_list(buf, "memberships", |buf| {
-                    Ok((read_membership(buf)?, read_epoch(buf)?))
+            DROP_MEMBERS => Self::DropMembers {
+                join_ids: read_list(buf, "share members", |buf| {
+                    Ok((read_join_id(buf)?, read_epoch(buf)?))
                 })?,
             },
             _ => return Err(DecodeError::new("command kind", "unknown")),
@@ -510,64 +512,64 @@ impl PartitionCommand {
     }
 }
 
-fn put_deals(out: &mut BytesMut, group: &GroupDeals) {
+fn put_group(out: &mut BytesMut, group: &GroupAssignments) {
     out.put_u64_le(group.group.0.0);
     out.put_u64_le(group.upto.0);
-    put_count(out, group.deals.len());
-    for deal in &group.deals {
-        out.put_u64_le(deal.position.0);
-        out.put_u64_le(deal.member.0.0);
-        out.put_u8(deal.qos as u8);
+    put_count(out, group.assignments.len());
+    for assignment in &group.assignments {
+        out.put_u64_le(assignment.position.0);
+        out.put_u64_le(assignment.member.0.0);
+        out.put_u8(assignment.qos as u8);
     }
 }
 
-fn read_deals(buf: &mut Bytes) -> Result<GroupDeals, DecodeError> {
-    Ok(GroupDeals {
+fn read_group(buf: &mut Bytes) -> Result<GroupAssignments, DecodeError> {
+    Ok(GroupAssignments {
         group: ShareGroupId(read_position(buf)?),
         upto: read_position(buf)?,
-        deals: read_list(buf, "deals", |buf| {
-            Ok(Deal {
+        assignments: read_list(buf, "assignments", |buf| {
+            Ok(Assignment {
                 position: read_position(buf)?,
-                member: read_membership(buf)?,
-                qos: read_qos(buf, "deal")?,
+                member: read_join_id(buf)?,
+                qos: read_qos(buf, "assignment")?,
             })
         })?,
     })
 }
 
-fn put_ordered(out: &mut BytesMut, group: &OrderedDeals) {
+fn put_ordered(out: &mut BytesMut, group: &OrderedAssignments) {
     out.put_u64_le(group.group.0.0);
     out.put_u64_le(group.round);
     out.put_u64_le(group.upto.0);
     put_count(out, group.topics.len());
-    for deals in &group.topics {
-        put_text(out, deals.topic.as_str());
-        out.put_u64_le(deals.member.0.0);
-        put_count(out, deals.messages.len());
-        for (position, qos) in &deals.messages {
+    for assignments in &group.topics {
+        put_text(out, assignments.topic.as_str());
+        out.put_u64_le(assignments.member.0.0);
+        put_count(out, assignments.messages.len());
+        for (position, qos) in &assignments.messages {
             out.put_u64_le(position.0);
             out.put_u8(*qos as u8);
         }
-        out.put_u8(u8::from(deals.behind.is_some()));
-        if let Some(after) = deals.behind {
+        out.put_u8(u8::from(assignments.behind.is_some()));
+        if let Some(after) = assignments.behind {
             out.put_u64_le(after.0);
         }
     }
 }
 
-fn read_ordered(buf: &mut Bytes) -> Result<OrderedDeals, DecodeError> {
-    Ok(OrderedDeals {
+fn read_ordered(buf: &mut Bytes) -> Result<OrderedAssignments, DecodeError> {
+    Ok(OrderedAssignments {
         group: ShareGroupId(read_position(buf)?),
         round: read_u64(buf, "round")?,
         upto: read_position(buf)?,
-        topics: read_list(buf, "deals", |buf| {
-            Ok(TopicDeals {
+        topics: read_list(buf, "assignments", |buf| {
+            Ok(TopicAssignments {
                 topic: read_topic(buf, "topic name")?,
-                member: read_membership(buf)?,
-                messages: read_list(buf, "deals", |buf| {
-                    Ok((read_position(buf)?, read_qos(buf, "deal")?))
+                member: read_join_id(buf)?,
+                messages: read_list(buf, "assignments", |buf| {
+                    Ok((read_position(buf)?, read_qos(buf, "assignment")?))
                 })?,
-                behind: match read_bool(buf, "deal")? {
+                behind: match read_bool(buf, "assignment")? {
                     true => Some(read_position(buf)?),
                     false => None,
                 },

@@ -3,7 +3,7 @@
 use super::PartitionState;
 use crate::RowValue;
 
-/// Of the state behind one [`Compare`](super::PartitionCommand::Compare).
+/// Of the state behind one [`Compare`](super::PartitionCommand::ComputeDigest).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Digest {
     /// Where that command is in the log.

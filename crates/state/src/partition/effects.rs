@@ -36,13 +36,13 @@ impl PartitionState {
     }
 
     /// Tells all partitions what a limit took from the Sessions that are stored there.
-    pub(super) fn tell_lost(&mut self, topics: Vec<LostTopic>) {
+    pub(super) fn report_lost(&mut self, topics: Vec<LostTopic>) {
         // A count may be left out; what is in the outbox must be sent.
         let Some((partition, partitions)) = self.configured.filter(|_| !topics.is_empty()) else {
             return;
         };
         let mut record = BytesMut::new();
-        Record::Lost { partition, topics }.encode(&mut record);
+        Record::ReportLost { partition, topics }.encode(&mut record);
         let bytes = record.len() as u64 * u64::from(partitions);
         if self.outbox.bytes().saturating_add(bytes) <= self.limits.outbox_bytes_max {
             self.send(&record);

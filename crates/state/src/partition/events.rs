@@ -1,5 +1,5 @@
 //! What is told of Sessions, to backends that want to know who is there: the latest of each, until a leader says that it is time to
-//! [tell](super::PartitionCommand::Tell) it.
+//! [tell](super::PartitionCommand::EmitEvents) it.
 //!
 //! What comes between two tellings is not told, and what cannot be told for want of room is told later: nobody waits for it, and no CONNECT is refused.
 //! Messages about the Sessions of one partition all go to one topic, so that they keep their order.
@@ -12,21 +12,21 @@ use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{Message, QoS, Text, TopicName};
 use serde_json::json;
 
-use super::{Awaited, Changed, PartitionState, table};
+use super::{Changed, PartitionState, QueuedMessage, table};
 use crate::wire::{finish, put_text, read_bool, read_flags, read_text};
-use crate::{ClientId, DecodeError, Departure, Epoch, PartitionId, Publish, Record};
+use crate::{ClientId, CloseKind, DecodeError, Epoch, PartitionId, Publish, Record};
 
 /// Bytes of one message, about.
 const MESSAGE_BYTES: usize = 32 << 10;
 /// Sessions of which something is to be told. More than that gather only while nothing can be told for a long time, and are not told of.
-const UNTOLD_MAX: usize = 1 << 18;
+const PENDING_MAX: usize = 1 << 18;
 /// Messages that one command makes.
 const MESSAGES_MAX: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Events {
     is_on: bool,
-    untold: BTreeMap<ClientId, Event>,
+    pending: BTreeMap<ClientId, Event>,
     /// Sessions that a message has begun to wait for, with their users, of which it was not told yet.
     waiting: BTreeMap<ClientId, Option<Text>>,
 }
@@ -57,10 +57,10 @@ pub(super) enum Happening {
 
 impl Happening {
     /// Of a connection that is gone.
-    pub(super) const fn of(departure: Departure) -> Self {
-        match departure {
-            Departure::Clean => Self::Left,
-            Departure::Unclean | Departure::Unused => Self::Lost,
+    pub(super) const fn of(close_kind: CloseKind) -> Self {
+        match close_kind {
+            CloseKind::Clean => Self::Left,
+            CloseKind::Unclean | CloseKind::Unused => Self::Lost,
         }
     }
 
@@ -96,10 +96,10 @@ impl Events {
         self.is_on = is_on;
         changed.insert(vec![table::EVENTS]);
         if !is_on {
-            let (untold, waiting) = (&self.untold, &self.waiting);
-            changed.extend(untold.keys().map(|it| key(table::EVENTS, it)));
+            let (pending, waiting) = (&self.pending, &self.waiting);
+            changed.extend(pending.keys().map(|it| key(table::EVENTS, it)));
             changed.extend(waiting.keys().map(|it| key(table::WAITING, it)));
-            self.untold.clear();
+            self.pending.clear();
             self.waiting.clear();
         }
     }
@@ -113,11 +113,11 @@ impl Events {
             // Nobody need be woken any more.
             changed.insert(key(table::WAITING, &client));
         }
-        if self.untold.len() >= UNTOLD_MAX && !self.untold.contains_key(&client) {
+        if self.pending.len() >= PENDING_MAX && !self.pending.contains_key(&client) {
             return;
         }
         changed.insert(key(table::EVENTS, &client));
-        self.untold.insert(client, event);
+        self.pending.insert(client, event);
     }
 
     pub(super) fn note_waiting(
@@ -154,9 +154,9 @@ impl Events {
     /// The next messages: their payloads.
     fn take(&mut self, changed: &mut Changed) -> Vec<String> {
         let mut payloads = Vec::new();
-        while payloads.len() < MESSAGES_MAX && !self.untold.is_empty() {
+        while payloads.len() < MESSAGES_MAX && !self.pending.is_empty() {
             let mut payload = String::from(r#"{"events":["#);
-            while let Some((client, event)) = self.untold.pop_first() {
+            while let Some((client, event)) = self.pending.pop_first() {
                 changed.insert(key(table::EVENTS, &client));
                 let (happening, why) = event.what.words();
                 // Field by field, since the order in an object of serde_json depends on how it is built, and replicas must write the same. Writing
@@ -173,7 +173,7 @@ impl Events {
                     let _ = write!(payload, r#","user":{}"#, json!(&**user));
                 }
                 payload.push('}');
-                if payload.len() >= MESSAGE_BYTES || self.untold.is_empty() {
+                if payload.len() >= MESSAGE_BYTES || self.pending.is_empty() {
                     break;
                 }
                 payload.push(',');
@@ -186,9 +186,9 @@ impl Events {
 
     pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         let on = self.is_on.then(|| vec![table::EVENTS]);
-        let untold = self.untold.keys().map(|it| key(table::EVENTS, it));
+        let pending = self.pending.keys().map(|it| key(table::EVENTS, it));
         let waiting = self.waiting.keys().map(|it| key(table::WAITING, it));
-        untold.chain(waiting).chain(on)
+        pending.chain(waiting).chain(on)
     }
 
     pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
@@ -196,7 +196,7 @@ impl Events {
             return self.is_on.then(|| vec![1]);
         }
         let client = ClientId(std::str::from_utf8(key).ok()?.try_into().ok()?);
-        let event = self.untold.get(&client)?;
+        let event = self.pending.get(&client)?;
         let mut out = vec![event.what as u8, u8::from(event.user.is_some())];
         if let Some(user) = &event.user {
             put_text(&mut out, user);
@@ -229,45 +229,50 @@ impl Events {
         let what = read_flags(&mut value, "event", 0b0000_0111)?;
         let what = Happening::from_u8(what).ok_or(DecodeError::new("event", "unknown"))?;
         let user = read_user(&mut value)?;
-        self.untold.insert(client, Event { user, what });
+        self.pending.insert(client, Event { user, what });
         Ok(())
     }
 }
 
 impl PartitionState {
-    /// Whether events are [made](super::PartitionCommand::MakeEvents) here.
+    /// Whether events are [made](super::PartitionCommand::SetEvents) here.
     #[must_use]
-    pub const fn makes_events(&self) -> bool {
+    pub const fn emits_events(&self) -> bool {
         self.events.is_on()
     }
 
     /// Whether something is to be told, and there is room for it.
     #[must_use]
-    pub fn has_untold_events(&self) -> bool {
-        let has_some = !self.events.untold.is_empty() || !self.events.waiting.is_empty();
-        has_some && self.has_room_for_events()
+    pub fn has_pending_events(&self) -> bool {
+        let has_some = !self.events.pending.is_empty() || !self.events.waiting.is_empty();
+        has_some && self.can_emit_events()
     }
 
     /// Whether events may enter the outbox. Its other half is reserved for wills and session ends, which clients wait for.
     #[must_use]
-    pub const fn has_room_for_events(&self) -> bool {
+    pub const fn can_emit_events(&self) -> bool {
         self.outbox.bytes() < self.limits.outbox_bytes_max / 2
     }
 
     /// Whether a message in a partition waits for a Session here that nobody was told of. `late`: it has been there for some seconds, so that it
     /// also waits for clients that are connected and do not acknowledge.
     #[must_use]
-    pub fn awaits(&self, partition: PartitionId, awaited: &Awaited, late: bool) -> bool {
-        let unannounced = self.sessions.unannounced(partition, awaited, late);
-        self.makes_events() && !unannounced.is_empty()
+    pub fn is_unannounced(
+        &self,
+        partition: PartitionId,
+        queued: &QueuedMessage,
+        late: bool,
+    ) -> bool {
+        let unannounced = self.sessions.unannounced(partition, queued, late);
+        self.emits_events() && !unannounced.is_empty()
     }
 
     /// Tells what has happened, if there is room: else later.
-    pub(super) fn tell(&mut self) {
+    pub(super) fn emit_events(&mut self) {
         let Some((partition, _)) = self.configured else {
             return;
         };
-        if !self.has_room_for_events() {
+        if !self.can_emit_events() {
             return;
         }
         let presence = self.events.take(&mut self.changed);

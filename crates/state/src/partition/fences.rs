@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes};
 
 use super::{Changed, table};
-use crate::wire::{put_life, read_life, read_u64};
-use crate::{ClientId, DecodeError, Epoch, NodeLife};
+use crate::wire::{put_node, read_node, read_u64};
+use crate::{ClientId, DecodeError, Epoch, NodeIncarnation};
 
 /// The fences of a partition. Few: only takeovers from a node that did not answer raise one.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ struct Fence {
     /// Publishes of lower epochs are refused.
     epoch: Epoch,
     /// The life of the node that may still send such ones.
-    against: NodeLife,
+    against: NodeIncarnation,
 }
 
 impl Fences {
@@ -37,7 +37,7 @@ impl Fences {
         &mut self,
         client: &ClientId,
         epoch: Epoch,
-        against: NodeLife,
+        against: NodeIncarnation,
         changed: &mut Changed,
     ) {
         changed.insert(key(client));
@@ -51,16 +51,16 @@ impl Fences {
         }
     }
 
-    /// `life` has closed what it held of `client` below `epoch`.
+    /// `stream` has closed what it held of `client` below `epoch`.
     pub(super) fn lower(
         &mut self,
         client: &ClientId,
         epoch: Epoch,
-        life: NodeLife,
+        stream: NodeIncarnation,
         changed: &mut Changed,
     ) {
         if let Some(fences) = self.by_client.get_mut(client) {
-            fences.retain(|fence| fence.against != life || fence.epoch > epoch);
+            fences.retain(|fence| fence.against != stream || fence.epoch > epoch);
             if fences.is_empty() {
                 self.by_client.remove(client);
             }
@@ -68,12 +68,12 @@ impl Fences {
         }
     }
 
-    pub(super) fn end_life(&mut self, life: NodeLife, changed: &mut Changed) {
+    pub(super) fn end_stream(&mut self, stream: NodeIncarnation, changed: &mut Changed) {
         self.by_client.retain(|client, fences| {
             let before = fences.len();
             fences.retain(|fence| {
-                fence.against.node != life.node
-                    || fence.against.incarnation.counter > life.incarnation.counter
+                fence.against.node != stream.node
+                    || fence.against.incarnation.counter > stream.incarnation.counter
             });
             if fences.len() != before {
                 changed.insert(key(client));
@@ -82,7 +82,7 @@ impl Fences {
         });
     }
 
-    pub(super) fn awaited(&self) -> impl Iterator<Item = NodeLife> + '_ {
+    pub(super) fn awaited(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
         self.by_client.values().flatten().map(|fence| fence.against)
     }
 
@@ -96,7 +96,7 @@ impl Fences {
         let mut out = Vec::new();
         for fence in fences {
             out.put_u64_le(fence.epoch.0);
-            put_life(&mut out, fence.against);
+            put_node(&mut out, fence.against);
         }
         Some(out)
     }
@@ -109,7 +109,7 @@ impl Fences {
         while !value.is_empty() {
             fences.push(Fence {
                 epoch: Epoch(read_u64(&mut value, "epoch")?),
-                against: read_life(&mut value, "stream")?,
+                against: read_node(&mut value, "stream")?,
             });
         }
         self.by_client.insert(ClientId(client), fences);

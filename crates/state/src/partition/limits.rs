@@ -1,7 +1,7 @@
 //! What this partition takes at most: its share of the cluster's limits.
 //!
 //! Limits stand in the state, so that all replicas refuse the same, and exactly at the edge: two CONNECTs that race for the last place
-//! cannot both get it. Leaders [tell](super::PartitionCommand::Limit) them as their configuration has them.
+//! cannot both get it. Leaders [tell](super::PartitionCommand::SetLimits) them as their configuration has them.
 
 use bytes::{BufMut, Bytes};
 

@@ -16,7 +16,7 @@ const BATCH_BYTES: usize = 256 << 10;
 /// Stands for targets that are not known, since it is not known how many partitions there are. No partition has this number.
 pub(super) const UNROUTED: PartitionId = PartitionId(u16::MAX);
 
-/// A batch of the outbox, to be appended in `target` as number `seq` of [the outbox's stream](crate::NodeLife::outbox), with
+/// A batch of the outbox, to be appended in `target` as number `seq` of [the outbox's stream](crate::NodeIncarnation::outbox), with
 /// `has_control` set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutboxBatch {
@@ -302,7 +302,7 @@ impl PartitionState {
 
     /// Whether the outbox still has a batch for `target` that is not younger than number `seq`.
     #[must_use]
-    pub fn outbox_waits(&self, target: PartitionId, seq: u64) -> bool {
+    pub fn outbox_contains(&self, target: PartitionId, seq: u64) -> bool {
         let queue = self.outbox.by_target.get(&target);
         let first = queue.and_then(|queue| queue.batches.keys().next());
         first.is_some_and(|first| *first <= seq)

@@ -11,7 +11,7 @@ use super::outbox::UNROUTED;
 use super::streams::Streams;
 use super::table;
 use crate::wire::{read_u16, read_u64};
-use crate::{DecodeError, NodeLife, PartitionId};
+use crate::{DecodeError, NodeIncarnation, PartitionId};
 
 /// The outbox sequence numbers found in the rows of all partitions.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl OutboxNumbers {
                 let (stream, last) = Streams::last_of_row(Bytes::copy_from_slice(key), value)?;
                 // An outbox's stream has the source partition in the low bits of its node id.
                 let source = PartitionId(stream.node.0 as u16);
-                if stream == NodeLife::outbox(source) {
+                if stream == NodeIncarnation::outbox(source) {
                     self.accepted.insert((source, partition), last);
                 }
             }
@@ -89,9 +89,21 @@ mod tests {
         source.outbox.done(TARGET, removed, changed);
         let outcome = Outcome::default();
         let streams = &mut target.streams;
-        streams.taken(NodeLife::outbox(TARGET), 1000, &outcome, None, changed);
+        streams.taken(
+            NodeIncarnation::outbox(TARGET),
+            1000,
+            &outcome,
+            None,
+            changed,
+        );
         if accepted > 0 {
-            streams.taken(NodeLife::outbox(SOURCE), accepted, &outcome, None, changed);
+            streams.taken(
+                NodeIncarnation::outbox(SOURCE),
+                accepted,
+                &outcome,
+                None,
+                changed,
+            );
         }
         let mut numbers = OutboxNumbers::default();
         for (partition, state) in [(SOURCE, source), (TARGET, target)] {

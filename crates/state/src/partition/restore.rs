@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use super::{PartitionState, fences, received, streams};
 use crate::{
-    MembershipChange, NodeLife, PartitionId, Position, Version, partition_of, partitions_of,
+    MembershipChange, NodeIncarnation, PartitionId, Position, Version, partition_of, partitions_of,
 };
 
 /// The parameters of a restore.
@@ -38,7 +38,7 @@ impl Restore {
         for (id, state) in ids().zip(&mut *states) {
             state.outbox.renumber(|target| {
                 let streams = taken_by.get(usize::from(target.0));
-                streams.map_or(0, |streams| streams.last(NodeLife::outbox(id)))
+                streams.map_or(0, |streams| streams.last(NodeIncarnation::outbox(id)))
             });
             state.restore(id, partitions, self.resume_sessions);
         }
@@ -77,7 +77,8 @@ fn end_former_memberships(states: &mut [PartitionState], id: PartitionId, partit
     let ended = state.sessions.memberships().filter(|(user, filter)| {
         let source = partition_of(user, partitions);
         let of_user = &states[usize::from(source.0)];
-        let is_newer = of_user.outbox.last(id) > state.streams.last(NodeLife::outbox(source));
+        let is_newer =
+            of_user.outbox.last(id) > state.streams.last(NodeIncarnation::outbox(source));
         is_newer && !of_user.topic_memberships.contains(user, filter.as_str())
     });
     let ended: Vec<_> = ended.collect();
@@ -119,8 +120,8 @@ impl PartitionState {
         self.prepare_sessions();
         self.share_groups.restore(&mut self.changed);
         // The connections end as if their nodes had failed, so their wills become due.
-        while let Some(life) = self.holders().into_iter().min() {
-            self.end_life(life);
+        while let Some(stream) = self.holders().into_iter().min() {
+            self.end_stream(stream);
             self.send_effects();
             self.prepare_sessions();
         }

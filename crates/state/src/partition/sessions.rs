@@ -36,7 +36,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 use bytes::{BufMut, Bytes};
 use magpie_codec::{Text, TopicName};
 
-pub use announced::Awaited;
+pub use announced::QueuedMessage;
 pub(super) use lifecycle::{Ending, NewConnection, Unattached};
 pub use losses::Loss;
 pub use recipients::{NewestMessage, Recipient};
@@ -48,7 +48,7 @@ use super::stored_session::{SessionSummary, StoredSession};
 use super::table as tables;
 use crate::wire::read_u64;
 use crate::{
-    ClientId, Cursor, DecodeError, Epoch, NodeLife, PartitionId, Position, Stage, Version,
+    ClientId, Cursor, DecodeError, Epoch, NodeIncarnation, PartitionId, Position, Stage, Version,
 };
 
 /// All Sessions of a partition. Numbers of Sessions, and what is derived from them, are this replica's own; nothing that is answered or
@@ -66,7 +66,7 @@ pub(super) struct Sessions {
     /// The version of the partition's state when the current command began.
     version: Version,
     /// Whether what happens to them is told.
-    makes_events: bool,
+    emits_events: bool,
     /// Bytes of the outbox that those take, about.
     effect_bytes: u64,
     /// What there is room for, and how many partitions a release goes to.
@@ -127,13 +127,13 @@ impl Sessions {
         self.cohorts.attached()
     }
 
-    pub(super) fn attached(&self, client: &ClientId) -> Option<(Epoch, NodeLife)> {
+    pub(super) fn attached(&self, client: &ClientId) -> Option<(Epoch, NodeIncarnation)> {
         self.table.at(self.table.find(&client.0)?).attached()
     }
 
     /// Lives whose end matters here.
-    pub(super) fn holders(&self) -> impl Iterator<Item = NodeLife> + '_ {
-        self.cohorts.lives()
+    pub(super) fn holders(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
+        self.cohorts.streams()
     }
 
     pub(super) fn has_timers(&self) -> bool {
@@ -151,12 +151,12 @@ impl Sessions {
         &mut self,
         bytes: u64,
         partitions: u16,
-        makes_events: bool,
+        emits_events: bool,
         version: Version,
     ) {
         self.version = version;
         self.room = (bytes, partitions as u64);
-        self.makes_events = makes_events;
+        self.emits_events = emits_events;
     }
 
     /// The outbox takes no more: what can wait, does.
@@ -165,7 +165,7 @@ impl Sessions {
     }
 
     fn happened(&mut self, number: u32, what: Happening) {
-        if self.makes_events {
+        if self.emits_events {
             let session = self.table.at(number);
             let (client, user) = (session.client_id(), session.owner());
             let event = Event { user, what };

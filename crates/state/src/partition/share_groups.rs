@@ -12,7 +12,7 @@
 //! A group begins with its first member and ends with its last. `next` is how far it has got: of the messages behind that, those that are
 //! not done are `open`, and all beyond wait in the log. So a group that nobody serves costs a row, however much waits for it.
 //!
-//! The partition's leader [deals](super::PartitionCommand::Deal); connections learn of it from this state, on whatever replica it is.
+//! The partition's leader [deals](super::PartitionCommand::Assign); connections learn of it from this state, on whatever replica it is.
 
 mod derived;
 mod group;
@@ -27,20 +27,20 @@ use std::collections::{BTreeMap, HashSet};
 use bytes::Bytes;
 use magpie_codec::{QoS, TopicFilter, TopicName};
 
-pub use self::derived::Dealt;
+pub use self::derived::Assigned;
 use self::derived::Derived;
 use self::group::Fate;
 pub use self::group::{ShareGroup, ShareMember};
 pub(super) use self::too_large::TooLarge;
-use super::{Changed, GroupDeals, OrderedDeals};
+use super::{Changed, GroupAssignments, OrderedAssignments};
 use crate::record::ShareSession;
-use crate::{ClientId, DecodeError, Epoch, MembershipId, NodeLife, Position, ShareGroupId};
+use crate::{ClientId, DecodeError, Epoch, JoinId, NodeIncarnation, Position, ShareGroupId};
 
 /// A connection of a node, cluster-wide, as a member of share groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShareMemberId {
     /// The node, in which life.
-    pub life: NodeLife,
+    pub stream: NodeIncarnation,
     /// Number of the connection there.
     pub member: u64,
 }
@@ -70,7 +70,7 @@ enum Sent {
 }
 
 impl Sent {
-    fn of(member: MembershipId, sent: Option<&[(MembershipId, Position)]>) -> Self {
+    fn of(member: JoinId, sent: Option<&[(JoinId, Position)]>) -> Self {
         let Some(sent) = sent else {
             return Self::Anything;
         };
@@ -104,13 +104,13 @@ impl ShareGroups {
         groups.filter_map(|group| self.groups.get(group))
     }
 
-    pub(super) fn dealt_to(
+    pub(super) fn assigned_to(
         &self,
-        life: NodeLife,
+        stream: NodeIncarnation,
         after: u64,
         limit: usize,
-    ) -> (Vec<Dealt>, u64, bool) {
-        self.derived.dealt_to(&self.groups, life, after, limit)
+    ) -> (Vec<Assigned>, u64, bool) {
+        self.derived.assigned_to(&self.groups, stream, after, limit)
     }
 
     pub(super) fn needed_above(&self, topic: &TopicName) -> Option<Position> {
@@ -136,8 +136,8 @@ impl ShareGroups {
     }
 
     /// Lives whose end matters here.
-    pub(super) fn holders(&self) -> impl Iterator<Item = NodeLife> + '_ {
-        self.derived.by_place.keys().map(|at| at.life)
+    pub(super) fn holders(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
+        self.derived.by_place.keys().map(|at| at.stream)
     }
 
     /// A connection takes part: as a member of its own, or as the place where its Session's messages go from now on.
@@ -189,7 +189,7 @@ impl ShareGroups {
             }
             if new.session > old.session {
                 let ended = known.id;
-                self.end_membership(ended, changed);
+                self.end_member(ended, changed);
                 return self.join(place, filter, joining, changed);
             }
         }
@@ -199,7 +199,7 @@ impl ShareGroups {
                 let Joining {
                     at, qos, session, ..
                 } = joining;
-                let member = ShareMember::new(MembershipId(place), qos, session, Some(at));
+                let member = ShareMember::new(JoinId(place), qos, session, Some(at));
                 self.derived.add_member(id, &member);
                 changed.insert(row::member_key(id, member.id));
                 let group = self.groups.get_mut(&id).expect("found above");
@@ -212,7 +212,7 @@ impl ShareGroups {
     fn go_on(
         &mut self,
         id: ShareGroupId,
-        member: MembershipId,
+        member: JoinId,
         joining: Joining,
         place: Position,
         changed: &mut Changed,
@@ -240,7 +240,7 @@ impl ShareGroups {
                 _ => Fate::Returns,
             },
         );
-        group.move_deals(member, was_at, place.index(), &mut self.derived, changed);
+        group.move_assignments(member, was_at, place.index(), &mut self.derived, changed);
     }
 
     /// A subscription has ended.
@@ -249,7 +249,7 @@ impl ShareGroups {
         filter: &TopicFilter,
         at: ShareMemberId,
         session: Option<&ShareSession>,
-        sent: Option<&[(MembershipId, Position)]>,
+        sent: Option<&[(JoinId, Position)]>,
         changed: &mut Changed,
     ) {
         let Some(group) = self.derived.by_filter.get(filter) else {
@@ -281,13 +281,13 @@ impl ShareGroups {
     pub(super) fn part(
         &mut self,
         at: ShareMemberId,
-        sent: Option<&[(MembershipId, Position)]>,
+        sent: Option<&[(JoinId, Position)]>,
         changed: &mut Changed,
     ) {
         let parting = self.derived.by_place.get(&at).cloned().unwrap_or_default();
         for member in parting {
             let sent = Sent::of(member, sent);
-            let Some(group) = self.derived.by_membership.get(&member) else {
+            let Some(group) = self.derived.by_join.get(&member) else {
                 continue;
             };
             let group = self.groups.get_mut(group).expect("a member is of a group");
@@ -321,12 +321,12 @@ impl ShareGroups {
     }
 
     /// A life of a node is over.
-    pub(super) fn end_life(&mut self, life: NodeLife, changed: &mut Changed) {
-        let is_over = |of: NodeLife| {
-            of.node == life.node && of.incarnation.counter <= life.incarnation.counter
+    pub(super) fn end_stream(&mut self, stream: NodeIncarnation, changed: &mut Changed) {
+        let is_over = |of: NodeIncarnation| {
+            of.node == stream.node && of.incarnation.counter <= stream.incarnation.counter
         };
         let places = self.derived.by_place.keys().copied();
-        let over: Vec<ShareMemberId> = places.filter(|at| is_over(at.life)).collect();
+        let over: Vec<ShareMemberId> = places.filter(|at| is_over(at.stream)).collect();
         for at in over {
             self.part(at, None, changed);
         }
@@ -334,42 +334,33 @@ impl ShareGroups {
 
     /// A Session has ended, and those of the client before it.
     pub(super) fn end_session(&mut self, client: &ClientId, session: Epoch, changed: &mut Changed) {
-        let memberships = self.derived.by_client.get(client).cloned();
-        for member in memberships.unwrap_or_default() {
+        let join_ids = self.derived.by_client.get(client).cloned();
+        for member in join_ids.unwrap_or_default() {
             let of = self
                 .member(member)
                 .and_then(|member| member.session.as_ref());
             if of.is_some_and(|of| of.session <= session) {
-                self.end_membership(member, changed);
+                self.end_member(member, changed);
             }
         }
     }
 
     /// Ends memberships that nobody else will end.
-    pub(super) fn drop_waiting(
-        &mut self,
-        memberships: &[(MembershipId, Epoch)],
-        changed: &mut Changed,
-    ) {
-        for (member, epoch) in memberships {
+    pub(super) fn drop_offline(&mut self, join_ids: &[(JoinId, Epoch)], changed: &mut Changed) {
+        for (member, epoch) in join_ids {
             let is_as_seen = self.member(*member).is_some_and(|known| {
                 let session = known.session.as_ref();
                 known.at.is_none() && session.is_some_and(|session| session.epoch == *epoch)
             });
             if is_as_seen {
-                self.end_membership(*member, changed);
+                self.end_member(*member, changed);
             }
         }
     }
 
     /// Messages need no more.
-    pub(super) fn done(
-        &mut self,
-        member: MembershipId,
-        positions: &[Position],
-        changed: &mut Changed,
-    ) {
-        let Some(group) = self.derived.by_membership.get(&member) else {
+    pub(super) fn done(&mut self, member: JoinId, positions: &[Position], changed: &mut Changed) {
+        let Some(group) = self.derived.by_join.get(&member) else {
             return;
         };
         let group = self.groups.get_mut(group).expect("a member is of a group");
@@ -379,31 +370,36 @@ impl ShareGroups {
     }
 
     /// The leader deals.
-    pub(super) fn deal(&mut self, index: u64, deals: &GroupDeals, changed: &mut Changed) {
-        if let Some(group) = self.groups.get_mut(&deals.group) {
-            group.deal(index, deals, &mut self.derived, changed);
+    pub(super) fn assign(
+        &mut self,
+        index: u64,
+        assignments: &GroupAssignments,
+        changed: &mut Changed,
+    ) {
+        if let Some(group) = self.groups.get_mut(&assignments.group) {
+            group.assign(index, assignments, &mut self.derived, changed);
         }
     }
 
     /// The same for a group that keeps order.
-    pub(super) fn deal_in_order(
+    pub(super) fn assign_in_order(
         &mut self,
         index: u64,
-        deals: &OrderedDeals,
+        assignments: &OrderedAssignments,
         changed: &mut Changed,
     ) {
-        if let Some(group) = self.groups.get_mut(&deals.group) {
-            group.deal_in_order(index, deals, &mut self.derived, changed);
+        if let Some(group) = self.groups.get_mut(&assignments.group) {
+            group.assign_in_order(index, assignments, &mut self.derived, changed);
         }
     }
 
-    fn member(&self, member: MembershipId) -> Option<&ShareMember> {
-        let group = self.groups.get(self.derived.by_membership.get(&member)?)?;
+    fn member(&self, member: JoinId) -> Option<&ShareMember> {
+        let group = self.groups.get(self.derived.by_join.get(&member)?)?;
         group.members.get(&member)
     }
 
     /// The Session of a member has ended: its messages of QoS 2 are nobody else's [MQTT-4.8.2-5].
-    fn end_membership(&mut self, member: MembershipId, changed: &mut Changed) {
+    fn end_member(&mut self, member: JoinId, changed: &mut Changed) {
         self.remove_member(member, changed, |_, qos| match qos {
             QoS::ExactlyOnce => Fate::Ends,
             _ => Fate::Returns,
@@ -412,11 +408,11 @@ impl ShareGroups {
 
     fn remove_member(
         &mut self,
-        member: MembershipId,
+        member: JoinId,
         changed: &mut Changed,
         fate: impl Fn(Position, QoS) -> Fate,
     ) {
-        let Some(id) = self.derived.by_membership.get(&member).copied() else {
+        let Some(id) = self.derived.by_join.get(&member).copied() else {
             return;
         };
         self.generation += 1;

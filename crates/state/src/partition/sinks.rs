@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
 
-use super::{Append, PartitionState, SeriesSpec, table, waiting};
+use super::{Append, PartitionState, SeriesSpec, queueable, table};
 use crate::{ClientId, Epoch, Position, Publish, Record};
 
 /// The most gaps of one backlog. A replica archives a gap within moments, so forgetting an old one changes nothing.
@@ -154,7 +154,7 @@ impl PartitionState {
         if !self.sinks().iter().any(SinkProgress::is_suspended) {
             return;
         }
-        let messages = waiting(command, append, self.skipped.at(index));
+        let messages = queueable(command, append, self.skipped.at(index));
         for sink in self.sinks.sinks.iter_mut().filter(|it| it.is_suspended()) {
             let is_match = |topic| sink.filters.iter().any(|filter| filter.matches(topic));
             let missed = messages.iter().filter(|it| is_match(&it.topic)).count();

@@ -257,14 +257,18 @@ impl Children<'_> {
                     let target = split.child(target, publish.message.topic.as_str());
                     self.states[split.rank(source)].put_record(target, &record);
                 }
-                Record::Lost { topics, .. } => {
+                Record::ReportLost { topics, .. } => {
                     for partition in split.children(parent) {
                         let own = topics
                             .iter()
                             .filter(|it| split.child(parent, it.topic.as_str()) == partition);
                         let topics: Vec<_> = own.cloned().collect();
                         if !topics.is_empty() {
-                            self.broadcast(partition, target, &Record::Lost { partition, topics });
+                            self.broadcast(
+                                partition,
+                                target,
+                                &Record::ReportLost { partition, topics },
+                            );
                         }
                     }
                 }

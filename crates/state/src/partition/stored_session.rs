@@ -7,11 +7,12 @@ use magpie_codec::{QoS, Text};
 
 use crate::record::{put_cursors, put_inflight, read_cursors, read_inflight};
 use crate::wire::{
-    put_count, put_life, put_text, read_epoch, read_life, read_list, read_text, read_u8, read_u32,
+    put_count, put_node, put_text, read_epoch, read_list, read_node, read_text, read_u8, read_u32,
     read_u64,
 };
 use crate::{
-    ClientId, Cursor, DecodeError, Epoch, Inflight, NodeLife, StoredReplays, StoredSubscription,
+    ClientId, Cursor, DecodeError, Epoch, Inflight, NodeIncarnation, StoredReplays,
+    StoredSubscription,
 };
 
 /// A Session as its partition holds it.
@@ -20,7 +21,7 @@ pub struct StoredSession {
     /// Incarnation: the epoch of the attach that created it. A Session with the same client and another incarnation is another one.
     pub session: Epoch,
     /// The connection that is attached: its epoch, and the node that holds it.
-    pub attached: Option<(Epoch, NodeLife)>,
+    pub attached: Option<(Epoch, NodeIncarnation)>,
     /// Session Expiry Interval, seconds; `u32::MAX`: never.
     pub session_expiry_s: u32,
     /// Ordered by filter.
@@ -53,7 +54,7 @@ pub struct SessionSummary {
     /// The epoch of the attach that began the Session. It tells the client's Sessions apart.
     pub session: Epoch,
     /// The connection that is attached: its epoch, and the node that holds it.
-    pub attached: Option<(Epoch, NodeLife)>,
+    pub attached: Option<(Epoch, NodeIncarnation)>,
     /// Session Expiry Interval, seconds; `u32::MAX`: never.
     pub session_expiry_s: u32,
     /// How many subscriptions it has.
@@ -88,7 +89,7 @@ impl StoredSession {
         );
         if let Some((epoch, holder)) = self.attached {
             out.put_u64_le(epoch.0);
-            put_life(&mut out, holder);
+            put_node(&mut out, holder);
         }
         put_count(&mut out, self.subscriptions.len());
         for subscription in &self.subscriptions {
@@ -125,7 +126,7 @@ impl StoredSession {
             is_restored: flags & 2 != 0,
             attached: match flags & 1 {
                 0 => None,
-                _ => Some((read_epoch(buf)?, read_life(buf, "holder")?)),
+                _ => Some((read_epoch(buf)?, read_node(buf, "holder")?)),
             },
             subscriptions: read_list(buf, "subscriptions", StoredSubscription::decode)?,
             replays: match flags & 4 {

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes};
 use super::answer::Outcome;
 use super::{Changed, table};
 use crate::wire::{finish, put_count, read_incarnation, read_list, read_u8, read_u32, read_u64};
-use crate::{DecodeError, Incarnation, NodeId, NodeLife};
+use crate::{DecodeError, Incarnation, NodeId, NodeIncarnation};
 
 /// How many answers to the latest batches a stream keeps for repeats. A sender has fewer batches than this on the way.
 pub const ANSWERS_KEPT: u64 = 32;
@@ -47,7 +47,7 @@ pub(super) enum Turn {
 }
 
 impl Streams {
-    pub(super) fn turn(&self, stream: NodeLife, seq: u64) -> Turn {
+    pub(super) fn turn(&self, stream: NodeIncarnation, seq: u64) -> Turn {
         let last = match self.by_node.get(&stream.node) {
             Some(known) if known.incarnation == stream.incarnation => {
                 if known.ended {
@@ -76,15 +76,15 @@ impl Streams {
     }
 
     /// The sequence number of the last batch taken from an outbox; 0 before the first.
-    pub(super) fn last(&self, outbox: NodeLife) -> u64 {
+    pub(super) fn last(&self, outbox: NodeIncarnation) -> u64 {
         self.by_node.get(&outbox.node).map_or(0, |it| it.last)
     }
 
     /// The known life of the stream's node, if it is an older one that was not declared ended.
-    pub(super) fn older_life(&self, stream: NodeLife) -> Option<NodeLife> {
+    pub(super) fn older_stream(&self, stream: NodeIncarnation) -> Option<NodeIncarnation> {
         let known = self.by_node.get(&stream.node)?;
         let older = known.incarnation.counter < stream.incarnation.counter && !known.ended;
-        older.then_some(NodeLife {
+        older.then_some(NodeIncarnation {
             node: stream.node,
             incarnation: known.incarnation,
         })
@@ -93,7 +93,7 @@ impl Streams {
     /// `index`: where, in a state that may say so.
     pub(super) fn taken(
         &mut self,
-        stream: NodeLife,
+        stream: NodeIncarnation,
         seq: u64,
         outcome: &Outcome,
         index: Option<u64>,
@@ -116,7 +116,7 @@ impl Streams {
         {
             entry.outcomes.pop_front();
         }
-        if !outcome.is_plain() {
+        if !outcome.is_empty() {
             entry.outcomes.push_back((seq, outcome.clone()));
         }
         if let Some(index) = index {
@@ -127,7 +127,7 @@ impl Streams {
         }
     }
 
-    pub(super) fn end(&mut self, stream: NodeLife, changed: &mut Changed) {
+    pub(super) fn end(&mut self, stream: NodeIncarnation, changed: &mut Changed) {
         let entry = self
             .by_node
             .entry(stream.node)
@@ -143,7 +143,7 @@ impl Streams {
     }
 
     /// Whether that life is over: declared so, or followed by another.
-    pub(super) fn is_ended(&self, stream: NodeLife) -> bool {
+    pub(super) fn is_ended(&self, stream: NodeIncarnation) -> bool {
         self.by_node.get(&stream.node).is_some_and(|known| {
             if known.incarnation == stream.incarnation {
                 known.ended
@@ -153,9 +153,9 @@ impl Streams {
         })
     }
 
-    pub(super) fn live(&self) -> impl Iterator<Item = NodeLife> + '_ {
+    pub(super) fn live(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
         let live = self.by_node.iter().filter(|(_, stream)| !stream.ended);
-        live.map(|(node, stream)| NodeLife {
+        live.map(|(node, stream)| NodeIncarnation {
             node: *node,
             incarnation: stream.incarnation,
         })
@@ -190,12 +190,15 @@ impl Streams {
     }
 
     /// The stream that a row describes, and the sequence number of its last batch.
-    pub(super) fn last_of_row(key: Bytes, value: &Bytes) -> Result<(NodeLife, u64), DecodeError> {
+    pub(super) fn last_of_row(
+        key: Bytes,
+        value: &Bytes,
+    ) -> Result<(NodeIncarnation, u64), DecodeError> {
         let mut streams = Self::default();
         streams.load(key, value.clone())?;
         let (node, stream) = streams.by_node.pop_first().expect("a row was loaded");
         let incarnation = stream.incarnation;
-        Ok((NodeLife { node, incarnation }, stream.last))
+        Ok((NodeIncarnation { node, incarnation }, stream.last))
     }
 
     pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {

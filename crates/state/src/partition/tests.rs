@@ -39,16 +39,16 @@ use crate::{
     Cursor, Dedup, Incarnation, Laggard, NodeId, Publish, Record, StoredSubscription, StoredWill,
 };
 
-const A1: NodeLife = stream(1, 1);
-const A2: NodeLife = stream(1, 2);
-const B1: NodeLife = stream(2, 1);
+const A1: NodeIncarnation = stream(1, 1);
+const A2: NodeIncarnation = stream(1, 2);
+const B1: NodeIncarnation = stream(2, 1);
 /// The cluster's partitions; the one under test is the first.
 const PARTITIONS: u16 = 2;
 const HERE: PartitionId = PartitionId(0);
 const THERE: PartitionId = PartitionId(1);
 
-const fn stream(node: u64, counter: u64) -> NodeLife {
-    NodeLife {
+const fn stream(node: u64, counter: u64) -> NodeIncarnation {
+    NodeIncarnation {
         node: NodeId(node),
         incarnation: Incarnation {
             counter,
@@ -102,10 +102,10 @@ fn detach(id: &'static str, epoch: Epoch, is_clean: bool) -> Record {
     Record::Detach {
         client: client(id),
         epoch,
-        departure: if is_clean {
-            crate::Departure::Clean
+        close_kind: if is_clean {
+            crate::CloseKind::Clean
         } else {
-            crate::Departure::Unclean
+            crate::CloseKind::Unclean
         },
         session_expiry_s: None,
         last: None,
@@ -143,7 +143,7 @@ fn subscribe(id: &'static str, epoch: Epoch, subscription: StoredSubscription) -
 struct Replica {
     state: PartitionState,
     index: u64,
-    sent: HashMap<NodeLife, u64>,
+    sent: HashMap<NodeIncarnation, u64>,
     checkpoint: BTreeMap<Vec<u8>, RowValue>,
 }
 
@@ -161,11 +161,11 @@ impl Replica {
     /// One that is configured, and of this version.
     fn of_version(to: Version) -> Self {
         let mut replica = Self::configured();
-        replica.apply(&PartitionCommand::Raise { to });
+        replica.apply(&PartitionCommand::RaiseVersion { to });
         replica
     }
 
-    fn append(&mut self, stream: NodeLife, seq: u64, records: &[Record]) -> AppendAnswer {
+    fn append(&mut self, stream: NodeIncarnation, seq: u64, records: &[Record]) -> AppendAnswer {
         let mut bytes = BytesMut::new();
         records.iter().for_each(|record| record.encode(&mut bytes));
         let append = Append {
@@ -182,12 +182,12 @@ impl Replica {
     }
 
     /// Appends what is next in a stream, which is taken.
-    fn send(&mut self, stream: NodeLife, records: &[Record]) -> Outcome {
+    fn send(&mut self, stream: NodeIncarnation, records: &[Record]) -> Outcome {
         let seq = self.sent.entry(stream).or_default();
         *seq += 1;
         let seq = *seq;
         match self.append(stream, seq, records) {
-            AppendAnswer::Taken(outcome) => outcome,
+            AppendAnswer::Accepted(outcome) => outcome,
             other => panic!("{other:?}"),
         }
     }
@@ -225,7 +225,7 @@ impl Replica {
         answer
     }
 
-    fn attach(&mut self, stream: NodeLife, seq: u64, id: &'static str) -> Attached {
+    fn attach(&mut self, stream: NodeIncarnation, seq: u64, id: &'static str) -> Attached {
         let record = Record::Attach {
             client: client(id),
             clean_start: true,
@@ -235,7 +235,7 @@ impl Replica {
             replaces: None,
         };
         match self.append(stream, seq, &[record]) {
-            AppendAnswer::Taken(outcome) | AppendAnswer::Repeat { outcome, .. } => {
+            AppendAnswer::Accepted(outcome) | AppendAnswer::Duplicate { outcome, .. } => {
                 outcome.attached[0]
             }
             other => panic!("{other:?}"),
@@ -244,7 +244,7 @@ impl Replica {
 
     fn connect(
         &mut self,
-        stream: NodeLife,
+        stream: NodeIncarnation,
         id: &'static str,
         clean_start: bool,
         session_expiry_s: u32,
@@ -256,7 +256,7 @@ impl Replica {
 
     fn try_connect(
         &mut self,
-        stream: NodeLife,
+        stream: NodeIncarnation,
         id: &'static str,
         clean_start: bool,
         session_expiry_s: u32,
@@ -267,7 +267,7 @@ impl Replica {
 
     fn try_connect_as(
         &mut self,
-        stream: NodeLife,
+        stream: NodeIncarnation,
         id: &'static str,
         clean_start: bool,
         session_expiry_s: u32,

@@ -16,8 +16,8 @@ use super::{Changed, PartitionState, table};
 use crate::record::read_position;
 use crate::wire::{finish, put_text, read_filter, read_text};
 use crate::{
-    DecodeError, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart, NodeLife,
-    Position, Record, TopicMembership, TopicMembershipRecord,
+    DecodeError, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart,
+    NodeIncarnation, Position, Record, TopicMembership, TopicMembershipRecord,
 };
 
 /// The most unconfirmed users. Further changes must be retried. Replicas agree on it.
@@ -109,7 +109,7 @@ impl PartitionState {
     pub(super) fn apply_membership_record(
         &mut self,
         position: Position,
-        stream: NodeLife,
+        stream: NodeIncarnation,
         record: TopicMembershipRecord,
         outcome: &mut Outcome,
     ) {
@@ -122,7 +122,7 @@ impl PartitionState {
                 limits,
             } => match self.change_membership(position, change, start, based_on, limits) {
                 Ok(true) => {}
-                Ok(false) => outcome.repeated.push(ordinal),
+                Ok(false) => outcome.duplicates.push(ordinal),
                 Err(Rejection::UserLimit) => outcome.refused.push(ordinal),
                 Err(Rejection::PartitionLimit) => outcome.full.push(ordinal),
                 Err(Rejection::Retry) => outcome.conflicting.push(ordinal),

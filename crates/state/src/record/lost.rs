@@ -48,7 +48,7 @@ pub(crate) fn read_lost_topics(buf: &mut Bytes) -> Result<Vec<LostTopic>, Decode
 }
 
 pub(super) fn encode(partition: PartitionId, topics: &[LostTopic], out: &mut BytesMut) {
-    out.put_u8(kind::LOST);
+    out.put_u8(kind::REPORT_LOST);
     out.put_u16_le(partition.0);
     put_lost_topics(out, topics);
 }

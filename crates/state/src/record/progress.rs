@@ -3,12 +3,12 @@
 use bytes::{BufMut, Bytes};
 use magpie_codec::{PacketId, QoS};
 
-use super::share::read_membership;
+use super::share::read_join_id;
 use crate::wire::{
     put_count, put_place, put_text, read_client, read_epoch, read_list, read_packet_id, read_place,
     read_u8, read_u32, read_u64,
 };
-use crate::{ClientId, DecodeError, Epoch, MembershipId, PartitionId, Position};
+use crate::{ClientId, DecodeError, Epoch, JoinId, PartitionId, Position};
 
 /// How far a Session has got in one partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub struct Inflight {
     /// How far it is.
     pub stage: Stage,
     /// The membership by which the Session has it, if it is a share group's: then no cursor tells of it. QoS 2 only.
-    pub share: Option<MembershipId>,
+    pub share: Option<JoinId>,
     /// The subscription that this copy of the message is for, as the inbox encodes it; 0 if that is not recorded. A message is done when all
     /// its copies are. Since version 4.
     pub copy: u32,
@@ -61,7 +61,7 @@ pub struct Inflight {
 impl Inflight {
     /// Which delivery it is, of those of its Session.
     #[must_use]
-    pub const fn delivery(&self) -> (PartitionId, Position, Option<MembershipId>, u32) {
+    pub const fn delivery(&self) -> (PartitionId, Position, Option<JoinId>, u32) {
         (self.partition, self.position, self.share, self.copy)
     }
 }
@@ -87,7 +87,7 @@ pub struct Binding {
     /// Where in that partition's log.
     pub position: Position,
     /// As in [`Inflight::share`].
-    pub share: Option<MembershipId>,
+    pub share: Option<JoinId>,
     /// As in [`Inflight::copy`].
     pub copy: u32,
 }
@@ -194,7 +194,7 @@ pub(crate) fn read_inflight(buf: &mut Bytes) -> Result<Vec<Inflight>, DecodeErro
             },
             share: match flags & SHARED {
                 0 => None,
-                _ => Some(read_membership(buf)?),
+                _ => Some(read_join_id(buf)?),
             },
             copy: match flags & COPY {
                 0 => 0,
@@ -224,7 +224,7 @@ pub(super) fn read_bindings(
     read_list(buf, "bindings", |buf| {
         let packet_id = read_packet_id(buf)?;
         let (partition, position) = read_place(buf)?;
-        let share = read_membership(buf)?;
+        let share = read_join_id(buf)?;
         Ok(Binding {
             packet_id,
             partition,

@@ -248,7 +248,7 @@ pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut Bytes
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Skimmed {
     /// Sessions may wait for it: QoS 1 or 2, and not only retained.
-    pub(crate) waits: bool,
+    pub(crate) is_queueable: bool,
     pub(crate) qos: QoS,
     /// Where the topic's text is in the record.
     pub(crate) topic: Range<usize>,
@@ -280,7 +280,7 @@ pub(crate) fn skim(bytes: &[u8]) -> Option<Skimmed> {
     let end = (topic.end + 4).checked_add(payload)?;
     let qos = QoS::from_u8(flags & QOS_MASK)?;
     (end <= bytes.len()).then_some(Skimmed {
-        waits: qos != QoS::AtMostOnce && flags & RETAIN_ONLY == 0,
+        is_queueable: qos != QoS::AtMostOnce && flags & RETAIN_ONLY == 0,
         qos,
         topic,
         bytes: end,

@@ -7,13 +7,13 @@ use super::progress::{
     put_bindings, put_inflight, put_laggards, put_places, read_bindings, read_inflight,
     read_laggards, read_places,
 };
-use super::share::read_membership;
+use super::share::read_join_id;
 use super::{Record, SessionProgress, StoredSubscription, StoredWill, kind};
 use crate::wire::{
-    put_count, put_life, put_place, put_text, read_bool, read_client, read_epoch, read_filter,
-    read_flags, read_life, read_list, read_packet_id, read_place, read_text, read_u32, read_u64,
+    put_count, put_node, put_place, put_text, read_bool, read_client, read_epoch, read_filter,
+    read_flags, read_list, read_node, read_packet_id, read_place, read_text, read_u32, read_u64,
 };
-use crate::{ClientId, DecodeError, Departure, Epoch};
+use crate::{ClientId, CloseKind, DecodeError, Epoch};
 
 pub(super) fn encode(record: &Record, out: &mut BytesMut) {
     match record {
@@ -47,13 +47,13 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
         Record::Detach {
             client,
             epoch,
-            departure,
+            close_kind,
             session_expiry_s,
             last,
         } => {
             put_head(kind::DETACH, client, *epoch, out);
             out.put_u8(
-                *departure as u8
+                *close_kind as u8
                     | u8::from(session_expiry_s.is_some()) << 1
                     | u8::from(last.is_some()) << 2,
             );
@@ -98,13 +98,13 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
             put_filters(out, filters);
             put_inflight(out, inflight);
         }
-        Record::SubscribeAway {
+        Record::SubscribeOffline {
             client,
             session,
             subscriptions,
             ended,
         } => {
-            put_head(kind::SUBSCRIBE_AWAY, client, *session, out);
+            put_head(kind::SUBSCRIBE_OFFLINE, client, *session, out);
             put_subscriptions(out, subscriptions);
             put_filters(out, ended);
         }
@@ -157,16 +157,16 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
                 out.put_u16_le(packet_id.number());
             }
         }
-        Record::Settle {
+        Record::SettleShare {
             client,
             epoch,
             deliveries,
         } => {
-            put_head(kind::SETTLE, client, *epoch, out);
+            put_head(kind::SETTLE_SHARE, client, *epoch, out);
             put_count(out, deliveries.len());
-            for (partition, membership, position) in deliveries {
+            for (partition, join_id, position) in deliveries {
                 put_place(out, (*partition, *position));
-                out.put_u64_le(membership.0.0);
+                out.put_u64_le(join_id.0.0);
             }
         }
         Record::Fence {
@@ -175,33 +175,33 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
             against,
         } => {
             put_head(kind::FENCE, client, *epoch, out);
-            put_life(out, *against);
+            put_node(out, *against);
         }
-        Record::Seen { client, at_ms } => {
-            out.put_u8(kind::SEEN);
+        Record::ClientSeen { client, at_ms } => {
+            out.put_u8(kind::CLIENT_SEEN);
             put_text(out, &client.0);
             out.put_u64_le(*at_ms);
         }
-        Record::Alive { at_ms } => {
-            out.put_u8(kind::ALIVE);
+        Record::NodeAlive { at_ms } => {
+            out.put_u8(kind::NODE_ALIVE);
             out.put_u64_le(*at_ms);
         }
-        Record::Deleted { client } => {
-            out.put_u8(kind::DELETED);
+        Record::MarkDeleted { client } => {
+            out.put_u8(kind::MARK_DELETED);
             put_text(out, &client.0);
         }
         Record::Unfence { client, epoch } => put_head(kind::UNFENCE, client, *epoch, out),
-        Record::Refuse { life } => {
-            out.put_u8(kind::REFUSE);
-            put_life(out, *life);
+        Record::FenceStream { stream } => {
+            out.put_u8(kind::FENCE_STREAM);
+            put_node(out, *stream);
         }
-        Record::Lost { .. }
+        Record::ReportLost { .. }
         | Record::Publish(_)
         | Record::Replay(_)
         | Record::TopicMembership(_)
         | Record::JoinShare { .. }
         | Record::LeaveShare { .. }
-        | Record::PartShare { .. }
+        | Record::DetachShare { .. }
         | Record::ShareDone { .. }
         | Record::PauseShare { .. }
         | Record::ResumeShare { .. }
@@ -220,29 +220,29 @@ pub(super) fn decode(kind: u8, buf: &mut Bytes) -> Result<Record, DecodeError> {
             laggards: read_laggards(buf)?,
             joined: read_list(buf, "joined", read_client_epoch)?,
         }),
-        kind::SEEN => Ok(Record::Seen {
+        kind::CLIENT_SEEN => Ok(Record::ClientSeen {
             client: read_client(buf)?,
             at_ms: read_u64(buf, "wall clock")?,
         }),
-        kind::ALIVE => Ok(Record::Alive {
+        kind::NODE_ALIVE => Ok(Record::NodeAlive {
             at_ms: read_u64(buf, "wall clock")?,
         }),
-        kind::DELETED => Ok(Record::Deleted {
+        kind::MARK_DELETED => Ok(Record::MarkDeleted {
             client: read_client(buf)?,
         }),
-        kind::REFUSE => Ok(Record::Refuse {
-            life: read_life(buf, "refused stream")?,
+        kind::FENCE_STREAM => Ok(Record::FenceStream {
+            stream: read_node(buf, "refused stream")?,
         }),
         kind::SET_EXPIRY
         | kind::COUNT_LOST
         | kind::SUBSCRIBE
         | kind::UNSUBSCRIBE
-        | kind::SUBSCRIBE_AWAY
+        | kind::SUBSCRIBE_OFFLINE
         | kind::BIND
         | kind::BIND_COPIES
         | kind::RECEIVED
         | kind::RELEASE
-        | kind::SETTLE
+        | kind::SETTLE_SHARE
         | kind::FENCE
         | kind::UNFENCE => {
             let (client, epoch) = read_client_epoch(buf)?;
@@ -280,7 +280,7 @@ fn decode_of(
             filters: read_filters(buf)?,
             inflight: read_inflight(buf)?,
         },
-        kind::SUBSCRIBE_AWAY => Record::SubscribeAway {
+        kind::SUBSCRIBE_OFFLINE => Record::SubscribeOffline {
             client,
             session: epoch,
             subscriptions: read_subscriptions(buf)?,
@@ -304,18 +304,18 @@ fn decode_of(
                 true => Some(read_packet_id(buf)?),
             },
         },
-        kind::SETTLE => Record::Settle {
+        kind::SETTLE_SHARE => Record::SettleShare {
             client,
             epoch,
             deliveries: read_list(buf, "settled", |buf| {
                 let (partition, position) = read_place(buf)?;
-                Ok((partition, read_membership(buf)?, position))
+                Ok((partition, read_join_id(buf)?, position))
             })?,
         },
         kind::FENCE => Record::Fence {
             client,
             epoch,
-            against: read_life(buf, "fenced stream")?,
+            against: read_node(buf, "fenced stream")?,
         },
         kind::UNFENCE => Record::Unfence { client, epoch },
         _ => return Err(DecodeError::new("record kind", "unknown")),
@@ -345,18 +345,18 @@ fn decode_attach(buf: &mut Bytes) -> Result<Record, DecodeError> {
 }
 
 /// Of the flags of a detach.
-const DEPARTURE: u8 = 1 | 8;
+const CLOSE_KIND: u8 = 1 | 8;
 
 fn decode_detach(buf: &mut Bytes) -> Result<Record, DecodeError> {
     let (client, epoch) = read_client_epoch(buf)?;
-    let flags = read_flags(buf, "detach flags", DEPARTURE | 2 | 4)?;
+    let flags = read_flags(buf, "detach flags", CLOSE_KIND | 2 | 4)?;
     Ok(Record::Detach {
         client,
         epoch,
-        departure: match flags & DEPARTURE {
-            0 => Departure::Unclean,
-            1 => Departure::Clean,
-            8 => Departure::Unused,
+        close_kind: match flags & CLOSE_KIND {
+            0 => CloseKind::Unclean,
+            1 => CloseKind::Clean,
+            8 => CloseKind::Unused,
             _ => return Err(DecodeError::new("departure", "unknown")),
         },
         session_expiry_s: match flags & 2 {

@@ -7,7 +7,7 @@ use crate::wire::{
     put_count, put_text, read_bool, read_client, read_epoch, read_filter, read_list, read_qos,
     read_u32, read_u64,
 };
-use crate::{ClientId, DecodeError, Epoch, MembershipId, Position};
+use crate::{ClientId, DecodeError, Epoch, JoinId, Position};
 
 /// The Session that takes part in a share group, and the connection by which it does.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,28 +51,28 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
             put_session(out, session.as_ref());
             put_sent(out, sent.as_deref());
         }
-        Record::PartShare { member, sent } => {
-            out.put_u8(kind::PART_SHARE);
+        Record::DetachShare { member, sent } => {
+            out.put_u8(kind::DETACH_SHARE);
             out.put_u64_le(*member);
             put_sent(out, sent.as_deref());
         }
         Record::ShareDone { done } => {
             out.put_u8(kind::SHARE_DONE);
             put_count(out, done.len());
-            for (membership, positions) in done {
-                out.put_u64_le(membership.0.0);
+            for (join_id, positions) in done {
+                out.put_u64_le(join_id.0.0);
                 put_positions(out, positions);
             }
         }
         Record::ShareTooLarge {
             member,
-            membership,
+            join_id,
             position,
             packet_bytes_max,
         } => {
             out.put_u8(kind::SHARE_TOO_LARGE);
             out.put_u64_le(*member);
-            out.put_u64_le(membership.0.0);
+            out.put_u64_le(join_id.0.0);
             out.put_u64_le(position.0);
             out.put_u32_le(*packet_bytes_max);
         }
@@ -104,18 +104,18 @@ pub(super) fn decode(kind: u8, buf: &mut Bytes) -> Result<Record, DecodeError> {
             session: read_session(buf)?,
             sent: read_sent(buf)?,
         },
-        kind::PART_SHARE => Record::PartShare {
+        kind::DETACH_SHARE => Record::DetachShare {
             member: read_u64(buf, "share member")?,
             sent: read_sent(buf)?,
         },
         kind::SHARE_DONE => Record::ShareDone {
             done: read_list(buf, "done", |buf| {
-                Ok((read_membership(buf)?, read_positions(buf)?))
+                Ok((read_join_id(buf)?, read_positions(buf)?))
             })?,
         },
         kind::SHARE_TOO_LARGE => Record::ShareTooLarge {
             member: read_u64(buf, "share member")?,
-            membership: read_membership(buf)?,
+            join_id: read_join_id(buf)?,
             position: read_position(buf)?,
             packet_bytes_max: read_u32(buf, "maximum packet size")?,
         },
@@ -155,39 +155,39 @@ pub(crate) fn read_session(buf: &mut Bytes) -> Result<Option<ShareSession>, Deco
     }))
 }
 
-pub(crate) fn read_membership(buf: &mut Bytes) -> Result<MembershipId, DecodeError> {
-    read_position(buf).map(MembershipId)
+pub(crate) fn read_join_id(buf: &mut Bytes) -> Result<JoinId, DecodeError> {
+    read_position(buf).map(JoinId)
 }
 
 pub(crate) fn read_position(buf: &mut Bytes) -> Result<Position, DecodeError> {
     read_u64(buf, "position").map(Position)
 }
 
-fn put_sent(out: &mut impl BufMut, sent: Option<&[(MembershipId, Position)]>) {
+fn put_sent(out: &mut impl BufMut, sent: Option<&[(JoinId, Position)]>) {
     out.put_u8(u8::from(sent.is_some()));
     if let Some(sent) = sent {
         put_assignments(out, sent);
     }
 }
 
-fn put_assignments(out: &mut impl BufMut, sent: &[(MembershipId, Position)]) {
+fn put_assignments(out: &mut impl BufMut, sent: &[(JoinId, Position)]) {
     put_count(out, sent.len());
-    for (membership, position) in sent {
-        out.put_u64_le(membership.0.0);
+    for (join_id, position) in sent {
+        out.put_u64_le(join_id.0.0);
         out.put_u64_le(position.0);
     }
 }
 
-fn read_sent(buf: &mut Bytes) -> Result<Option<Vec<(MembershipId, Position)>>, DecodeError> {
+fn read_sent(buf: &mut Bytes) -> Result<Option<Vec<(JoinId, Position)>>, DecodeError> {
     if !read_bool(buf, "sent")? {
         return Ok(None);
     }
     read_assignments(buf).map(Some)
 }
 
-fn read_assignments(buf: &mut Bytes) -> Result<Vec<(MembershipId, Position)>, DecodeError> {
+fn read_assignments(buf: &mut Bytes) -> Result<Vec<(JoinId, Position)>, DecodeError> {
     read_list(buf, "sent", |buf| {
-        Ok((read_membership(buf)?, read_position(buf)?))
+        Ok((read_join_id(buf)?, read_position(buf)?))
     })
 }
 

@@ -64,7 +64,7 @@ impl Basis {
 /// else at QoS 0: so it is stored as any other.
 impl StoredSubscription {
     /// Lays it to rest. One of QoS 0 stays as it is: nothing waits for it anyway.
-    pub const fn rest(&mut self) {
+    pub const fn suspend(&mut self) {
         self.options.retain_handling = match self.options.qos {
             QoS::AtMostOnce => return,
             QoS::AtLeastOnce => RetainHandling::SendIfNew,
@@ -75,7 +75,7 @@ impl StoredSubscription {
 
     /// The QoS that it will have again, if it rests.
     #[must_use]
-    pub const fn qos_at_rest(&self) -> Option<QoS> {
+    pub const fn suspended_qos(&self) -> Option<QoS> {
         match (self.options.qos, self.options.retain_handling) {
             (QoS::AtMostOnce, RetainHandling::SendIfNew) => Some(QoS::AtLeastOnce),
             (QoS::AtMostOnce, RetainHandling::Send) => Some(QoS::ExactlyOnce),
@@ -86,12 +86,12 @@ impl StoredSubscription {
     /// The QoS that was granted, whether the subscription is suspended or not.
     #[must_use]
     pub fn granted_qos(&self) -> QoS {
-        self.qos_at_rest().unwrap_or(self.options.qos)
+        self.suspended_qos().unwrap_or(self.options.qos)
     }
 
     /// Ends its rest: messages above these positions belong to it, and what is retained there is to be delivered.
-    pub fn wake(&mut self, since: Vec<(PartitionId, Position)>) {
-        if let Some(qos) = self.qos_at_rest() {
+    pub fn resume(&mut self, since: Vec<(PartitionId, Position)>) {
+        if let Some(qos) = self.suspended_qos() {
             self.options.qos = qos;
             self.options.retain_handling = match self.filter.is_shared() {
                 true => RetainHandling::DoNotSend,

@@ -79,7 +79,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
     round_trip(&Record::Publish(plain));
     round_trip(&Record::Publish(rich));
     round_trip(&Record::Fence {
-        against: NodeLife::default(),
+        against: NodeIncarnation::default(),
         client: client("phone"),
         epoch: Epoch(9),
     });
@@ -87,8 +87,8 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
         client: client("phone"),
         epoch: Epoch(9),
     });
-    round_trip(&Record::Refuse {
-        life: NodeLife {
+    round_trip(&Record::FenceStream {
+        stream: NodeIncarnation {
             node: crate::NodeId(7),
             incarnation: crate::Incarnation {
                 counter: 3,
@@ -116,13 +116,13 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
             sent: None,
         });
     }
-    let membership = MembershipId(Position::at(1, 0));
-    round_trip(&Record::PartShare {
+    let join_id = JoinId(Position::at(1, 0));
+    round_trip(&Record::DetachShare {
         member: 5,
-        sent: Some(vec![(membership, Position::at(3, 4))]),
+        sent: Some(vec![(join_id, Position::at(3, 4))]),
     });
     round_trip(&Record::ShareDone {
-        done: vec![(membership, vec![Position::at(3, 4), Position::at(3, 5)])],
+        done: vec![(join_id, vec![Position::at(3, 4), Position::at(3, 5)])],
     });
     let will = Will {
         topic: TopicName::from_static("gone/phone"),
@@ -181,7 +181,7 @@ fn records_of_sessions_survive_a_round_trip() {
         copy: 0,
     };
     let shared = |number, stage| Inflight {
-        share: Some(MembershipId(Position::at(4, 1))),
+        share: Some(JoinId(Position::at(4, 1))),
         ..inflight(number, QoS::ExactlyOnce, stage)
     };
     let last = SessionProgress {
@@ -199,9 +199,9 @@ fn records_of_sessions_survive_a_round_trip() {
         round_trip(&Record::Detach {
             client: phone.clone(),
             epoch,
-            departure: match last {
-                Some(_) => Departure::Unused,
-                None => Departure::Clean,
+            close_kind: match last {
+                Some(_) => CloseKind::Unused,
+                None => CloseKind::Clean,
             },
             session_expiry_s,
             last,
@@ -229,7 +229,7 @@ fn records_of_sessions_survive_a_round_trip() {
         epoch,
         subscriptions: subscriptions.clone(),
     });
-    round_trip(&Record::SubscribeAway {
+    round_trip(&Record::SubscribeOffline {
         client: phone.clone(),
         session: epoch,
         subscriptions,
@@ -252,7 +252,7 @@ fn records_of_sessions_survive_a_round_trip() {
     round_trip(&Record::Bind {
         client: phone.clone(),
         epoch,
-        bindings: [None, Some(MembershipId(Position::at(1, 0)))]
+        bindings: [None, Some(JoinId(Position::at(1, 0)))]
             .map(|share| Binding {
                 packet_id: packet_id(5),
                 partition: PartitionId(1),
@@ -262,12 +262,12 @@ fn records_of_sessions_survive_a_round_trip() {
             })
             .to_vec(),
     });
-    round_trip(&Record::Settle {
+    round_trip(&Record::SettleShare {
         client: phone.clone(),
         epoch,
         deliveries: vec![(
             PartitionId(1),
-            MembershipId(Position::at(1, 0)),
+            JoinId(Position::at(1, 0)),
             Position::at(3, 4),
         )],
     });
@@ -343,17 +343,17 @@ fn a_subscription_wakes_with_the_qos_that_it_had() {
                 filter,
                 basis: Basis::Own,
             };
-            assert_eq!(awake.qos_at_rest(), None);
+            assert_eq!(awake.suspended_qos(), None);
             let mut turned = awake.clone();
             // Once more changes nothing.
             for _ in 0..2 {
-                turned.rest();
+                turned.suspend();
                 assert_eq!(turned.options.qos, QoS::AtMostOnce);
-                assert_eq!(turned.qos_at_rest().unwrap_or_default(), qos);
+                assert_eq!(turned.suspended_qos().unwrap_or_default(), qos);
             }
-            turned.wake(since.clone());
+            turned.resume(since.clone());
             assert_eq!(turned.options.qos, qos);
-            assert_eq!(turned.qos_at_rest(), None);
+            assert_eq!(turned.suspended_qos(), None);
             let begins_anew = qos > QoS::AtMostOnce;
             assert_eq!(
                 turned.since,

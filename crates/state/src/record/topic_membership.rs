@@ -1,7 +1,7 @@
 //! Topic memberships and their records. Since version 4.
 //!
 //! A topic membership subscribes all sessions of a user to a Topic Filter, and permits them to read it. It is unrelated to the members of a
-//! share group ([`MembershipId`](crate::MembershipId)) and to the members of the cluster.
+//! share group ([`JoinId`](crate::JoinId)) and to the members of the cluster.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{QoS, Text, TopicFilter};
@@ -81,7 +81,7 @@ pub struct MembershipLimits {
 /// The records about topic memberships.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TopicMembershipRecord {
-    /// Changes a membership, in the partition of the user name. The [`Outcome`](crate::partition::Outcome) lists the record as `repeated`
+    /// Changes a membership, in the partition of the user name. The [`Outcome`](crate::partition::Outcome) lists the record as `duplicates`
     /// if the membership was already as requested, `refused` at the user's limit, `full` at the partition's, and `conflicting` if the
     /// proposer must try again.
     Change {

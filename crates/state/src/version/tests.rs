@@ -12,12 +12,12 @@ use proptest::prelude::*;
 
 use crate::control::{ControlCommand, ControlState, Member, MemberState, RouteChange, Settings};
 use crate::partition::{
-    Append, Deal, GroupDeals, Loss, PartitionAnswer, PartitionCommand, PartitionLimits,
+    Append, Assignment, GroupAssignments, Loss, PartitionAnswer, PartitionCommand, PartitionLimits,
     PartitionState,
 };
 use crate::{
-    Binding, ClientId, ClusterId, Cursor, Dedup, Departure, Epoch, Incarnation, Inflight, Laggard,
-    LostTopic, MembershipId, NodeId, NodeLife, PartitionId, Position, Publish, Record,
+    Binding, ClientId, CloseKind, ClusterId, Cursor, Dedup, Epoch, Incarnation, Inflight, JoinId,
+    Laggard, LostTopic, NodeId, NodeIncarnation, PartitionId, Position, Publish, Record,
     SessionProgress, ShareGroupId, ShareSession, Stage, StateMachine, StoredSubscription,
     StoredWill, Version,
 };
@@ -39,7 +39,7 @@ fn phone() -> ClientId {
     ClientId(Text::from_static("phone"))
 }
 
-const STREAM: NodeLife = NodeLife {
+const STREAM: NodeIncarnation = NodeIncarnation {
     node: NodeId(7),
     incarnation: Incarnation {
         counter: 3,
@@ -47,7 +47,7 @@ const STREAM: NodeLife = NodeLife {
     },
 };
 const EPOCH: Epoch = Epoch(0x1_0009);
-const MEMBERSHIP: MembershipId = MembershipId(Position(0x1_0000));
+const JOIN_ID: JoinId = JoinId(Position(0x1_0000));
 const PLACE: (PartitionId, Position) = (PartitionId(3), Position(0x9_0003));
 
 fn packet_id(number: u16) -> PacketId {
@@ -109,8 +109,8 @@ fn records() -> Vec<Record> {
         cursors: cursors.clone(),
         inflight: vec![
             inflight(Stage::Published, None),
-            inflight(Stage::Released, Some(MEMBERSHIP)),
-            inflight(Stage::Done, Some(MEMBERSHIP)),
+            inflight(Stage::Released, Some(JOIN_ID)),
+            inflight(Stage::Done, Some(JOIN_ID)),
         ],
     };
     let will = StoredWill {
@@ -132,10 +132,10 @@ fn records() -> Vec<Record> {
         owner: is_rich.then(|| Text::from_static("ann")),
         replaces: None,
     };
-    let detach = |departure, is_rich: bool| Record::Detach {
+    let detach = |close_kind, is_rich: bool| Record::Detach {
         client: phone(),
         epoch: EPOCH,
-        departure,
+        close_kind,
         session_expiry_s: is_rich.then_some(0),
         last: is_rich.then(|| Box::new(last.clone())),
     };
@@ -163,9 +163,9 @@ fn records() -> Vec<Record> {
         publish(QoS::ExactlyOnce, true),
         attach(false),
         attach(true),
-        detach(Departure::Clean, false),
-        detach(Departure::Unclean, true),
-        detach(Departure::Unused, false),
+        detach(CloseKind::Clean, false),
+        detach(CloseKind::Unclean, true),
+        detach(CloseKind::Unused, false),
         Record::Subscribe {
             client: phone(),
             epoch: EPOCH,
@@ -183,7 +183,7 @@ fn records() -> Vec<Record> {
         Record::Bind {
             client: phone(),
             epoch: EPOCH,
-            bindings: [None, Some(MEMBERSHIP)]
+            bindings: [None, Some(JOIN_ID)]
                 .map(|share| Binding {
                     packet_id: packet_id(5),
                     partition: PLACE.0,
@@ -226,8 +226,8 @@ fn records() -> Vec<Record> {
             client: phone(),
             epoch: EPOCH,
         },
-        Record::Refuse { life: STREAM },
-        Record::Lost {
+        Record::FenceStream { stream: STREAM },
+        Record::ReportLost {
             partition: PLACE.0,
             topics: vec![LostTopic {
                 topic: TopicName::from_static("chat/g/42"),
@@ -236,10 +236,10 @@ fn records() -> Vec<Record> {
                 messages: 3,
             }],
         },
-        Record::Settle {
+        Record::SettleShare {
             client: phone(),
             epoch: EPOCH,
-            deliveries: vec![(PLACE.0, MEMBERSHIP, PLACE.1)],
+            deliveries: vec![(PLACE.0, JOIN_ID, PLACE.1)],
         },
         Record::JoinShare {
             filter: share(),
@@ -258,14 +258,14 @@ fn records() -> Vec<Record> {
             filter: share(),
             member: 5,
             session: Some(member()),
-            sent: Some(vec![(MEMBERSHIP, PLACE.1)]),
+            sent: Some(vec![(JOIN_ID, PLACE.1)]),
         },
-        Record::PartShare {
+        Record::DetachShare {
             member: 5,
-            sent: Some(vec![(MEMBERSHIP, PLACE.1)]),
+            sent: Some(vec![(JOIN_ID, PLACE.1)]),
         },
         Record::ShareDone {
-            done: vec![(MEMBERSHIP, vec![PLACE.1])],
+            done: vec![(JOIN_ID, vec![PLACE.1])],
         },
     ]
 }
@@ -283,7 +283,7 @@ fn batch(records: &[Record]) -> Append {
 }
 
 fn partition_commands() -> Vec<PartitionCommand> {
-    let told = || {
+    let lost = || {
         vec![LostTopic {
             topic: TopicName::from_static("chat/g/42"),
             first: Position(7),
@@ -300,14 +300,14 @@ fn partition_commands() -> Vec<PartitionCommand> {
             partition: PLACE.0,
             partitions: 8,
         },
-        PartitionCommand::Limit(PartitionLimits {
+        PartitionCommand::SetLimits(PartitionLimits {
             sessions_max: 1,
             retained_max: 2,
             retained_bytes_max: 3,
             outbox_bytes_max: u64::MAX,
             keys_max: u64::MAX,
         }),
-        PartitionCommand::LoseWaiting {
+        PartitionCommand::DropQueued {
             losses: [None, Some(EPOCH)]
                 .map(|epoch| Loss {
                     client: phone(),
@@ -327,30 +327,30 @@ fn partition_commands() -> Vec<PartitionCommand> {
             upto: 9,
             keep: vec![PLACE.1],
         },
-        PartitionCommand::Lose {
+        PartitionCommand::EvictUpTo {
             upto: PLACE.1,
-            told: told(),
+            lost: lost(),
         },
-        PartitionCommand::LoseAt {
+        PartitionCommand::Evict {
             positions: vec![PLACE.1],
-            told: told(),
+            lost: lost(),
         },
-        PartitionCommand::Forget {
+        PartitionCommand::ForgetKept {
             positions: vec![PLACE.1],
         },
-        PartitionCommand::Deal {
-            deals: vec![GroupDeals {
+        PartitionCommand::Assign {
+            assignments: vec![GroupAssignments {
                 group: ShareGroupId(PLACE.1),
                 upto: PLACE.1,
-                deals: vec![Deal {
+                assignments: vec![Assignment {
                     position: PLACE.1,
-                    member: MEMBERSHIP,
+                    member: JOIN_ID,
                     qos: QoS::AtLeastOnce,
                 }],
             }],
         },
-        PartitionCommand::DropShares {
-            memberships: vec![(MEMBERSHIP, EPOCH)],
+        PartitionCommand::DropMembers {
+            join_ids: vec![(JOIN_ID, EPOCH)],
         },
     ]
 }
@@ -389,16 +389,16 @@ fn control_commands() -> Vec<ControlCommand> {
             member,
             previous: STREAM.incarnation,
         },
-        ControlCommand::Down {
+        ControlCommand::MarkDown {
             node: STREAM.node,
             incarnation: STREAM.incarnation,
         },
         ControlCommand::Remove { node: STREAM.node },
-        ControlCommand::Place {
+        ControlCommand::SetReplicas {
             partition: PLACE.0,
             replicas: vec![STREAM.node],
         },
-        ControlCommand::Founded {
+        ControlCommand::MarkFounded {
             partitions: vec![PLACE.0],
         },
         ControlCommand::Routes {
@@ -563,7 +563,7 @@ proptest! {
             let is_read = match &command {
                 PartitionCommand::Append(append) => append.has_control,
                 // Version 2 has put a number behind the others.
-                PartitionCommand::Limit(_) => more.len() != 8,
+                PartitionCommand::SetLimits(_) => more.len() != 8,
                 _ => true,
             };
             prop_assert_eq!(is_unreadable(&Bytes::from(bytes)), is_read);
@@ -584,7 +584,7 @@ fn the_version_of_a_partition_is_part_of_its_state() {
     let mut state = PartitionState::default();
     assert_eq!(state.version(), Version::FIRST);
     assert!(state.rows().is_empty());
-    let raise = |to| PartitionCommand::Raise { to: Version(to) }.encode();
+    let raise = |to| PartitionCommand::RaiseVersion { to: Version(to) }.encode();
     state.apply(1, &raise(3));
     state.apply(2, &raise(2));
     assert_eq!(state.version(), Version(3), "it never sinks");

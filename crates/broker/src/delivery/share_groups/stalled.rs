@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use magpie_inbox::{DealProgress, Inbox, QueueLock};
+use magpie_inbox::{Inbox, QueueLock, ShareProgress};
 use magpie_state::{ClientId, PartitionId, Position, Record, Version};
 use tokio_util::sync::CancellationToken;
 
@@ -54,7 +54,7 @@ impl ShareGroups {
         };
         let Some(sent) = handle
             .mailbox
-            .with_queue(|queue| inbox.withdraw_unsent_deals(queue))
+            .with_queue(|queue| inbox.withdraw_shared(queue))
         else {
             return;
         };
@@ -158,7 +158,7 @@ struct Sample {
     sent: u64,
     /// Whether messages of any subscription are queued in memory.
     has_queued: bool,
-    deals: DealProgress,
+    shared: ShareProgress,
     is_paused: bool,
 }
 
@@ -167,14 +167,14 @@ impl Sample {
         handle.mailbox.with_queue(|queue| Self {
             sent: handle.traffic.sent.load(Ordering::Relaxed),
             has_queued: queue.held().messages > 0,
-            deals: queue.deal_progress(),
+            shared: queue.share_progress(),
             is_paused: handle.is_paused(),
         })
     }
 
     /// Whether messages are waiting to be sent. For a paused member, only those count that another pause would return.
     const fn is_waiting(self) -> bool {
-        self.deals.has_unsent || self.has_queued && !self.is_paused
+        self.shared.has_unsent || self.has_queued && !self.is_paused
     }
 }
 
@@ -204,8 +204,8 @@ impl Detector {
     /// Returns whether the member should be paused.
     fn handle_sample(&mut self, sample: Sample, now: Instant) -> bool {
         let last = std::mem::replace(&mut self.last, sample);
-        if sample.deals.acknowledged != last.deals.acknowledged
-            || !(sample.deals.has_unacknowledged || sample.is_paused)
+        if sample.shared.acknowledged != last.shared.acknowledged
+            || !(sample.shared.has_unacknowledged || sample.is_paused)
         {
             self.silent_since = now;
         }
@@ -259,7 +259,7 @@ mod tests {
         Sample {
             sent: jobs_done + 1,
             has_queued: has_unsent,
-            deals: DealProgress {
+            shared: ShareProgress {
                 acknowledged: jobs_done,
                 has_unacknowledged: true,
                 has_unsent,

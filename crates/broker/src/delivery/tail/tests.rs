@@ -5,7 +5,7 @@ use std::task::{Context, Waker};
 use magpie_codec::{
     Message, ProtocolVersion, QoS, SubscriptionOptions, Text, TopicFilter, TopicName,
 };
-use magpie_inbox::{Inbox, Question, QueueLock};
+use magpie_inbox::{Inbox, QueueLock, ReadRequest};
 use magpie_session::Session;
 use magpie_state::{ClientId, Cursor, PartitionId, partition_of};
 
@@ -41,7 +41,7 @@ impl World {
     }
 
     /// Adds a subscribed client, with or without a persistent session.
-    fn client(&mut self, number: u64, id: &'static str, lasts: bool) -> Arc<Handle> {
+    fn client(&mut self, number: u64, id: &'static str, is_persistent: bool) -> Arc<Handle> {
         let address = magpie_transport::Peer::tcp(([127, 0, 0, 1], 1).into());
         let handle = Arc::new(Handle::new(number, address, &MailboxConfig::default()));
         let client = ClientId(Text::from_static(id));
@@ -49,13 +49,13 @@ impl World {
             client: client.clone(),
             version: ProtocolVersion::V5,
             keep_alive_s: 0,
-            session_expiry_s: if lasts { 60 } else { 0 },
+            session_expiry_s: if is_persistent { 60 } else { 0 },
             packet_bytes_max: None,
         });
         self.registry.enter(&client, &handle);
         let filter = TopicFilter::from_static(TOPIC);
-        if lasts {
-            self.inbox.make_lasting(&*handle.mailbox, 1000);
+        if is_persistent {
+            self.inbox.make_persistent(&*handle.mailbox, 1000);
             let begun = [(self.partition, 0)];
             handle
                 .mailbox
@@ -139,12 +139,11 @@ fn what_the_tail_cannot_offer_is_read_for_sessions_that_last() {
     world.deliver(21);
     assert_eq!(world.finish(&handle), 0, "in its turn");
     assert_eq!(world.floor(&handle), Position::end_of(7));
-    let question =
-        world
-            .inbox
-            .poll_question(&*handle.mailbox, &Session::default(), PARTITIONS, false);
-    let Some(Question::Log(read)) = question else {
-        panic!("{question:?}")
+    let request = world
+        .inbox
+        .poll_read(&*handle.mailbox, &Session::default(), PARTITIONS, false);
+    let Some(ReadRequest::Log(read)) = request else {
+        panic!("{request:?}")
     };
     assert_eq!(
         (read.partition, read.after),

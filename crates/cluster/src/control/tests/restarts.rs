@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use magpie_rpc::{Channels, Directory, Identity, Purpose, Secret};
 use magpie_state::control::{ControlState, Member, MemberState};
-use magpie_state::{Incarnation, NodeId, NodeLife};
+use magpie_state::{Incarnation, NodeId, NodeIncarnation};
 
 use super::harness::{Nodes, eventually};
 use crate::control::proto::formation_client::FormationClient;
@@ -158,7 +158,7 @@ fn a_node_without_quorum_is_not_ready_and_heals() {
 fn a_silent_member_is_declared_down_and_comes_back_with_a_new_life() {
     let mut nodes = Nodes::three();
     let silent = nodes.control_leader();
-    let life = nodes.node(silent).control.life();
+    let id = nodes.node(silent).control.local();
     nodes.kill(silent);
     let others: Vec<u64> = nodes.running.keys().copied().collect();
     for other in &others {
@@ -167,20 +167,20 @@ fn a_silent_member_is_declared_down_and_comes_back_with_a_new_life() {
             || {
                 nodes
                     .node(*other)
-                    .state(|state| state.is_over(life))
+                    .state(|state| state.has_ended(id))
                     .then_some(())
             },
         );
     }
-    assert!(!nodes.node(others[0]).control.is_reachable(life));
+    assert!(!nodes.node(others[0]).control.is_reachable(id));
     nodes.start(silent);
     nodes.all_ready();
     nodes.know(&nodes.ids());
-    let new = nodes.node(silent).control.life();
+    let new = nodes.node(silent).control.local();
     assert!(
         nodes
             .node(others[0])
-            .state(|state| state.is_over(life) && !state.is_over(new))
+            .state(|state| state.has_ended(id) && !state.has_ended(new))
     );
 }
 
@@ -205,7 +205,7 @@ fn a_restored_directory_is_fenced() {
 fn a_wiped_node_takes_the_place_of_its_former_self() {
     let mut nodes = Nodes::three();
     let former = nodes.node(2).id();
-    let former_life = nodes.node(2).control.life();
+    let former_id = nodes.node(2).control.local();
     nodes.wipe(2);
     nodes.start(2);
     nodes.all_ready();
@@ -223,7 +223,7 @@ fn a_wiped_node_takes_the_place_of_its_former_self() {
     assert!(
         nodes
             .node(1)
-            .state(|state| state.is_former(former) && state.is_over(former_life))
+            .state(|state| state.is_former(former) && state.has_ended(former_id))
     );
 }
 
@@ -252,9 +252,9 @@ fn a_member_is_not_replaced_while_a_partition_needs_its_replica() {
 #[test]
 fn a_life_declared_down_while_it_goes_on_stops() {
     let nodes = Nodes::three();
-    let victim = nodes.node(2).control.life();
-    let NodeLife { node, incarnation } = victim;
-    let down = magpie_state::control::ControlCommand::Down { node, incarnation };
+    let victim = nodes.node(2).control.local();
+    let NodeIncarnation { node, incarnation } = victim;
+    let down = magpie_state::control::ControlCommand::MarkDown { node, incarnation };
     let asked = nodes.node(1);
     let (index, _) = asked.block_on(asked.control.propose(down)).unwrap();
     asked.block_on(asked.control.wait_applied(index));

@@ -13,7 +13,7 @@ use magpie_state::partition::{
     Append, AppendAnswer, PartitionAnswer, PartitionCommand, PartitionState,
 };
 use magpie_state::{
-    ClientId, ClusterId, Epoch, Incarnation, NodeId, NodeLife, Position, Publish, Record,
+    ClientId, ClusterId, Epoch, Incarnation, NodeId, NodeIncarnation, Position, Publish, Record,
 };
 use magpie_storage::{GroupId, Log, MemoryStore, Options, RealDisk};
 use tokio::net::TcpListener;
@@ -209,7 +209,7 @@ impl Replicas {
         let mut bytes = BytesMut::new();
         records.iter().for_each(|record| record.encode(&mut bytes));
         let append = Append {
-            stream: NodeLife {
+            stream: NodeIncarnation {
                 node: NodeId(99),
                 incarnation: Incarnation {
                     counter: 1,

@@ -4,7 +4,7 @@
 //! not see their times. So each replica reads them from its log, until the leader has committed the result as the time of the floor.
 
 use magpie_history::Error;
-use magpie_state::partition::{PartitionCommand, waiting};
+use magpie_state::partition::{PartitionCommand, queueable};
 use magpie_state::published_ms;
 
 use super::{Archive, READ_BYTES, RuleSeries};
@@ -49,7 +49,7 @@ impl Archive {
                     continue;
                 };
                 let messages =
-                    (self.group).with_state(|state| waiting(command, &batch, state.skip(*index)));
+                    (self.group).with_state(|state| queueable(command, &batch, state.skip(*index)));
                 let matching = messages
                     .iter()
                     .filter(|it| of.rule.filter.matches(&it.topic));

@@ -90,9 +90,9 @@ async fn clients_of_a_node_with_a_blank_replica_are_served_by_the_leader() {
     let takeover = &reader.cluster.parts().takeover;
     assert!(takeover.look_up(&client, 0).await.unwrap().is_some());
 
-    let dealt = timeout(PATIENCE, reader.dealt.recv()).await;
-    let (_, dealt) = dealt.expect("dealt in time").unwrap();
-    assert_eq!(dealt.message.unwrap().message.payload, expected[0]);
+    let assigned = timeout(PATIENCE, reader.assigned.recv()).await;
+    let (_, assigned) = assigned.expect("dealt in time").unwrap();
+    assert_eq!(assigned.message.unwrap().message.payload, expected[0]);
 
     assert!(reader.cluster.inner.groups.current(partition).is_none());
     for node in nodes.iter().chain([&reader]) {

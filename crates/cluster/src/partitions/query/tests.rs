@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use magpie_rpc::{Directory, Identity, Secret};
-use magpie_state::{ClusterId, Incarnation, NodeLife};
+use magpie_state::{ClusterId, Incarnation, NodeIncarnation};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
@@ -18,7 +18,7 @@ const PARTITION: PartitionId = PartitionId(0);
 /// What node 1 knows of a leader that accepts connections and never answers. For tests whose clock is paused.
 pub(crate) struct SilentLeader {
     /// Of node 1.
-    pub(crate) life: NodeLife,
+    pub(crate) local: NodeIncarnation,
     pub(crate) leaders: Leaders,
     pub(crate) channels: Channels,
     group: GroupId,
@@ -27,14 +27,14 @@ pub(crate) struct SilentLeader {
 
 impl SilentLeader {
     pub(crate) fn of(partition: PartitionId) -> Self {
-        let life = NodeLife {
+        let local = NodeIncarnation {
             node: NodeId(1),
             incarnation: Incarnation {
                 counter: 1,
                 nonce: 1,
             },
         };
-        let identity = Identity::new(life.node, life.incarnation, Secret::new(b"secret"));
+        let identity = Identity::new(local.node, local.incarnation, Secret::new(b"secret"));
         assert!(identity.join(ClusterId(7)));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let directory = Directory::default();
@@ -42,7 +42,7 @@ impl SilentLeader {
         let (leaders, group) = (Leaders::default(), group_of(partition));
         leaders.hint(group, NodeId(2));
         Self {
-            life,
+            local,
             leaders,
             channels: Channels::new(identity, directory),
             group,
@@ -66,7 +66,7 @@ impl SilentLeader {
 async fn a_leader_is_not_waited_for_when_there_is_another() {
     let leader = SilentLeader::of(PARTITION);
     let asking = QueryContext {
-        node: leader.life.node,
+        node: leader.local.node,
         groups: &Groups::default(),
         leaders: &leader.leaders,
         channels: &leader.channels,

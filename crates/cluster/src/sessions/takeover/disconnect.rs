@@ -13,7 +13,7 @@ use std::time::Duration;
 use magpie_codec::Text;
 use magpie_rpc::Purpose;
 use magpie_state::partition::PartitionState;
-use magpie_state::{ClientId, Epoch, NodeLife};
+use magpie_state::{ClientId, Epoch, NodeIncarnation};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -58,10 +58,10 @@ impl Takeover {
         self.inner.parts.deadline / 2
     }
 
-    async fn until_unreachable(&self, holder: NodeLife, began: Instant) {
+    async fn until_unreachable(&self, holder: NodeIncarnation, began: Instant) {
         let control = &self.inner.parts.control;
         // The attach may have been delayed by a network partition, after which the pings take a moment to succeed again.
-        if began.elapsed() >= Attach::GIVES_UP_AFTER && !control.is_over(holder) {
+        if began.elapsed() >= Attach::GIVES_UP_AFTER && !control.has_ended(holder) {
             tokio::time::sleep(CONFIRM_WITHIN).await;
         }
         while control.is_reachable(holder) {
@@ -70,9 +70,9 @@ impl Takeover {
     }
 
     /// Waits for the connections that are closing on `holder`. Returns whether the client has a newer connection there.
-    async fn ask_holder(&self, client: &ClientId, holder: NodeLife, began: Instant) -> bool {
+    async fn ask_holder(&self, client: &ClientId, holder: NodeIncarnation, began: Instant) -> bool {
         let parts = &self.inner.parts;
-        if holder == parts.life {
+        if holder == parts.local {
             return self.has_left(client, began.elapsed()).await;
         }
         let group = group_of(self.partition_of(client));
@@ -95,7 +95,7 @@ impl Takeover {
     }
 
     /// The client's attachment, according to the local replica or else the leader.
-    async fn attachment(&self, client: &ClientId, index: u64) -> Option<(Epoch, NodeLife)> {
+    async fn attachment(&self, client: &ClientId, index: u64) -> Option<(Epoch, NodeIncarnation)> {
         let group = self.inner.parts.groups.current(self.partition_of(client));
         match group.filter(|it| it.applied() >= index) {
             Some(group) => group.with_state(|state: &PartitionState| state.attachment(client)),

@@ -84,7 +84,7 @@ impl Takeover {
         let parts = &self.inner.parts;
         let group = group_of(self.partition_of(client));
         let leader = parts.leaders.leader(group)?;
-        if leader == parts.life.node {
+        if leader == parts.local.node {
             return None;
         }
         let channel = parts.channels.forwarding(leader);

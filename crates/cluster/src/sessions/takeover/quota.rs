@@ -34,7 +34,7 @@ impl Takeover {
         let here = self.partition_of(client);
         let partitions = (0..self.inner.partitions).map(PartitionId);
         let others = partitions.filter(|partition| *partition != here);
-        let ours = self.inner.parts.life.node;
+        let ours = self.inner.parts.local.node;
         let mut asked: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
         for partition in others {
             let leader = self.inner.parts.leaders.leader(group_of(partition));

@@ -99,7 +99,7 @@ impl Takeover {
         let mut again = RetryPause::new(&parts.leaders);
         loop {
             let is_sent = match parts.leaders.leader(group) {
-                Some(leader) if leader == parts.life.node => {
+                Some(leader) if leader == parts.local.node => {
                     parts.sent.wait(&parts.groups, batch).await
                 }
                 Some(leader) => {

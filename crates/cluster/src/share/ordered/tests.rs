@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use magpie_codec::Text;
 use magpie_state::partition::{Append, PartitionCommand, PartitionState};
 use magpie_state::{
-    ClientId, Epoch, Incarnation, NodeId, NodeLife, Record, ShareSession, StateMachine as _,
+    ClientId, Epoch, Incarnation, NodeId, NodeIncarnation, Record, ShareSession, StateMachine as _,
 };
 use proptest::prelude::*;
 
@@ -20,7 +20,7 @@ const WINDOW: usize = 3;
 /// The most messages per fetch. It is small, so that fetches are often incomplete.
 const FETCHED: usize = 2;
 
-const STREAM: NodeLife = NodeLife {
+const STREAM: NodeIncarnation = NodeIncarnation {
     node: NodeId(7),
     incarnation: Incarnation {
         counter: 1,
@@ -154,7 +154,7 @@ impl World {
                 sent: None,
             }
         } else {
-            Record::PartShare {
+            Record::DetachShare {
                 member: number,
                 sent: None,
             }
@@ -175,13 +175,18 @@ impl World {
         let Some(number) = self.connections[member] else {
             return;
         };
-        let (dealt, ..) = self.state.dealt_to(STREAM, 0, usize::MAX);
-        let mine = dealt.into_iter().filter(|dealt| dealt.member == number);
-        for dealt in mine.take(count).collect::<Vec<_>>() {
-            let of = self.published.iter().find(|it| it.0 == dealt.position);
+        let (assigned, ..) = self.state.assigned_to(STREAM, 0, usize::MAX);
+        let mine = assigned
+            .into_iter()
+            .filter(|assigned| assigned.member == number);
+        for assigned in mine.take(count).collect::<Vec<_>>() {
+            let of = self.published.iter().find(|it| it.0 == assigned.position);
             let topic = of.unwrap().1.clone();
-            self.written.entry(topic).or_default().push(dealt.position);
-            let done = vec![(dealt.membership, vec![dealt.position])];
+            self.written
+                .entry(topic)
+                .or_default()
+                .push(assigned.position);
+            let done = vec![(assigned.join_id, vec![assigned.position])];
             self.send(&Record::ShareDone { done });
         }
     }
@@ -239,15 +244,17 @@ impl World {
             self.pending.handle_fetched(messages, upto, read);
         }
         let group = self.state.share_groups().next().unwrap();
-        let deals = self.pending.plan(group, &topics, &members, read);
+        let assignments = self.pending.plan(group, &topics, &members, read);
         if let Some((member, reconnects)) = meanwhile {
             self.remove(member, false);
             if reconnects {
                 self.connect(Some(member));
             }
         }
-        if let Some(deals) = deals {
-            self.apply(&PartitionCommand::DealInOrder { deals: vec![deals] });
+        if let Some(assignments) = assignments {
+            self.apply(&PartitionCommand::AssignInOrder {
+                assignments: vec![assignments],
+            });
         }
     }
 
@@ -280,13 +287,13 @@ impl World {
             let published: Vec<_> = published.map(|it| it.0).take(written.len()).collect();
             assert_eq!(*written, published, "{topic}");
         }
-        let (dealt, ..) = self.state.dealt_to(STREAM, 0, usize::MAX);
-        let mut holders: HashMap<&TopicName, MembershipId> = HashMap::new();
-        for dealt in &dealt {
-            assert_eq!(dealt.qos, QoS::AtLeastOnce);
-            let of = self.published.iter().find(|it| it.0 == dealt.position);
-            let holder = *holders.entry(&of.unwrap().1).or_insert(dealt.membership);
-            assert_eq!(holder, dealt.membership, "a topic has one holder");
+        let (assigned, ..) = self.state.assigned_to(STREAM, 0, usize::MAX);
+        let mut holders: HashMap<&TopicName, JoinId> = HashMap::new();
+        for assigned in &assigned {
+            assert_eq!(assigned.qos, QoS::AtLeastOnce);
+            let of = self.published.iter().find(|it| it.0 == assigned.position);
+            let holder = *holders.entry(&of.unwrap().1).or_insert(assigned.join_id);
+            assert_eq!(holder, assigned.join_id, "a topic has one holder");
         }
     }
 }
@@ -312,7 +319,7 @@ proptest! {
 }
 
 fn members(capacities: &[usize]) -> Vec<AvailableMember> {
-    let ids = (1..).map(|number| MembershipId(Position(number)));
+    let ids = (1..).map(|number| JoinId(Position(number)));
     let members = ids.zip(capacities);
     members
         .map(|(member, capacity)| AvailableMember {

@@ -29,7 +29,7 @@ pub(crate) struct Node {
     /// Whoever holds it stops each tail behind the next message that it delivers.
     pub(crate) tails: Arc<tokio::sync::Mutex<()>>,
     /// What share groups dealt to members here.
-    pub(crate) dealt: mpsc::Receiver<(PartitionId, AssignedMessage)>,
+    pub(crate) assigned: mpsc::Receiver<(PartitionId, AssignedMessage)>,
     pub(crate) direct: mpsc::Receiver<String>,
     pub(crate) superseded: mpsc::Receiver<(ClientId, Epoch, oneshot::Sender<Option<Handover>>)>,
     /// The answer to whether a client has a newer connection here. Holding it delays the answer, as a closing connection does.
@@ -182,13 +182,13 @@ async fn run_broker(
             }
         });
     }
-    let (deal, dealt) = mpsc::channel(100_000);
+    let (assignment, assigned) = mpsc::channel(100_000);
     for partition in (0..cluster.partitions()).map(PartitionId) {
-        let (mut tail, deal) = (cluster.assignments(partition), deal.clone());
+        let (mut tail, assignment) = (cluster.assignments(partition), assignment.clone());
         tokio::spawn(async move {
             while let Some(messages) = tail.next().await {
                 for message in messages {
-                    let _ = deal.send((partition, message)).await;
+                    let _ = assignment.send((partition, message)).await;
                 }
             }
         });
@@ -227,7 +227,7 @@ async fn run_broker(
         cluster,
         delivered,
         tails,
-        dealt,
+        assigned,
         direct,
         superseded,
         has_newer,

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use magpie_cluster::{Attach, Attached, Detach, Handover, Submission, Submitted};
 use magpie_codec::{PacketId, QoS, TopicName, Will};
 use magpie_state::{
-    Departure, Inflight, PartitionId, Position, PublishHead, Stage, StoredWill, encode_publish,
+    CloseKind, Inflight, PartitionId, Position, PublishHead, Stage, StoredWill, encode_publish,
 };
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -47,10 +47,10 @@ pub(crate) fn detach(id: &str, attached: &Attached, is_clean: bool) -> Detach {
     Detach {
         client: client(id),
         epoch: attached.epoch,
-        departure: if is_clean {
-            Departure::Clean
+        close_kind: if is_clean {
+            CloseKind::Clean
         } else {
-            Departure::Unclean
+            CloseKind::Unclean
         },
         session_expiry_s: None,
         last: None,

@@ -80,7 +80,7 @@ fn set_zone(id: u64, letter: char) -> ControlCommand {
 
 fn down(node: NodeId) -> ControlCommand {
     let incarnation = Incarnation::default();
-    ControlCommand::Down { node, incarnation }
+    ControlCommand::MarkDown { node, incarnation }
 }
 
 /// The nodes are numbered from 0, and have no zones yet.
@@ -127,7 +127,7 @@ fn settle(state: &mut ControlState) -> usize {
             assert!(added <= 1, "from {before:?} to {replicas:?} in one step");
             copied += added;
         }
-        let place = ControlCommand::Place {
+        let place = ControlCommand::SetReplicas {
             partition,
             replicas,
         };

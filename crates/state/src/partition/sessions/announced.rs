@@ -12,7 +12,7 @@ use crate::{PartitionId, Position, Stage, Version};
 
 /// A message that may wait for somebody.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Awaited {
+pub struct QueuedMessage {
     /// Matched against the subscriptions of the Sessions.
     pub topic: TopicName,
     /// Where it is, in the partition of the topic.
@@ -25,13 +25,13 @@ impl Sessions {
     pub(in super::super) fn unannounced(
         &self,
         partition: PartitionId,
-        awaited: &Awaited,
+        queued: &QueuedMessage,
         late: bool,
     ) -> Vec<u32> {
-        let position = awaited.position;
+        let position = queued.position;
         let mut found = Vec::new();
         self.interest
-            .for_each_match(&awaited.topic, |filter, number| {
+            .for_each_match(&queued.topic, |filter, number| {
                 let session = self.table.at(number);
                 let is_about_to = |it: &Attachment| !late || it.is_joined;
                 if self.is_known(session, late)
@@ -63,18 +63,18 @@ impl Sessions {
 
     /// A connection is gone: the next message that waits for its client is told of again, and so is what the client was sent and has not
     /// acknowledged. `may_have_nothing`: the connection's node is lost, or its CONNECT was not accepted. A client that was woken is then woken again.
-    pub(in super::super) fn wait_anew(
+    pub(in super::super) fn reannounce(
         &mut self,
         number: u32,
         may_have_nothing: bool,
         changed: &mut Changed,
     ) {
-        let makes_events = self.makes_events;
+        let emits_events = self.emits_events;
         let session = self.table.at_mut(number);
         let mut inflight = session.inflight().iter();
         let waits = inflight.any(|it| it.stage == Stage::Published && it.share.is_none());
         let waits = waits || may_have_nothing && session.is_announced;
-        session.is_announced = makes_events && waits && session.expiry_s > 0;
+        session.is_announced = emits_events && waits && session.expiry_s > 0;
         if session.is_announced {
             self.name(number, changed);
         }
@@ -84,12 +84,12 @@ impl Sessions {
     pub(in super::super) fn announce(
         &mut self,
         partition: PartitionId,
-        messages: &[Awaited],
+        messages: &[QueuedMessage],
         late: bool,
         changed: &mut Changed,
     ) {
-        for awaited in messages {
-            let mut numbers = self.unannounced(partition, awaited, late);
+        for queued in messages {
+            let mut numbers = self.unannounced(partition, queued, late);
             // Several filters of a session may match.
             numbers.sort_unstable();
             numbers.dedup();

@@ -6,12 +6,12 @@ use bytes::{BufMut, Bytes};
 
 use super::super::{Changed, table};
 use crate::record::{put_places, read_places};
-use crate::wire::{put_life, read_life, read_u64};
-use crate::{DecodeError, NodeLife, PartitionId, Position};
+use crate::wire::{put_node, read_node, read_u64};
+use crate::{DecodeError, NodeIncarnation, PartitionId, Position};
 
 #[derive(Debug, Default)]
 pub(super) struct Cohorts {
-    by_life: BTreeMap<NodeLife, Cohort>,
+    by_stream: BTreeMap<NodeIncarnation, Cohort>,
 }
 
 #[derive(Debug, Default)]
@@ -25,12 +25,14 @@ struct Cohort {
 }
 
 impl Cohorts {
-    pub(super) fn floors(&self, life: NodeLife) -> &[(PartitionId, Position)] {
-        self.by_life.get(&life).map_or(&[], |cohort| &cohort.floors)
+    pub(super) fn floors(&self, stream: NodeIncarnation) -> &[(PartitionId, Position)] {
+        self.by_stream
+            .get(&stream)
+            .map_or(&[], |cohort| &cohort.floors)
     }
 
-    pub(super) fn floor(&self, life: NodeLife, partition: PartitionId) -> Position {
-        let floors = self.floors(life);
+    pub(super) fn floor(&self, stream: NodeIncarnation, partition: PartitionId) -> Position {
+        let floors = self.floors(stream);
         match floors.binary_search_by_key(&partition, |(of, _)| *of) {
             Ok(at) => floors[at].1,
             Err(_) => Position::START,
@@ -39,15 +41,15 @@ impl Cohorts {
 
     pub(super) fn raise(
         &mut self,
-        life: NodeLife,
+        stream: NodeIncarnation,
         floors: &[(PartitionId, Position)],
         changed: &mut Changed,
     ) {
         if floors.is_empty() {
             return;
         }
-        changed.insert(key(life));
-        let known = &mut self.by_life.entry(life).or_default().floors;
+        changed.insert(key(stream));
+        let known = &mut self.by_stream.entry(stream).or_default().floors;
         for (partition, floor) in floors {
             match known.binary_search_by_key(partition, |(of, _)| *of) {
                 Ok(at) => known[at].1 = known[at].1.max(*floor),
@@ -56,70 +58,77 @@ impl Cohorts {
         }
     }
 
-    pub(super) fn alive_ms(&self, life: NodeLife) -> u64 {
-        self.by_life.get(&life).map_or(0, |cohort| cohort.alive_ms)
+    pub(super) fn alive_ms(&self, stream: NodeIncarnation) -> u64 {
+        self.by_stream
+            .get(&stream)
+            .map_or(0, |cohort| cohort.alive_ms)
     }
 
     /// Has no effect before the first floors, because the cohort has no row until then.
-    pub(super) fn set_alive_ms(&mut self, life: NodeLife, at_ms: u64, changed: &mut Changed) {
-        let cohort = self.by_life.get_mut(&life);
+    pub(super) fn set_alive_ms(
+        &mut self,
+        stream: NodeIncarnation,
+        at_ms: u64,
+        changed: &mut Changed,
+    ) {
+        let cohort = self.by_stream.get_mut(&stream);
         if let Some(cohort) = cohort.filter(|it| !it.floors.is_empty()) {
             cohort.alive_ms = at_ms;
-            changed.insert(key(life));
+            changed.insert(key(stream));
         }
     }
 
-    pub(super) fn count_in(&mut self, life: NodeLife) {
-        self.by_life.entry(life).or_default().attached += 1;
+    pub(super) fn count_in(&mut self, stream: NodeIncarnation) {
+        self.by_stream.entry(stream).or_default().attached += 1;
     }
 
-    pub(super) fn count_out(&mut self, life: NodeLife) {
-        if let Some(cohort) = self.by_life.get_mut(&life) {
+    pub(super) fn count_out(&mut self, stream: NodeIncarnation) {
+        if let Some(cohort) = self.by_stream.get_mut(&stream) {
             cohort.attached -= 1;
             if cohort.attached == 0 && cohort.floors.is_empty() {
-                self.by_life.remove(&life);
+                self.by_stream.remove(&stream);
             }
         }
     }
 
     /// Lives whose end matters here.
-    pub(super) fn lives(&self) -> impl Iterator<Item = NodeLife> + '_ {
-        self.by_life.keys().copied()
+    pub(super) fn streams(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
+        self.by_stream.keys().copied()
     }
 
     pub(super) fn attached(&self) -> usize {
-        self.by_life.values().map(|cohort| cohort.attached).sum()
+        self.by_stream.values().map(|cohort| cohort.attached).sum()
     }
 
     /// Forgets a life whose Sessions are all detached.
-    pub(super) fn end(&mut self, life: NodeLife, changed: &mut Changed) {
-        if self.by_life.remove(&life).is_some() {
-            changed.insert(key(life));
+    pub(super) fn end(&mut self, stream: NodeIncarnation, changed: &mut Changed) {
+        if self.by_stream.remove(&stream).is_some() {
+            changed.insert(key(stream));
         }
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         let with_row = self
-            .by_life
+            .by_stream
             .iter()
             .filter(|(_, cohort)| !cohort.floors.is_empty());
-        with_row.map(|(life, _)| key(*life))
+        with_row.map(|(stream, _)| key(*stream))
     }
 
     pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
-        let life = read_life(&mut Bytes::copy_from_slice(key), "cohort").ok()?;
-        let floors = self.floors(life);
+        let stream = read_node(&mut Bytes::copy_from_slice(key), "cohort").ok()?;
+        let floors = self.floors(stream);
         let mut out = Vec::new();
         put_places(&mut out, floors);
-        if self.alive_ms(life) > 0 {
-            out.put_u64_le(self.alive_ms(life));
+        if self.alive_ms(stream) > 0 {
+            out.put_u64_le(self.alive_ms(stream));
         }
         (!floors.is_empty()).then_some(out)
     }
 
     pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
-        let life = read_life(&mut key, "cohort")?;
-        let cohort = self.by_life.entry(life).or_default();
+        let stream = read_node(&mut key, "cohort")?;
+        let cohort = self.by_stream.entry(stream).or_default();
         cohort.floors = read_places(&mut value)?;
         if !value.is_empty() {
             cohort.alive_ms = read_u64(&mut value, "time of a report")?;
@@ -128,9 +137,9 @@ impl Cohorts {
     }
 }
 
-fn key(life: NodeLife) -> Vec<u8> {
+fn key(stream: NodeIncarnation) -> Vec<u8> {
     let mut key = Vec::with_capacity(25);
     key.put_u8(table::COHORT);
-    put_life(&mut key, life);
+    put_node(&mut key, stream);
     key
 }

@@ -5,11 +5,9 @@ use magpie_codec::{PacketId, QoS};
 
 use super::super::Changed;
 use super::{Sessions, Superseded, cursors, key};
-use crate::{
-    Binding, ClientId, Cursor, Epoch, Inflight, MembershipId, PartitionId, Position, Stage,
-};
+use crate::{Binding, ClientId, Cursor, Epoch, Inflight, JoinId, PartitionId, Position, Stage};
 
-type Delivery = (PartitionId, Position, Option<MembershipId>, u32);
+type Delivery = (PartitionId, Position, Option<JoinId>, u32);
 
 impl Sessions {
     pub(in super::super) fn bind(
@@ -119,7 +117,7 @@ impl Sessions {
         &mut self,
         client: &ClientId,
         epoch: Epoch,
-        deliveries: &[(PartitionId, MembershipId, Position)],
+        deliveries: &[(PartitionId, JoinId, Position)],
         changed: &mut Changed,
     ) {
         let Ok(number) = self.acting(client, epoch) else {
@@ -128,7 +126,7 @@ impl Sessions {
         changed.insert(key(&client.0));
         let settled: HashSet<_> = deliveries
             .iter()
-            .map(|(partition, membership, position)| (*partition, *position, Some(*membership)))
+            .map(|(partition, join_id, position)| (*partition, *position, Some(*join_id)))
             .collect();
         let session = self.table.at_mut(number);
         let mut inflight = session.inflight().to_vec();

@@ -55,7 +55,7 @@ impl Subscription {
     /// the Session has left of [`BYTES_MAX`].
     pub(super) fn take_earlier(&mut self, new: &StoredSubscription, room: &mut usize) -> Earlier {
         // Messages queued for a suspended subscription are given up.
-        if !self.holds_messages() || new.qos_at_rest().is_some() {
+        if !self.holds_messages() || new.suspended_qos().is_some() {
             return Earlier::default();
         }
         let mut earlier = std::mem::take(&mut self.earlier);

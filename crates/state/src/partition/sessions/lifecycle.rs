@@ -10,8 +10,8 @@ use super::session::{Attachment, DelayedWill, Expiry, NEVER, Session, Will};
 use super::{Effect, Sessions, cursors, key, tables};
 use crate::partition::events::Happening;
 use crate::{
-    ClientId, Departure, Epoch, Inflight, NodeLife, Position, Publish, SessionProgress, StoredWill,
-    Version,
+    ClientId, CloseKind, Epoch, Inflight, NodeIncarnation, Position, Publish, SessionProgress,
+    StoredWill, Version,
 };
 
 /// The most Sessions that one tick is about: more wait for the next, so that none takes long. Replicas agree on it.
@@ -44,7 +44,7 @@ pub(in super::super) struct Attaching {
 pub(in super::super) struct NewConnection<'a> {
     pub(in super::super) client: &'a ClientId,
     pub(in super::super) epoch: Epoch,
-    pub(in super::super) holder: NodeLife,
+    pub(in super::super) holder: NodeIncarnation,
     pub(in super::super) clean_start: bool,
     pub(in super::super) session_expiry_s: u32,
     pub(in super::super) will: Option<&'a StoredWill>,
@@ -55,7 +55,7 @@ pub(in super::super) struct NewConnection<'a> {
 
 /// How a connection ended.
 pub(in super::super) struct Ending {
-    pub(in super::super) departure: Departure,
+    pub(in super::super) close_kind: CloseKind,
     pub(in super::super) session_expiry_s: Option<u32>,
 }
 
@@ -222,7 +222,7 @@ impl Sessions {
         changed.insert(key(&client.0));
         let session = self.table.at_mut(number);
         // The detach may overtake the record that reports the accepted CONNECT.
-        session.is_restored &= ending.departure == Departure::Unused;
+        session.is_restored &= ending.close_kind == CloseKind::Unused;
         if let Some(expiry_s) = ending.session_expiry_s
             && session.expiry_s > 0
         {
@@ -238,16 +238,16 @@ impl Sessions {
             session.cursors = cursors.into();
             session.set_inflight(inflight);
         }
-        let happening = Happening::of(ending.departure);
-        self.gone(number, ending.departure, happening, changed);
+        let happening = Happening::of(ending.close_kind);
+        self.gone(number, ending.close_kind, happening, changed);
     }
 
     /// Ends connections that a node held in a life that is over: so many at once. The life is a holder until all are ended.
-    pub(in super::super) fn end_life(&mut self, life: NodeLife, changed: &mut Changed) {
-        let is_over = |of: NodeLife| {
-            of.node == life.node && of.incarnation.counter <= life.incarnation.counter
+    pub(in super::super) fn end_stream(&mut self, stream: NodeIncarnation, changed: &mut Changed) {
+        let is_over = |of: NodeIncarnation| {
+            of.node == stream.node && of.incarnation.counter <= stream.incarnation.counter
         };
-        let over: Vec<NodeLife> = self.cohorts.lives().filter(|of| is_over(*of)).collect();
+        let over: Vec<NodeIncarnation> = self.cohorts.streams().filter(|of| is_over(*of)).collect();
         if over.is_empty() {
             return;
         }
@@ -266,11 +266,11 @@ impl Sessions {
         for (_, number) in held {
             changed.insert(key(&self.table.at(number).client));
             self.keep_last_seen(number);
-            self.gone(number, Departure::Unclean, Happening::NodeLost, changed);
+            self.gone(number, CloseKind::Unclean, Happening::NodeLost, changed);
         }
         if is_last {
-            for life in over {
-                self.cohorts.end(life, changed);
+            for stream in over {
+                self.cohorts.end(stream, changed);
             }
         }
     }
@@ -311,7 +311,7 @@ impl Sessions {
     fn gone(
         &mut self,
         number: u32,
-        departure: Departure,
+        close_kind: CloseKind,
         happening: Happening,
         changed: &mut Changed,
     ) {
@@ -320,7 +320,7 @@ impl Sessions {
         let attachment = session.attachment.as_mut();
         let (displaced, previous) =
             attachment.map_or((None, None), |it| (it.displaced.take(), it.previous));
-        let restored = previous.filter(|_| departure == Departure::Unused);
+        let restored = previous.filter(|_| close_kind == CloseKind::Unused);
         if let Some(restored) = restored {
             session.expiry_s = restored.interval_s;
             if restored.interval_s == 0 {
@@ -331,9 +331,9 @@ impl Sessions {
         // [MQTT-3.1.2-10]: DISCONNECT with reason code 0x00 removes the Will Message.
         let will = self
             .leave(number)
-            .filter(|_| departure == Departure::Unclean);
-        let delayed = match (departure, will) {
-            (Departure::Unused, _) => displaced,
+            .filter(|_| close_kind == CloseKind::Unclean);
+        let delayed = match (close_kind, will) {
+            (CloseKind::Unused, _) => displaced,
             (_, Some(will)) if will.delay_s == 0 && !self.is_full() => {
                 self.cause(Effect::Publish(will.record));
                 None
@@ -345,7 +345,7 @@ impl Sessions {
             }),
             (_, will) => will.map(|will| self.delay(will)),
         };
-        self.wait_anew(
+        self.reannounce(
             number,
             happening == Happening::NodeLost || restored.is_some(),
             changed,

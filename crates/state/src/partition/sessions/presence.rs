@@ -7,13 +7,13 @@ use super::super::Changed;
 use super::super::events::Happening;
 use super::session::Session;
 use super::{Sessions, key};
-use crate::{ClientId, Epoch, NodeLife};
+use crate::{ClientId, Epoch, NodeIncarnation};
 
 impl Sessions {
-    /// Ignores a client that is not attached through `life`: its attach was refused, or a newer connection has brought a later time.
+    /// Ignores a client that is not attached through `stream`: its attach was refused, or a newer connection has brought a later time.
     pub(in super::super) fn seen(
         &mut self,
-        life: NodeLife,
+        stream: NodeIncarnation,
         client: &ClientId,
         at_ms: u64,
         changed: &mut Changed,
@@ -22,20 +22,28 @@ impl Sessions {
             return;
         };
         let session = self.table.at_mut(number);
-        if session.attached().is_some_and(|(_, holder)| holder == life) {
+        if session
+            .attached()
+            .is_some_and(|(_, holder)| holder == stream)
+        {
             session.last_seen_ms = session.last_seen_ms.max(at_ms);
             changed.insert(key(&client.0));
         }
     }
 
-    pub(in super::super) fn alive(&mut self, life: NodeLife, at_ms: u64, changed: &mut Changed) {
-        self.cohorts.set_alive_ms(life, at_ms, changed);
+    pub(in super::super) fn alive(
+        &mut self,
+        stream: NodeIncarnation,
+        at_ms: u64,
+        changed: &mut Changed,
+    ) {
+        self.cohorts.set_alive_ms(stream, at_ms, changed);
     }
 
     /// When a session's client was last known to be connected, in Unix milliseconds.
     pub(super) fn last_seen_ms(&self, session: &Session) -> Option<u64> {
         let holder = session.attached().map(|(_, holder)| holder);
-        let alive_ms = holder.map_or(0, |life| self.cohorts.alive_ms(life));
+        let alive_ms = holder.map_or(0, |stream| self.cohorts.alive_ms(stream));
         Some(session.last_seen_ms.max(alive_ms)).filter(|ms| *ms > 0)
     }
 

@@ -2,13 +2,13 @@
 
 use super::super::Changed;
 use super::{Sessions, cursors, key};
-use crate::{ClientId, Cursor, Epoch, Laggard, NodeLife, PartitionId, Position};
+use crate::{ClientId, Cursor, Epoch, Laggard, NodeIncarnation, PartitionId, Position};
 
 impl Sessions {
-    /// Takes a report of `life`. Entries for connections that are not the newest, or of another node, say nothing.
+    /// Takes a report of `stream`. Entries for connections that are not the newest, or of another node, say nothing.
     pub(in super::super) fn progress(
         &mut self,
-        life: NodeLife,
+        stream: NodeIncarnation,
         floors: &[(PartitionId, Position)],
         laggards: &[Laggard],
         joined: &[(ClientId, Epoch)],
@@ -16,11 +16,11 @@ impl Sessions {
     ) {
         // Those who leave were members up to the floors as they were.
         for laggard in laggards {
-            self.lag(life, laggard, changed);
+            self.lag(stream, laggard, changed);
         }
-        self.cohorts.raise(life, floors, changed);
+        self.cohorts.raise(stream, floors, changed);
         for (client, epoch) in joined {
-            let Some(number) = self.held_by(life, client, *epoch) else {
+            let Some(number) = self.held_by(stream, client, *epoch) else {
                 continue;
             };
             let session = self.table.at_mut(number);
@@ -32,13 +32,13 @@ impl Sessions {
         }
     }
 
-    fn lag(&mut self, life: NodeLife, laggard: &Laggard, changed: &mut Changed) {
+    fn lag(&mut self, stream: NodeIncarnation, laggard: &Laggard, changed: &mut Changed) {
         let Laggard {
             client,
             epoch,
             progress,
         } = laggard;
-        let Some(number) = self.held_by(life, client, *epoch) else {
+        let Some(number) = self.held_by(stream, client, *epoch) else {
             return;
         };
         changed.insert(key(&client.0));
@@ -52,9 +52,9 @@ impl Sessions {
         }
     }
 
-    fn held_by(&self, life: NodeLife, client: &ClientId, epoch: Epoch) -> Option<u32> {
+    fn held_by(&self, stream: NodeIncarnation, client: &ClientId, epoch: Epoch) -> Option<u32> {
         let number = self.acting(client, epoch).ok()?;
         let (_, holder) = self.table.at(number).attached()?;
-        (holder == life).then_some(number)
+        (holder == stream).then_some(number)
     }
 }

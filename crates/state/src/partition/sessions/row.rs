@@ -8,8 +8,8 @@ use crate::record::{
     read_inflight,
 };
 use crate::wire::{
-    finish, put_bytes, put_count, put_life, put_text, read_bytes, read_epoch, read_flags,
-    read_life, read_list, read_text, read_u8, read_u32, read_u64,
+    finish, put_bytes, put_count, put_node, put_text, read_bytes, read_epoch, read_flags,
+    read_list, read_node, read_text, read_u8, read_u32, read_u64,
 };
 use crate::{ClientId, DecodeError, Position};
 
@@ -56,7 +56,7 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     out.put_u64_le(session.ends_at);
     if let Some(attachment) = attachment {
         out.put_u64_le(attachment.epoch.0);
-        put_life(&mut out, attachment.holder);
+        put_node(&mut out, attachment.holder);
     }
     if let Some(will) = will {
         out.put_u32_le(will.delay_s);
@@ -121,7 +121,7 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
     if flags & ATTACHED != 0 {
         session.attachment = Some(Box::new(Attachment {
             epoch: read_epoch(buf)?,
-            holder: read_life(buf, "holder")?,
+            holder: read_node(buf, "holder")?,
             is_joined: flags & JOINED != 0,
             will: match flags & WILL {
                 0 => None,

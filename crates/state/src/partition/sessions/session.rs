@@ -8,7 +8,7 @@ use super::cursors;
 use super::earlier::Earlier;
 use super::replays::is_replayed;
 use crate::record::{StoredReplays, StoredSubscription};
-use crate::{Basis, ClientId, Cursor, Epoch, Inflight, NodeLife, PartitionId, Position};
+use crate::{Basis, ClientId, Cursor, Epoch, Inflight, NodeIncarnation, PartitionId, Position};
 
 /// Time on the partition's clock that never comes.
 pub(super) const NEVER: u64 = u64::MAX;
@@ -43,7 +43,7 @@ pub(super) struct Session {
 #[derive(Debug)]
 pub(super) struct Attachment {
     pub(super) epoch: Epoch,
-    pub(super) holder: NodeLife,
+    pub(super) holder: NodeIncarnation,
     /// Member of the holder's cohort.
     pub(super) is_joined: bool,
     pub(super) will: Option<Will>,
@@ -130,7 +130,7 @@ impl Session {
         ClientId(Text::try_from(&*self.client).expect("it was a client id"))
     }
 
-    pub(super) fn attached(&self) -> Option<(Epoch, NodeLife)> {
+    pub(super) fn attached(&self) -> Option<(Epoch, NodeIncarnation)> {
         let attachment = self.attachment.as_ref()?;
         Some((attachment.epoch, attachment.holder))
     }

@@ -21,7 +21,7 @@ impl Sessions {
     }
 
     /// Of a Session without a connection.
-    pub(in super::super) fn subscribe_away(
+    pub(in super::super) fn subscribe_offline(
         &mut self,
         client: &ClientId,
         incarnation: Epoch,

@@ -192,7 +192,7 @@ impl Session {
 
 impl Subscription {
     fn is_active_membership(&self, qos: QoS) -> bool {
-        self.basis == Basis::Membership(qos) && self.stored().qos_at_rest().is_none()
+        self.basis == Basis::Membership(qos) && self.stored().suspended_qos().is_none()
     }
 }
 

@@ -7,15 +7,15 @@ use magpie_codec::{QoS, TopicFilter, TopicName};
 
 use super::{ShareGroup, ShareMember, ShareMemberId};
 use crate::partition::sessions::interest::Interest;
-use crate::{ClientId, MembershipId, NodeLife, Position, ShareGroupId};
+use crate::{ClientId, JoinId, NodeIncarnation, Position, ShareGroupId};
 
 /// A message of a share group that a connection has.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Dealt {
+pub struct Assigned {
     /// Number of the connection.
     pub member: u64,
     /// By which of its memberships it has the message.
-    pub membership: MembershipId,
+    pub join_id: JoinId,
     /// `$share/{name}/{filter}`.
     pub filter: TopicFilter,
     /// Where the message is in this partition's log.
@@ -29,15 +29,15 @@ pub struct Dealt {
 #[derive(Debug, Default)]
 pub(super) struct Derived {
     pub(super) by_filter: BTreeMap<TopicFilter, ShareGroupId>,
-    pub(super) by_membership: HashMap<MembershipId, ShareGroupId, foldhash::fast::FixedState>,
+    pub(super) by_join: HashMap<JoinId, ShareGroupId, foldhash::fast::FixedState>,
     /// Memberships of connections.
-    pub(super) by_place: BTreeMap<ShareMemberId, Vec<MembershipId>>,
+    pub(super) by_place: BTreeMap<ShareMemberId, Vec<JoinId>>,
     /// Memberships of Sessions that outlive connections.
-    pub(super) by_client: HashMap<ClientId, Vec<MembershipId>, foldhash::fast::FixedState>,
+    pub(super) by_client: HashMap<ClientId, Vec<JoinId>, foldhash::fast::FixedState>,
     /// Groups with messages that nobody has.
     pub(super) with_returned: BTreeSet<ShareGroupId>,
     /// What connections have, in the order in which it was dealt to each node.
-    dealt: BTreeSet<(NodeLife, u64, Position, MembershipId)>,
+    assigned: BTreeSet<(NodeIncarnation, u64, Position, JoinId)>,
     by_topic: Interest,
     numbers: HashMap<u32, ShareGroupId, foldhash::fast::FixedState>,
     last_number: u32,
@@ -63,7 +63,7 @@ impl Derived {
     }
 
     pub(super) fn add_member(&mut self, group: ShareGroupId, member: &ShareMember) {
-        self.by_membership.insert(member.id, group);
+        self.by_join.insert(member.id, group);
         self.move_member(member.id, None, member.at);
         if let Some(session) = &member.session {
             let client = ClientId(session.client.0.compact());
@@ -73,13 +73,13 @@ impl Derived {
 
     /// Of a member that has no messages any more.
     pub(super) fn remove_member(&mut self, member: &ShareMember) {
-        self.by_membership.remove(&member.id);
+        self.by_join.remove(&member.id);
         self.move_member(member.id, member.at, None);
         if let Some(session) = &member.session
-            && let Some(memberships) = self.by_client.get_mut(&session.client)
+            && let Some(join_ids) = self.by_client.get_mut(&session.client)
         {
-            memberships.retain(|of| *of != member.id);
-            if memberships.is_empty() {
+            join_ids.retain(|of| *of != member.id);
+            if join_ids.is_empty() {
                 self.by_client.remove(&session.client);
             }
         }
@@ -87,7 +87,7 @@ impl Derived {
 
     pub(super) fn move_member(
         &mut self,
-        member: MembershipId,
+        member: JoinId,
         from: Option<ShareMemberId>,
         to: Option<ShareMemberId>,
     ) {
@@ -104,55 +104,57 @@ impl Derived {
         }
     }
 
-    /// A member's connection has a message, by the entry at `dealt`.
+    /// A member's connection has a message, by the entry at `assigned`.
     pub(super) fn put(
         &mut self,
         at: ShareMemberId,
-        dealt: u64,
+        assigned: u64,
         position: Position,
-        member: MembershipId,
+        member: JoinId,
     ) {
-        self.dealt.insert((at.life, dealt, position, member));
+        self.assigned
+            .insert((at.stream, assigned, position, member));
     }
 
     /// Undoes [`put`](Self::put).
     pub(super) fn take(
         &mut self,
         at: ShareMemberId,
-        dealt: u64,
+        assigned: u64,
         position: Position,
-        member: MembershipId,
+        member: JoinId,
     ) {
-        self.dealt.remove(&(at.life, dealt, position, member));
+        self.assigned
+            .remove(&(at.stream, assigned, position, member));
     }
 
-    pub(super) fn dealt_to(
+    pub(super) fn assigned_to(
         &self,
         groups: &BTreeMap<ShareGroupId, ShareGroup>,
-        life: NodeLife,
+        stream: NodeIncarnation,
         after: u64,
         limit: usize,
-    ) -> (Vec<Dealt>, u64, bool) {
-        let from = (life, after, LAST, MembershipId(LAST));
-        let to = (life, u64::MAX, LAST, MembershipId(LAST));
-        let mut found: Vec<Dealt> = Vec::new();
+    ) -> (Vec<Assigned>, u64, bool) {
+        let from = (stream, after, LAST, JoinId(LAST));
+        let to = (stream, u64::MAX, LAST, JoinId(LAST));
+        let mut found: Vec<Assigned> = Vec::new();
         let mut entry = after;
-        for (_, dealt, position, member) in self
-            .dealt
+        for (_, assigned, position, member) in self
+            .assigned
             .range((Bound::Excluded(from), Bound::Included(to)))
         {
-            if *dealt != entry && found.len() >= limit {
+            if *assigned != entry && found.len() >= limit {
                 return (found, entry, true);
             }
-            entry = *dealt;
-            let group = self.by_membership.get(member);
+            entry = *assigned;
+            let group = self.by_join.get(member);
             let Some(group) = group.and_then(|group| groups.get(group)) else {
                 continue;
             };
             if let (Some(open), Some(at)) = (group.open.get(position), group.members[member].at) {
-                found.push(Dealt {
+                found.push(Assigned {
                     member: at.member,
-                    membership: *member,
+                    join_id: *member,
                     filter: group.filter.clone(),
                     position: *position,
                     qos: open.qos,

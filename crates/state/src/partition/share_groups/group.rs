@@ -7,9 +7,9 @@ use magpie_codec::{QoS, TopicFilter};
 use super::derived::Derived;
 use super::order::TopicOrder;
 use super::{ShareMemberId, row};
-use crate::partition::{Changed, GroupDeals};
+use crate::partition::{Changed, GroupAssignments};
 use crate::record::ShareSession;
-use crate::{MembershipId, Position, ShareGroupId};
+use crate::{JoinId, Position, ShareGroupId};
 
 /// A share group in one partition.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub struct ShareGroup {
     pub(super) filter: TopicFilter,
     /// Everything of the group up to here was dealt, but for the topics that are [behind](Self::behind).
     pub(super) next: Position,
-    pub(super) members: BTreeMap<MembershipId, ShareMember>,
+    pub(super) members: BTreeMap<JoinId, ShareMember>,
     /// What was dealt and is not done.
     pub(super) open: BTreeMap<Position, Open>,
     /// Those of them that nobody has. Follows from `open`.
@@ -33,7 +33,7 @@ pub struct ShareGroup {
 /// A member of a share group.
 #[derive(Debug)]
 pub struct ShareMember {
-    pub(super) id: MembershipId,
+    pub(super) id: JoinId,
     pub(super) qos: QoS,
     pub(super) session: Option<ShareSession>,
     /// The connection that gets its messages.
@@ -50,13 +50,13 @@ pub struct ShareMember {
 #[derive(Debug)]
 pub(super) struct Open {
     /// Who has it; `None`: it was returned.
-    pub(super) owner: Option<MembershipId>,
+    pub(super) owner: Option<JoinId>,
     /// QoS of the PUBLISH.
     pub(super) published: QoS,
     /// At which its owner gets it.
     pub(super) qos: QoS,
     /// Index of the entry by which its owner's connection got it.
-    pub(super) dealt: u64,
+    pub(super) assigned: u64,
 }
 
 /// What becomes of a message whose owner goes.
@@ -119,55 +119,55 @@ impl ShareGroup {
         self.open.len()
     }
 
-    pub(super) fn deal(
+    pub(super) fn assign(
         &mut self,
         index: u64,
-        deals: &GroupDeals,
+        assignments: &GroupAssignments,
         derived: &mut Derived,
         changed: &mut Changed,
     ) {
-        for deal in &deals.deals {
-            let is_new = match self.open.get(&deal.position) {
+        for assignment in &assignments.assignments {
+            let is_new = match self.open.get(&assignment.position) {
                 Some(open) if open.owner.is_some() => continue,
                 Some(_) => false,
                 // A deal that was overtaken by another one tells nothing new.
-                None if deal.position <= self.next => continue,
+                None if assignment.position <= self.next => continue,
                 None => true,
             };
-            let member = self.members.get_mut(&deal.member);
+            let member = self.members.get_mut(&assignment.member);
             let Some((at, member)) = member.and_then(|member| Some((member.at?, member))) else {
                 if is_new {
                     // Its member went away meanwhile.
                     let open = Open {
                         owner: None,
-                        published: deal.qos,
-                        qos: deal.qos,
-                        dealt: index,
+                        published: assignment.qos,
+                        qos: assignment.qos,
+                        assigned: index,
                     };
-                    self.open.insert(deal.position, open);
-                    self.returned.insert(deal.position);
+                    self.open.insert(assignment.position, open);
+                    self.returned.insert(assignment.position);
                     derived.with_returned.insert(self.id);
-                    changed.insert(row::open_key(self.id, deal.position));
+                    changed.insert(row::open_key(self.id, assignment.position));
                 }
                 continue;
             };
-            member.has.insert(deal.position);
-            derived.put(at, index, deal.position, member.id);
+            member.has.insert(assignment.position);
+            derived.put(at, index, assignment.position, member.id);
             let open = Open {
                 owner: Some(member.id),
-                published: deal.qos,
+                published: assignment.qos,
                 // [MQTT-4.8.2-3]: not above what its subscription was granted.
-                qos: deal.qos.min(member.qos),
-                dealt: index,
+                qos: assignment.qos.min(member.qos),
+                assigned: index,
             };
-            self.open.insert(deal.position, open);
+            self.open.insert(assignment.position, open);
             if !is_new {
-                self.returned.remove(&deal.position);
+                self.returned.remove(&assignment.position);
             }
-            changed.insert(row::open_key(self.id, deal.position));
+            changed.insert(row::open_key(self.id, assignment.position));
         }
-        if deals.upto > self.next {
-            self.next = deals.upto;
+        if assignments.upto > self.next {
+            self.next = assignments.upto;
             changed.insert(row::group_key(self.id));
             self.next_round(changed);
         }
@@ -176,7 +176,7 @@ impl ShareGroup {
 
     pub(super) fn done(
         &mut self,
-        member: MembershipId,
+        member: JoinId,
         position: Position,
         derived: &mut Derived,
         changed: &mut Changed,
@@ -192,7 +192,7 @@ impl ShareGroup {
             && known.has.remove(&position)
             && let Some(at) = known.at
         {
-            derived.take(at, open.dealt, position, member);
+            derived.take(at, open.assigned, position, member);
         }
         self.open.remove(&position);
         if let Some(order) = &mut self.order {
@@ -207,7 +207,7 @@ impl ShareGroup {
     /// A member that was at `at` goes, and what it has with it, or not.
     pub(super) fn let_go(
         &mut self,
-        member: MembershipId,
+        member: JoinId,
         at: Option<ShareMemberId>,
         derived: &mut Derived,
         changed: &mut Changed,
@@ -224,7 +224,7 @@ impl ShareGroup {
                 .get_mut(&position)
                 .expect("a member has what is open");
             if let Some(at) = at {
-                derived.take(at, open.dealt, position, member);
+                derived.take(at, open.assigned, position, member);
             }
             if self.take_back(position, changed) {
                 changed.insert(row::open_key(self.id, position));
@@ -254,9 +254,9 @@ impl ShareGroup {
     }
 
     /// What a member has goes to where it is now.
-    pub(super) fn move_deals(
+    pub(super) fn move_assignments(
         &mut self,
-        member: MembershipId,
+        member: JoinId,
         was_at: Option<ShareMemberId>,
         index: u64,
         derived: &mut Derived,
@@ -269,9 +269,9 @@ impl ShareGroup {
                 .get_mut(position)
                 .expect("a member has what is open");
             if let Some(was_at) = was_at {
-                derived.take(was_at, open.dealt, *position, member);
+                derived.take(was_at, open.assigned, *position, member);
             }
-            open.dealt = index;
+            open.assigned = index;
             if let Some(at) = known.at {
                 derived.put(at, index, *position, member);
             }
@@ -291,7 +291,7 @@ impl ShareGroup {
 
 impl ShareMember {
     pub(super) const fn new(
-        id: MembershipId,
+        id: JoinId,
         qos: QoS,
         session: Option<ShareSession>,
         at: Option<ShareMemberId>,
@@ -309,7 +309,7 @@ impl ShareMember {
 
     /// The position of the record that began this membership.
     #[must_use]
-    pub const fn id(&self) -> MembershipId {
+    pub const fn id(&self) -> JoinId {
         self.id
     }
 

@@ -11,8 +11,8 @@ use magpie_codec::{QoS, TopicName};
 use super::derived::Derived;
 use super::group::{Open, ShareGroup};
 use super::row;
-use crate::partition::{Changed, OrderedDeals, TopicDeals};
-use crate::{MembershipId, Position};
+use crate::partition::{Changed, OrderedAssignments, TopicAssignments};
+use crate::{JoinId, Position};
 
 /// Which member has messages of which topic.
 #[derive(Debug, Default)]
@@ -26,19 +26,19 @@ pub(super) struct TopicOrder {
     /// Follows from `open`.
     holders: HashMap<TopicName, Holder, foldhash::fast::FixedState>,
     /// The topics that are behind, by who can go on with them: their holder, or anybody. Follows from the others.
-    by_holder: BTreeSet<(Option<MembershipId>, Position, TopicName)>,
+    by_holder: BTreeSet<(Option<JoinId>, Position, TopicName)>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Holder {
-    member: MembershipId,
+    member: JoinId,
     /// How many messages of the topic it has, more than none.
     open: usize,
 }
 
 impl TopicOrder {
     /// A member has a message of the topic.
-    pub(super) fn hold(&mut self, position: Position, topic: TopicName, member: MembershipId) {
+    pub(super) fn hold(&mut self, position: Position, topic: TopicName, member: JoinId) {
         self.change(&topic, |order| {
             let holder = order.holders.entry(topic.clone());
             holder.or_insert(Holder { member, open: 0 }).open += 1;
@@ -79,7 +79,7 @@ impl TopicOrder {
         self.set_behind(topic, Some(after.map_or(before, |after| after.min(before))));
     }
 
-    fn holder(&self, topic: &TopicName) -> Option<MembershipId> {
+    fn holder(&self, topic: &TopicName) -> Option<JoinId> {
         self.holders.get(topic).map(|holder| holder.member)
     }
 
@@ -103,7 +103,7 @@ impl ShareGroup {
         self.order.is_some()
     }
 
-    /// To be named by what is [planned](crate::partition::OrderedDeals::round) now.
+    /// To be named by what is [planned](crate::partition::OrderedAssignments::round) now.
     #[must_use]
     pub fn round(&self) -> u64 {
         self.order.as_ref().map_or(0, |order| order.round)
@@ -111,7 +111,7 @@ impl ShareGroup {
 
     /// Who has messages of the topic that are not done: nobody else may get its next one.
     #[must_use]
-    pub fn holder(&self, topic: &TopicName) -> Option<MembershipId> {
+    pub fn holder(&self, topic: &TopicName) -> Option<JoinId> {
         self.order.as_ref()?.holder(topic)
     }
 
@@ -124,7 +124,7 @@ impl ShareGroup {
     /// The topics that are behind and that a member holds, or nobody, from the one on that has waited longest.
     pub fn behind_of(
         &self,
-        holder: Option<MembershipId>,
+        holder: Option<JoinId>,
     ) -> impl Iterator<Item = (Position, &TopicName)> {
         let order = self.order.iter();
         order.flat_map(move |order| {
@@ -177,35 +177,35 @@ impl ShareGroup {
         true
     }
 
-    pub(super) fn deal_in_order(
+    pub(super) fn assign_in_order(
         &mut self,
         index: u64,
-        deals: &OrderedDeals,
+        assignments: &OrderedAssignments,
         derived: &mut Derived,
         changed: &mut Changed,
     ) {
         let Some(order) = &self.order else {
             return;
         };
-        let is_there = |deals: &TopicDeals| {
-            let member = self.members.get(&deals.member);
-            deals.messages.is_empty() || member.is_some_and(|member| member.at.is_some())
+        let is_there = |assignments: &TopicAssignments| {
+            let member = self.members.get(&assignments.member);
+            assignments.messages.is_empty() || member.is_some_and(|member| member.at.is_some())
         };
-        if order.round != deals.round || !deals.topics.iter().all(is_there) {
+        if order.round != assignments.round || !assignments.topics.iter().all(is_there) {
             return;
         }
-        for deals in &deals.topics {
-            self.deal_topic(index, deals, derived, changed);
+        for assignments in &assignments.topics {
+            self.assign_topic(index, assignments, derived, changed);
         }
-        self.next = self.next.max(deals.upto);
+        self.next = self.next.max(assignments.upto);
         self.next_round(changed);
         self.note_returned(derived);
     }
 
-    fn deal_topic(
+    fn assign_topic(
         &mut self,
         index: u64,
-        deals: &TopicDeals,
+        assignments: &TopicAssignments,
         derived: &mut Derived,
         changed: &mut Changed,
     ) {
@@ -213,11 +213,11 @@ impl ShareGroup {
             return;
         };
         // Not a slice of the command, which it would keep alive.
-        let topic = deals.topic.compact();
-        if let Some(member) = self.members.get_mut(&deals.member)
+        let topic = assignments.topic.compact();
+        if let Some(member) = self.members.get_mut(&assignments.member)
             && let Some(at) = member.at
         {
-            for (position, published) in &deals.messages {
+            for (position, published) in &assignments.messages {
                 if self.open.contains_key(position) {
                     continue;
                 }
@@ -226,7 +226,7 @@ impl ShareGroup {
                     published: *published,
                     // What may have been sent at QoS 2 is nobody else's [MQTT-4.8.2-5]: the topic would wait for one that has gone, or miss it.
                     qos: (*published).min(member.qos).min(QoS::AtLeastOnce),
-                    dealt: index,
+                    assigned: index,
                 };
                 self.open.insert(*position, open);
                 member.has.insert(*position);
@@ -235,8 +235,8 @@ impl ShareGroup {
                 changed.insert(row::open_key(self.id, *position));
             }
         }
-        if order.behind.get(&topic) != deals.behind.as_ref() {
-            order.set_behind(&topic, deals.behind);
+        if order.behind.get(&topic) != assignments.behind.as_ref() {
+            order.set_behind(&topic, assignments.behind);
             changed.insert(row::behind_key(self.id, &topic));
         }
     }

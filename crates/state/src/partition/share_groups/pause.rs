@@ -9,19 +9,19 @@ use std::mem;
 use super::group::Fate;
 use super::{Sent, ShareGroups, ShareMemberId, row};
 use crate::partition::Changed;
-use crate::{MembershipId, Position};
+use crate::{JoinId, Position};
 
 impl ShareGroups {
     /// Pauses a connection, and takes back all its messages except those that it has `sent`. In an ordered group it still holds the topics of those.
     pub(in crate::partition) fn pause(
         &mut self,
         at: ShareMemberId,
-        sent: &[(MembershipId, Position)],
+        sent: &[(JoinId, Position)],
         changed: &mut Changed,
     ) {
         self.set_paused(at, true, changed);
         for id in self.derived.by_place.get(&at).cloned().unwrap_or_default() {
-            let group = self.groups.get_mut(&self.derived.by_membership[&id]);
+            let group = self.groups.get_mut(&self.derived.by_join[&id]);
             let group = group.expect("a member is of a group");
             let sent = Sent::of(id, Some(sent));
             let member = group.members.get_mut(&id).expect("indexed");
@@ -44,7 +44,7 @@ impl ShareGroups {
         changed: &mut Changed,
     ) {
         for id in self.derived.by_place.get(&at).into_iter().flatten() {
-            let group = self.groups.get_mut(&self.derived.by_membership[id]);
+            let group = self.groups.get_mut(&self.derived.by_join[id]);
             let group = group.expect("a member is of a group");
             group.members.get_mut(id).expect("indexed").is_paused = is_paused;
             changed.insert(row::member_key(group.id, *id));

@@ -5,7 +5,7 @@ use magpie_codec::QoS;
 use super::group::Fate;
 use super::{Joining, ShareGroup, ShareGroups, ShareMemberId, row};
 use crate::partition::{Changed, Split};
-use crate::{Epoch, NodeLife, PartitionId, Position, ShareSession, StoredSubscription};
+use crate::{Epoch, NodeIncarnation, PartitionId, Position, ShareSession, StoredSubscription};
 
 impl ShareGroups {
     /// Returns every assigned message to its group, also at QoS 2: its member has forgotten the Packet Identifier.
@@ -86,7 +86,7 @@ impl ShareGroups {
             return;
         }
         let at = ShareMemberId {
-            life: NodeLife::default(),
+            stream: NodeIncarnation::default(),
             member: 0,
         };
         let joining = Joining {

@@ -13,12 +13,12 @@ use super::ShareMemberId;
 use super::derived::Derived;
 use super::group::{Open, ShareGroup, ShareMember};
 use crate::partition::table;
-use crate::record::{put_session, read_membership, read_position, read_session};
+use crate::record::{put_session, read_join_id, read_position, read_session};
 use crate::wire::{
-    put_life, put_text, read_bool, read_filter, read_life, read_qos, read_topic, read_u8, read_u32,
+    put_node, put_text, read_bool, read_filter, read_node, read_qos, read_topic, read_u8, read_u32,
     read_u64,
 };
-use crate::{DecodeError, MembershipId, Position, ShareGroupId};
+use crate::{DecodeError, JoinId, Position, ShareGroupId};
 
 const GROUP: u8 = 0;
 const MEMBER: u8 = 1;
@@ -31,7 +31,7 @@ pub(super) fn group_key(group: ShareGroupId) -> Vec<u8> {
     key(GROUP, group, None)
 }
 
-pub(super) fn member_key(group: ShareGroupId, member: MembershipId) -> Vec<u8> {
+pub(super) fn member_key(group: ShareGroupId, member: JoinId) -> Vec<u8> {
     key(MEMBER, group, Some(member.0))
 }
 
@@ -89,12 +89,12 @@ pub(super) fn value(groups: &Groups, key: &[u8]) -> Option<Vec<u8>> {
             }
         }
         MEMBER => {
-            let member = group.members.get(&read_membership(&mut key).ok()?)?;
+            let member = group.members.get(&read_join_id(&mut key).ok()?)?;
             out.put_u8(member.qos as u8);
             put_session(&mut out, member.session.as_ref());
             out.put_u8(u8::from(member.at.is_some()));
             if let Some(at) = member.at {
-                put_life(&mut out, at.life);
+                put_node(&mut out, at.stream);
                 out.put_u64_le(at.member);
             }
             if member.packet_bytes_max.is_some() || member.is_paused {
@@ -113,7 +113,7 @@ pub(super) fn value(groups: &Groups, key: &[u8]) -> Option<Vec<u8>> {
             let open = group.open.get(&position)?;
             out.put_u8(open.published as u8);
             out.put_u8(open.qos as u8);
-            out.put_u64_le(open.dealt);
+            out.put_u64_le(open.assigned);
             // No membership begins at the start of the log.
             out.put_u64_le(open.owner.map_or(0, |owner| owner.0.0));
             if let Some(topic) = group.order.as_ref().and_then(|it| it.open.get(&position)) {
@@ -146,13 +146,13 @@ pub(super) fn load(
             derived.add_group(group);
         }
         MEMBER => {
-            let member = read_membership(&mut key)?;
+            let member = read_join_id(&mut key)?;
             let qos = read_qos(&mut value, "share member")?;
             let session = read_session(&mut value)?;
             let at = match read_u8(&mut value, "share member")? {
                 0 => None,
                 _ => Some(ShareMemberId {
-                    life: read_life(&mut value, "share member")?,
+                    stream: read_node(&mut value, "share member")?,
                     member: read_u64(&mut value, "share member")?,
                 }),
             };
@@ -174,14 +174,14 @@ pub(super) fn load(
             let position = read_position(&mut key)?;
             let published = read_qos(&mut value, "open message")?;
             let qos = read_qos(&mut value, "open message")?;
-            let dealt = read_u64(&mut value, "open message")?;
-            let owner = read_membership(&mut value)?;
+            let assigned = read_u64(&mut value, "open message")?;
+            let owner = read_join_id(&mut value)?;
             let owner = (owner.0 > Position::START).then_some(owner);
             let open = Open {
                 owner,
                 published,
                 qos,
-                dealt,
+                assigned,
             };
             match owner {
                 Some(owner) => {
@@ -216,7 +216,7 @@ pub(super) fn load(
 fn own(member: &mut ShareMember, position: Position, open: &Open, derived: &mut Derived) {
     member.has.insert(position);
     if let Some(at) = member.at {
-        derived.put(at, open.dealt, position, member.id);
+        derived.put(at, open.assigned, position, member.id);
     }
 }
 

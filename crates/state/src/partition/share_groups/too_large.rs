@@ -5,7 +5,7 @@
 
 use super::{ShareGroups, ShareMemberId, row};
 use crate::partition::Changed;
-use crate::{MembershipId, Position};
+use crate::{JoinId, Position};
 
 /// An offline member is assigned a declined message only while it has fewer open ones. Replicas agree on it.
 const OFFLINE_OPEN_MAX: usize = 1024;
@@ -14,7 +14,7 @@ const OFFLINE_OPEN_MAX: usize = 1024;
 #[derive(Debug)]
 pub(in crate::partition) struct TooLarge {
     pub(in crate::partition) at: ShareMemberId,
-    pub(in crate::partition) membership: MembershipId,
+    pub(in crate::partition) join_id: JoinId,
     pub(in crate::partition) position: Position,
     pub(in crate::partition) packet_bytes_max: u32,
 }
@@ -29,22 +29,22 @@ impl ShareGroups {
     ) -> bool {
         let TooLarge {
             at,
-            membership,
+            join_id,
             position,
             packet_bytes_max,
         } = *report;
-        let group = self.derived.by_membership.get(&membership);
+        let group = self.derived.by_join.get(&join_id);
         let Some(group) = group.and_then(|group| self.groups.get_mut(group)) else {
             return false;
         };
-        let member = group.members.get_mut(&membership);
+        let member = group.members.get_mut(&join_id);
         let Some(member) = member.filter(|it| it.at == Some(at) && it.has.contains(&position))
         else {
             // The member has moved or lost the message since.
             return false;
         };
         member.packet_bytes_max = Some(packet_bytes_max);
-        changed.insert(row::member_key(group.id, membership));
+        changed.insert(row::member_key(group.id, join_id));
         // In an ordered group, the member may already have later messages of the topic, so no other member may get this one.
         let others = group.members.values().filter(|it| {
             group.order.is_none()
@@ -55,16 +55,17 @@ impl ShareGroups {
         let next = next.map(|it| it.id);
         let next = next.and_then(|next| group.members.get_mut(&next));
         let (Some(next), Some(open)) = (next, group.open.get_mut(&position)) else {
-            group.done(membership, position, &mut self.derived, changed);
+            group.done(join_id, position, &mut self.derived, changed);
             return true;
         };
-        self.derived.take(at, open.dealt, position, membership);
-        (open.owner, open.qos, open.dealt) = (Some(next.id), open.published.min(next.qos), index);
+        self.derived.take(at, open.assigned, position, join_id);
+        (open.owner, open.qos, open.assigned) =
+            (Some(next.id), open.published.min(next.qos), index);
         next.has.insert(position);
         if let Some(at) = next.at {
             self.derived.put(at, index, position, next.id);
         }
-        if let Some(member) = group.members.get_mut(&membership) {
+        if let Some(member) = group.members.get_mut(&join_id) {
             member.has.remove(&position);
         }
         changed.insert(row::open_key(group.id, position));

@@ -37,7 +37,7 @@ fn laggard(id: &'static str, epoch: Epoch, floor: Position, done: &[Position]) -
 }
 
 /// A durable session with one subscription that concerns one partition.
-fn connect(replica: &mut Replica, stream: NodeLife, id: &'static str) -> Epoch {
+fn connect(replica: &mut Replica, stream: NodeIncarnation, id: &'static str) -> Epoch {
     let epoch = replica.connect(stream, id, false, 60, None).epoch;
     let subscription = subscription("a", QoS::AtLeastOnce, &[(HERE, Position::at(2, 0))]);
     replica.send(stream, &[subscribe(id, epoch, subscription)]);

@@ -149,7 +149,7 @@ fn an_orderly_end_says_what_is_in_flight_at_both_levels() {
         &[Record::Detach {
             client: client("phone"),
             epoch,
-            departure: crate::Departure::Clean,
+            close_kind: crate::CloseKind::Clean,
             session_expiry_s: None,
             last: Some(Box::new(last.clone())),
         }],
@@ -201,7 +201,7 @@ fn a_session_that_ends_with_its_connection_stores_nothing() {
         bind(epoch, &[(1, 10)]),
         received(epoch, 1),
     ];
-    assert!(replica.send(A1, &records).is_plain());
+    assert!(replica.send(A1, &records).is_empty());
     let session = replica.session("phone").unwrap();
     assert!(session.subscriptions.is_empty() && session.inflight.is_empty());
 }

@@ -31,9 +31,9 @@ fn each_row_is_in_one_part() {
 #[test]
 fn a_comparison_is_known_by_its_place_and_changes_no_row() {
     let mut replica = with_sessions(b"a");
-    replica.apply(&PartitionCommand::Raise { to: Version::THIRD });
+    replica.apply(&PartitionCommand::RaiseVersion { to: Version::THIRD });
     let before = (replica.checkpoint.clone(), replica.state.digest_of(1, 2));
-    replica.apply(&PartitionCommand::Compare { part: 1, parts: 2 });
+    replica.apply(&PartitionCommand::ComputeDigest { part: 1, parts: 2 });
     let digest = replica.state.digest().unwrap();
     assert_eq!(digest.index, replica.index);
     assert_eq!((replica.checkpoint.clone(), digest.value), before);

@@ -3,7 +3,7 @@
 use magpie_codec::RetainHandling;
 
 use super::*;
-use crate::{Departure, SessionProgress};
+use crate::{CloseKind, SessionProgress};
 
 fn at_qos(qos: QoS, since: u64) -> StoredSubscription {
     let mut subscription = subscription("a", qos, &[(THERE, Position(since))]);
@@ -32,7 +32,7 @@ fn visit(replica: &mut Replica, subscriptions: Vec<StoredSubscription>, floor: u
         Record::Detach {
             client: client("phone"),
             epoch,
-            departure: Departure::Clean,
+            close_kind: CloseKind::Clean,
             session_expiry_s: None,
             last: Some(Box::new(last)),
         },
@@ -79,7 +79,7 @@ fn raising_the_qos_again_keeps_the_queued_messages() {
 fn a_suspended_subscription_keeps_nothing() {
     let mut replica = lowered(Version::FOURTH);
     let mut suspended = at_qos(QoS::AtLeastOnce, 30);
-    suspended.rest();
+    suspended.suspend();
     visit(&mut replica, vec![suspended], 15);
     assert_eq!(needed_above(&replica), None);
 }

@@ -5,17 +5,17 @@ use crate::Version;
 
 fn replica() -> Replica {
     let mut replica = Replica::configured();
-    replica.apply(&PartitionCommand::Raise {
+    replica.apply(&PartitionCommand::RaiseVersion {
         to: Version::SECOND,
     });
-    replica.apply(&PartitionCommand::MakeEvents { is_on: true });
+    replica.apply(&PartitionCommand::SetEvents { is_on: true });
     replica
 }
 
 /// Tells what is to be told, and gives the payloads.
-fn told(replica: &mut Replica) -> Vec<String> {
+fn emitted(replica: &mut Replica) -> Vec<String> {
     let before = messages(replica).len();
-    replica.apply(&PartitionCommand::Tell);
+    replica.apply(&PartitionCommand::EmitEvents);
     messages(replica).split_off(before)
 }
 
@@ -43,16 +43,16 @@ fn the_latest_of_each_session_is_told_once() {
     let attached = replica.connect(A1, "phone", false, 60, None);
     replica.connect(A1, "tablet", false, 0, None);
     replica.send(A1, &[detach("phone", attached.epoch, true)]);
-    assert!(replica.state.has_untold_events());
+    assert!(replica.state.has_pending_events());
     let expected = r#"{"events":[{"client":"phone","event":"disconnected","reason":"by client"},{"client":"tablet","event":"connected"}]}"#;
-    assert_eq!(told(&mut replica), [expected]);
-    assert!(!replica.state.has_untold_events());
-    assert!(told(&mut replica).is_empty());
+    assert_eq!(emitted(&mut replica), [expected]);
+    assert!(!replica.state.has_pending_events());
+    assert!(emitted(&mut replica).is_empty());
     // A node dies, and a session ends.
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     replica.pass_s(62);
     let expected = r#"{"events":[{"client":"phone","event":"ended"},{"client":"tablet","event":"disconnected","reason":"node lost"}]}"#;
-    assert_eq!(told(&mut replica), [expected]);
+    assert_eq!(emitted(&mut replica), [expected]);
 }
 
 #[test]
@@ -61,51 +61,51 @@ fn users_are_named_and_names_stay_text() {
     let id = r#"a"},{"b"#;
     replica.try_connect_as(A1, id, false, 0, None, Some("ann"));
     let expected = r#"{"events":[{"client":"a\"},{\"b","event":"connected","user":"ann"}]}"#;
-    assert_eq!(told(&mut replica), [expected]);
+    assert_eq!(emitted(&mut replica), [expected]);
 }
 
 #[test]
 fn without_room_it_is_told_later_and_nobody_is_refused() {
     let mut replica = replica();
     let limit = |outbox_bytes_max| {
-        PartitionCommand::Limit(PartitionLimits {
+        PartitionCommand::SetLimits(PartitionLimits {
             outbox_bytes_max,
             ..PartitionLimits::default()
         })
     };
     replica.apply(&limit(0));
     replica.connect(A1, "phone", false, 0, None);
-    assert!(!replica.state.has_untold_events(), "nobody need try");
-    assert!(told(&mut replica).is_empty());
+    assert!(!replica.state.has_pending_events(), "nobody need try");
+    assert!(emitted(&mut replica).is_empty());
     replica.apply(&limit(1 << 20));
-    assert!(replica.state.has_untold_events());
-    assert_eq!(told(&mut replica).len(), 1);
+    assert!(replica.state.has_pending_events());
+    assert_eq!(emitted(&mut replica).len(), 1);
 }
 
 #[test]
 fn who_does_not_want_events_has_none() {
     let mut replica = replica();
     replica.connect(A1, "phone", false, 0, None);
-    replica.apply(&PartitionCommand::MakeEvents { is_on: false });
+    replica.apply(&PartitionCommand::SetEvents { is_on: false });
     replica.connect(A1, "tablet", false, 0, None);
-    assert!(!replica.state.has_untold_events());
+    assert!(!replica.state.has_pending_events());
 }
 
 /// Messages to `chat/42` in the other partition are committed.
 fn committed(replica: &mut Replica, position: Position, late: bool) -> Vec<String> {
-    let awaited = Awaited {
+    let queued = QueuedMessage {
         topic: topic("chat/42"),
         position,
     };
-    if !replica.state.awaits(THERE, &awaited, late) {
+    if !replica.state.is_unannounced(THERE, &queued, late) {
         return Vec::new();
     }
-    replica.apply(&PartitionCommand::Await {
+    replica.apply(&PartitionCommand::AnnounceQueued {
         partition: THERE,
         late,
-        messages: vec![awaited],
+        messages: vec![queued],
     });
-    told(replica)
+    emitted(replica)
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn who_is_away_is_waited_for_once_until_it_comes_back() {
             replica.send(A1, &[detach(id, attached.epoch, true)]);
         }
     }
-    told(&mut replica);
+    emitted(&mut replica);
     assert!(
         committed(&mut replica, Position(9), false).is_empty(),
         "before it subscribed"
@@ -149,7 +149,7 @@ fn who_is_away_is_waited_for_once_until_it_comes_back() {
     );
     let attached = replica.connect(B1, "phone", false, 60, None);
     replica.send(B1, &[detach("phone", attached.epoch, true)]);
-    told(&mut replica);
+    emitted(&mut replica);
     assert_eq!(committed(&mut replica, Position(13), false), phone);
 }
 
@@ -168,7 +168,7 @@ fn who_has_acknowledged_a_message_is_not_waited_for() {
             joined: vec![(client("phone"), attached.epoch)],
         }],
     );
-    told(&mut replica);
+    emitted(&mut replica);
     assert!(committed(&mut replica, Position(12), true).is_empty());
     // Its node has not reported that it is behind.
     assert!(committed(&mut replica, Position(13), true).is_empty());
@@ -194,17 +194,17 @@ fn who_comes_before_it_is_told_need_not_be_woken() {
     let subscription = subscription("chat/#", QoS::AtLeastOnce, &[]);
     replica.send(A1, &[subscribe("phone", attached.epoch, subscription)]);
     replica.send(A1, &[detach("phone", attached.epoch, true)]);
-    replica.apply(&PartitionCommand::Await {
+    replica.apply(&PartitionCommand::AnnounceQueued {
         partition: THERE,
         late: false,
-        messages: vec![Awaited {
+        messages: vec![QueuedMessage {
             topic: topic("chat/42"),
             position: Position(5),
         }],
     });
     replica.connect(A1, "phone", false, 60, None);
     let connected = r#"{"events":[{"client":"phone","event":"connected"}]}"#;
-    assert_eq!(told(&mut replica), [connected]);
+    assert_eq!(emitted(&mut replica), [connected]);
 }
 
 #[test]
@@ -214,17 +214,17 @@ fn who_was_woken_and_has_come_is_not_woken_again() {
     let subscription = subscription("chat/#", QoS::AtLeastOnce, &[]);
     replica.send(A1, &[subscribe("phone", attached.epoch, subscription)]);
     replica.send(A1, &[detach("phone", attached.epoch, true)]);
-    told(&mut replica);
+    emitted(&mut replica);
     assert_eq!(committed(&mut replica, Position(11), false).len(), 1);
     replica.connect(A1, "phone", false, 60, None);
-    told(&mut replica);
+    emitted(&mut replica);
     // It is about to get it.
     assert!(committed(&mut replica, Position(11), true).is_empty());
     // If its node dies, nobody knows whether it has.
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
-    assert!(told(&mut replica).contains(&r#"{"clients":{"phone":null}}"#.to_owned()));
+    assert!(emitted(&mut replica).contains(&r#"{"clients":{"phone":null}}"#.to_owned()));
     let attached = replica.connect(B1, "phone", false, 60, None);
-    told(&mut replica);
+    emitted(&mut replica);
 
     // It got it, and later it does not answer any more.
     let progress = |laggards, joined| Record::Progress {
@@ -248,7 +248,7 @@ fn who_was_woken_and_has_come_is_not_woken_again() {
 fn what_was_sent_and_not_acknowledged_waits_anew() {
     let mut replica = replica();
     let attached = replica.connect(A1, "phone", false, 60, None);
-    told(&mut replica);
+    emitted(&mut replica);
     let sent = crate::Inflight {
         packet_id: packet_id(1),
         partition: THERE,
@@ -263,7 +263,7 @@ fn what_was_sent_and_not_acknowledged_waits_anew() {
         &[Record::Detach {
             client: client("phone"),
             epoch: attached.epoch,
-            departure: crate::Departure::Unclean,
+            close_kind: crate::CloseKind::Unclean,
             session_expiry_s: None,
             last: Some(Box::new(crate::SessionProgress {
                 cursors: Vec::new(),
@@ -271,13 +271,13 @@ fn what_was_sent_and_not_acknowledged_waits_anew() {
             })),
         }],
     );
-    assert_eq!(told(&mut replica)[1], r#"{"clients":{"phone":null}}"#);
+    assert_eq!(emitted(&mut replica)[1], r#"{"clients":{"phone":null}}"#);
 }
 
 #[test]
 fn a_woken_client_whose_connect_is_not_accepted_is_woken_again() {
     let mut replica = replica();
-    replica.apply(&PartitionCommand::Raise {
+    replica.apply(&PartitionCommand::RaiseVersion {
         to: Version::FOURTH,
     });
     let epoch = replica.connect(A1, "phone", false, 60, None).epoch;
@@ -289,18 +289,18 @@ fn a_woken_client_whose_connect_is_not_accepted_is_woken_again() {
             detach("phone", epoch, true),
         ],
     );
-    told(&mut replica);
+    emitted(&mut replica);
     let woken = committed(&mut replica, Position(11), false);
     assert_eq!(woken.len(), 1);
     let epoch = replica.connect(A1, "phone", false, 60, None).epoch;
     replica.send(A1, &[refused::unused(epoch)]);
-    assert!(told(&mut replica).contains(&woken[0]));
+    assert!(emitted(&mut replica).contains(&woken[0]));
 }
 
 /// A phone that is offline, and that an event has just named.
 fn with_a_woken_phone() -> Replica {
     let mut replica = replica();
-    replica.apply(&PartitionCommand::Raise {
+    replica.apply(&PartitionCommand::RaiseVersion {
         to: Version::FOURTH,
     });
     // Its session never expires, so only the cooldown needs the clock.
@@ -310,7 +310,7 @@ fn with_a_woken_phone() -> Replica {
         replica.send(A1, &[subscribe("phone", epoch, chat)]);
     }
     replica.send(A1, &[detach("phone", epoch, true)]);
-    told(&mut replica);
+    emitted(&mut replica);
     assert_eq!(committed(&mut replica, Position(11), false), PHONE);
     assert!(committed(&mut replica, Position(11), true).is_empty());
     assert!(replica.state.has_timers());
@@ -323,7 +323,7 @@ const PHONE: [&str; 1] = [r#"{"clients":{"phone":null}}"#];
 fn a_client_that_never_arrives_is_named_again_for_a_later_message() {
     let mut replica = with_a_woken_phone();
     replica.pass_s(31);
-    assert!(told(&mut replica).is_empty(), "no further message");
+    assert!(emitted(&mut replica).is_empty(), "no further message");
     assert!(!replica.state.has_timers());
     assert_eq!(committed(&mut replica, Position(12), false), PHONE);
 }
@@ -336,9 +336,9 @@ fn messages_during_the_cooldown_cause_one_event_at_its_end() {
         replica.pass_s(1);
     }
     replica.pass_s(1);
-    assert_eq!(told(&mut replica), PHONE);
+    assert_eq!(emitted(&mut replica), PHONE);
     replica.pass_s(31);
-    assert!(told(&mut replica).is_empty());
+    assert!(emitted(&mut replica).is_empty());
 }
 
 #[test]
@@ -347,9 +347,9 @@ fn a_client_that_connects_during_the_cooldown_is_not_named_at_its_end() {
     committed(&mut replica, Position(12), false);
     let epoch = replica.connect(A1, "phone", false, 60, None).epoch;
     replica.send(A1, &[detach("phone", epoch, true)]);
-    told(&mut replica);
+    emitted(&mut replica);
     replica.pass_s(31);
-    assert!(told(&mut replica).is_empty());
+    assert!(emitted(&mut replica).is_empty());
 }
 
 #[test]
@@ -363,23 +363,23 @@ fn a_session_that_is_deleted_or_replaced_by_a_refused_connect_has_ended() {
         owner: None,
         replaces: None,
     };
-    let deleted = Record::Deleted {
+    let deleted = Record::MarkDeleted {
         client: client("phone"),
     };
     let with_a_session = || {
         let mut replica = Replica::of_version(Version::FOURTH);
         replica.connect(A1, "phone", false, 60, None);
-        replica.apply(&PartitionCommand::MakeEvents { is_on: true });
+        replica.apply(&PartitionCommand::SetEvents { is_on: true });
         replica
     };
     let mut replica = with_a_session();
     let outcome = replica.send(A1, &[clean_start.clone(), deleted]);
-    assert_eq!(told(&mut replica), ended, "before the detach");
+    assert_eq!(emitted(&mut replica), ended, "before the detach");
     replica.send(A1, &[refused::unused(outcome.attached[0].epoch)]);
-    assert_eq!(told(&mut replica), ended);
+    assert_eq!(emitted(&mut replica), ended);
 
     let mut replica = with_a_session();
     let outcome = replica.send(A1, &[clean_start]);
     replica.send(A1, &[refused::unused(outcome.attached[0].epoch)]);
-    assert_eq!(told(&mut replica), ended);
+    assert_eq!(emitted(&mut replica), ended);
 }

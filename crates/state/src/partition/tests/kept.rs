@@ -19,7 +19,7 @@ fn trim(upto: u64, keep: &[u64]) -> PartitionCommand {
 
 fn forget(indexes: &[u64]) -> PartitionCommand {
     let positions = indexes.iter().map(|index| Position::at(*index, 0));
-    PartitionCommand::Forget {
+    PartitionCommand::ForgetKept {
         positions: positions.collect(),
     }
 }

@@ -7,7 +7,7 @@ const TEN_MINUTES_S: u32 = 600;
 
 fn replica() -> Replica {
     let mut replica = Replica::configured();
-    replica.apply(&PartitionCommand::Raise {
+    replica.apply(&PartitionCommand::RaiseVersion {
         to: Version::SECOND,
     });
     replica
@@ -38,14 +38,14 @@ fn a_message_that_comes_again_under_its_key_is_taken_once() {
     let mut replica = replica();
     let hello = record(&keyed("1", b"hello"));
     let outcome = replica.send(A1, &[record(&keyed("0", b"hello")), hello.clone()]);
-    assert!(outcome.is_plain());
+    assert!(outcome.is_empty());
     let first = Position::at(replica.index, 1);
     // By another node, after the first one has died.
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     let other = record(&keyed("1", b"other"));
     let outcome = replica.send(B1, &[publish("phone", Epoch(9)), hello, other]);
-    assert_eq!(outcome.repeated, [1]);
-    assert_eq!(outcome.first, [(1, first)]);
+    assert_eq!(outcome.duplicates, [1]);
+    assert_eq!(outcome.originals, [(1, first)]);
     assert_eq!(outcome.conflicting, [2]);
     assert_eq!(replica.state.skip(replica.index), Skip::Records(&[1, 2]));
 }
@@ -70,7 +70,7 @@ fn a_retry_may_have_counted_its_expiry_down_from_format_4_on() {
     let mut replica = replica();
     let outcome = replica.send(A1, &[expiring("old", b"x", 60), expiring("old", b"x", 50)]);
     assert_eq!(outcome.conflicting, [1], "as replicas of 0.2.0 decide");
-    replica.apply(&PartitionCommand::Raise {
+    replica.apply(&PartitionCommand::RaiseVersion {
         to: Version::FOURTH,
     });
     let records = [
@@ -80,7 +80,7 @@ fn a_retry_may_have_counted_its_expiry_down_from_format_4_on() {
         expiring("new", b"other", 60),
     ];
     let outcome = replica.send(A1, &records);
-    assert_eq!(outcome.repeated, [0, 2]);
+    assert_eq!(outcome.duplicates, [0, 2]);
     assert_eq!(outcome.conflicting, [3]);
 }
 
@@ -95,7 +95,7 @@ fn keys_belong_to_a_publisher_and_a_topic() {
     let mut elsewhere = message("b", "phone", Epoch(5));
     elsewhere.key = key(&elsewhere.client, &elsewhere.message);
     let records = [hello, of_another, elsewhere].map(|it| record(&it));
-    assert!(replica.send(A1, &records).is_plain());
+    assert!(replica.send(A1, &records).is_empty());
     assert_eq!(replica.state.key_count(), 3);
 }
 
@@ -110,13 +110,13 @@ fn a_key_is_known_for_ten_minutes_at_least_and_then_forgotten() {
     replica.pass_s(TEN_MINUTES_S);
     let again = |key| record(&keyed(key, b"x"));
     let outcome = replica.send(A1, &[again("young")]);
-    assert_eq!(outcome.repeated, [0]);
+    assert_eq!(outcome.duplicates, [0]);
     replica.pass_s(1);
-    assert!(replica.send(A1, &[again("old")]).is_plain());
+    assert!(replica.send(A1, &[again("old")]).is_empty());
     replica.pass_s(2 * TEN_MINUTES_S);
     assert_eq!(replica.state.key_count(), 0);
     assert!(!replica.state.has_timers());
-    assert!(replica.send(A1, &[again("young")]).is_plain());
+    assert!(replica.send(A1, &[again("young")]).is_empty());
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn many_keys_are_found_after_a_restart() {
         .map(|number| keyed(&number.to_string(), b"x"))
         .collect();
     let records: Vec<_> = keys.iter().map(record).collect();
-    assert!(replica.send(A1, &records).is_plain());
+    assert!(replica.send(A1, &records).is_empty());
     let mut state = replica.reloaded();
     let again = Append {
         stream: B1,
@@ -140,31 +140,31 @@ fn many_keys_are_found_after_a_restart() {
         },
     };
     let answer = state.apply(replica.index + 1, &PartitionCommand::Append(again).encode());
-    let PartitionAnswer::Append(AppendAnswer::Taken(outcome)) = answer else {
+    let PartitionAnswer::Append(AppendAnswer::Accepted(outcome)) = answer else {
         panic!("{answer:?}");
     };
-    assert_eq!(outcome.repeated, (0..600).collect::<Vec<_>>());
-    let places = outcome.first.iter().map(|(_, place)| place.ordinal());
-    assert_eq!(places.collect::<Vec<_>>(), outcome.repeated);
+    assert_eq!(outcome.duplicates, (0..600).collect::<Vec<_>>());
+    let places = outcome.originals.iter().map(|(_, place)| place.ordinal());
+    assert_eq!(places.collect::<Vec<_>>(), outcome.duplicates);
 }
 
 #[test]
 fn past_the_limit_a_new_key_is_refused_and_a_known_one_is_not() {
     let mut replica = replica();
-    replica.apply(&PartitionCommand::Limit(PartitionLimits {
+    replica.apply(&PartitionCommand::SetLimits(PartitionLimits {
         keys_max: 1,
         ..PartitionLimits::default()
     }));
     replica.send(A1, &[record(&keyed("1", b"x"))]);
     let outcome = replica.send(A1, &[record(&keyed("1", b"x")), record(&keyed("2", b"x"))]);
-    assert_eq!((outcome.repeated, outcome.full), (vec![0], vec![1]));
+    assert_eq!((outcome.duplicates, outcome.full), (vec![0], vec![1]));
 }
 
 #[test]
 fn a_message_that_is_not_retained_for_want_of_room_does_not_take_its_key() {
     let mut replica = replica();
     let limit = |retained_max| {
-        PartitionCommand::Limit(PartitionLimits {
+        PartitionCommand::SetLimits(PartitionLimits {
             retained_max,
             ..PartitionLimits::default()
         })
@@ -174,7 +174,7 @@ fn a_message_that_is_not_retained_for_want_of_room_does_not_take_its_key() {
     retained.retain = true;
     assert_eq!(replica.send(A1, &[record(&retained)]).full, [0]);
     replica.apply(&limit(1));
-    assert!(replica.send(A1, &[record(&retained)]).is_plain());
+    assert!(replica.send(A1, &[record(&retained)]).is_empty());
 }
 
 #[test]
@@ -196,8 +196,8 @@ fn a_repeat_at_qos_2_is_told_where_the_first_is() {
     // By its packet id, by its key under another one, and then by that.
     for number in [1, 2, 2] {
         let outcome = replica.send(B1, &[with_id(number, &publish)]);
-        assert_eq!(outcome.repeated, [0]);
-        assert_eq!(outcome.first, [(0, first)], "packet id {number}");
+        assert_eq!(outcome.duplicates, [0]);
+        assert_eq!(outcome.originals, [(0, first)], "packet id {number}");
     }
 }
 
@@ -210,7 +210,7 @@ fn a_batch_that_comes_again_is_told_where_it_is() {
     }
     let last = replica.index;
     let again = |replica: &mut Replica, seq| match replica.append(A1, seq, &records) {
-        AppendAnswer::Repeat { index, .. } => index,
+        AppendAnswer::Duplicate { index, .. } => index,
         other => panic!("{other:?}"),
     };
     assert_eq!(again(&mut replica, 40), Some(last));
@@ -234,14 +234,14 @@ fn rows_of_both_versions_stand_side_by_side() {
         })
     };
     replica.send(A1, &[with_id(1)]);
-    replica.apply(&PartitionCommand::Raise {
+    replica.apply(&PartitionCommand::RaiseVersion {
         to: Version::SECOND,
     });
     replica.send(A1, &[with_id(2)]);
     let second = Position::at(replica.index, 0);
     let outcome = replica.send(B1, &[with_id(1), with_id(2)]);
-    assert_eq!(outcome.repeated, [0, 1]);
-    assert_eq!(outcome.first, [(1, second)]);
+    assert_eq!(outcome.duplicates, [0, 1]);
+    assert_eq!(outcome.originals, [(1, second)]);
     let release = |number| Record::Release {
         client: client("phone"),
         session: Epoch(5),
@@ -249,5 +249,5 @@ fn rows_of_both_versions_stand_side_by_side() {
     };
     replica.send(A1, &[release(Some(packet_id(2)))]);
     replica.send(A1, &[release(None)]);
-    assert!(replica.send(A1, &[with_id(1)]).is_plain());
+    assert!(replica.send(A1, &[with_id(1)]).is_empty());
 }

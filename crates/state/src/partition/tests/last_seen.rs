@@ -3,7 +3,7 @@
 use super::*;
 
 fn seen(at_ms: u64) -> Record {
-    Record::Seen {
+    Record::ClientSeen {
         client: client("phone"),
         at_ms,
     }
@@ -15,7 +15,7 @@ fn report(at_ms: u64) -> [Record; 2] {
         laggards: Vec::new(),
         joined: Vec::new(),
     };
-    [progress, Record::Alive { at_ms }]
+    [progress, Record::NodeAlive { at_ms }]
 }
 
 fn last_seen_ms(replica: &Replica) -> Option<u64> {

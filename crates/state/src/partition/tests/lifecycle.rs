@@ -111,7 +111,7 @@ fn a_disconnect_changes_the_expiry_and_never_is_never() {
     let longer = |epoch, session_expiry_s| Record::Detach {
         client: client("phone"),
         epoch,
-        departure: crate::Departure::Clean,
+        close_kind: crate::CloseKind::Clean,
         session_expiry_s: Some(session_expiry_s),
         last: None,
     };
@@ -223,7 +223,7 @@ fn a_stored_session_survives_the_way_to_another_node() {
         &[Record::Detach {
             client: client("phone"),
             epoch: attached,
-            departure: crate::Departure::Clean,
+            close_kind: crate::CloseKind::Clean,
             session_expiry_s: None,
             last: Some(Box::new(last.clone())),
         }],

@@ -7,7 +7,7 @@ fn limited(change: impl FnOnce(&mut PartitionLimits)) -> Replica {
     let mut replica = Replica::configured();
     let mut limits = PartitionLimits::default();
     change(&mut limits);
-    replica.apply(&PartitionCommand::Limit(limits));
+    replica.apply(&PartitionCommand::SetLimits(limits));
     assert_eq!(replica.state.limits(), limits);
     replica
 }
@@ -65,7 +65,7 @@ fn one_session_too_many_is_refused_and_those_that_are_there_go_on() {
             .refused
             .is_empty()
     );
-    replica.apply(&PartitionCommand::Limit(PartitionLimits::default()));
+    replica.apply(&PartitionCommand::SetLimits(PartitionLimits::default()));
     assert!(
         replica
             .send(B1, &[attach("d", false, 60)])
@@ -164,7 +164,7 @@ fn what_no_correct_node_writes_does_not_make_a_row_grow() {
         &[Record::Detach {
             client: client("phone"),
             epoch: phone.epoch,
-            departure: crate::Departure::Clean,
+            close_kind: crate::CloseKind::Clean,
             session_expiry_s: None,
             last: Some(Box::new(last)),
         }],
@@ -208,7 +208,7 @@ fn what_waits_too_much_is_lost_to_that_session_alone_and_what_is_in_flight_goes_
         messages: 9,
     };
     let lose = |replica: &mut Replica, loss: &Loss| {
-        replica.apply(&PartitionCommand::LoseWaiting {
+        replica.apply(&PartitionCommand::DropQueued {
             losses: vec![loss.clone()],
         });
     };
@@ -260,7 +260,7 @@ fn what_waits_too_much_is_lost_to_that_session_alone_and_what_is_in_flight_goes_
         session.subscriptions[0].since,
         [(THERE, Position::at(20, 3))]
     );
-    let behind = |replica: &Replica| replica.state.sessions_behind(0, 1).0.len();
+    let behind = |replica: &Replica| replica.state.offline_sessions(0, 1).0.len();
     assert_eq!(behind(&replica), 1);
     let phone = replica.connect(B1, "phone", false, 60, None);
     assert!(phone.session_present);
@@ -293,14 +293,14 @@ fn what_a_limit_removes_is_told_to_all_partitions_and_counted_for_those_who_wait
         upto: 20,
         keep: vec![at(3), at(5), at(9)],
     });
-    topics.apply(&PartitionCommand::LoseAt {
+    topics.apply(&PartitionCommand::Evict {
         positions: vec![at(3), at(9)],
-        told: vec![lost("a", 3, 9, 2)],
+        lost: vec![lost("a", 3, 9, 2)],
     });
     assert_eq!(topics.state.kept().collect::<Vec<_>>(), [at(5)]);
-    topics.apply(&PartitionCommand::Lose {
+    topics.apply(&PartitionCommand::EvictUpTo {
         upto: at(5),
-        told: vec![lost("b/c", 5, 5, 1)],
+        lost: vec![lost("b/c", 5, 5, 1)],
     });
     assert_eq!(topics.state.kept().count(), 0);
     let told = topics.sent_out();
@@ -334,7 +334,7 @@ fn what_a_limit_removes_is_told_to_all_partitions_and_counted_for_those_who_wait
     // From a node it would be a lie.
     sessions.send(A1, &records);
     assert_eq!(sessions.session("early").unwrap().lost, 0);
-    sessions.send(NodeLife::outbox(HERE), &records);
+    sessions.send(NodeIncarnation::outbox(HERE), &records);
     let count = |id| sessions.session(id).unwrap().lost;
     let counts = ["early", "both", "between", "late", "other"].map(count);
     // The third waited for one of the two, which is not known that exactly.
@@ -379,7 +379,7 @@ fn one_retained_topic_too_many_is_refused_and_those_that_are_there_are_replaced(
     // Of QoS 0, and from an outbox, it is delivered and not kept.
     let index = replica.index + 1;
     replica.send(A1, &[retain("c", QoS::AtMostOnce, b"1".to_vec(), None)]);
-    replica.send(NodeLife::outbox(THERE), &[at_1("c", b"1")]);
+    replica.send(NodeIncarnation::outbox(THERE), &[at_1("c", b"1")]);
     assert_eq!(
         [index, index + 1].map(|it| replica.state.skip(it)),
         [Skip::Nothing; 2]
@@ -400,8 +400,8 @@ fn one_retained_topic_too_many_is_refused_and_those_that_are_there_are_replaced(
     assert_eq!(replica.send(A1, &[at_2()]).full, [0]);
     replica.send(A1, &[at_1("b", b"")]);
     let taken = replica.send(A1, &[at_2()]);
-    assert!(taken.full.is_empty() && taken.repeated.is_empty());
-    assert_eq!(replica.send(A1, &[at_2()]).repeated, [0]);
+    assert!(taken.full.is_empty() && taken.duplicates.is_empty());
+    assert_eq!(replica.send(A1, &[at_2()]).duplicates, [0]);
     // Bytes.
     replica.send(A1, &[at_1("c", b"")]);
     assert_eq!(replica.send(A1, &[at_1("d", &[0; 1000])]).full, [0]);

@@ -17,7 +17,7 @@ use op::{Op, at, op, place};
 use world::{Model, World};
 
 const CLIENTS: [&str; 3] = ["c0", "c1", "c2"];
-const STREAMS: [NodeLife; 4] = [A1, A2, B1, stream(3, 1)];
+const STREAMS: [NodeIncarnation; 4] = [A1, A2, B1, stream(3, 1)];
 /// The topics of a filter with a wildcard are in both partitions.
 const FILTERS: [(&str, &[PartitionId]); 3] =
     [("t", &[HERE]), ("u", &[THERE]), ("+", &[HERE, THERE])];
@@ -86,7 +86,7 @@ impl Pair {
                 ended,
                 since,
                 is_stale,
-            } => self.subscribe_away(
+            } => self.subscribe_offline(
                 CLIENTS[client],
                 FILTERS[filter],
                 FILTERS[ended].0,
@@ -158,7 +158,7 @@ impl Pair {
             Op::EndStream { stream } => {
                 let stream = STREAMS[stream];
                 self.real.apply(&PartitionCommand::EndStream { stream });
-                self.model.end_life(stream);
+                self.model.end_stream(stream);
             }
             Op::LoseWaiting {
                 client,
@@ -171,7 +171,7 @@ impl Pair {
                     sessions_max: sessions_max.unwrap_or(u64::MAX),
                     ..PartitionLimits::default()
                 };
-                self.real.apply(&PartitionCommand::Limit(limits));
+                self.real.apply(&PartitionCommand::SetLimits(limits));
             }
             Op::Tick => {
                 self.real.tick(1000);
@@ -223,13 +223,13 @@ impl Pair {
             known.raise(partition, first.map_or(upto, |first| Position(first.0 - 1)));
         }
         self.real
-            .apply(&PartitionCommand::LoseWaiting { losses: vec![loss] });
+            .apply(&PartitionCommand::DropQueued { losses: vec![loss] });
     }
 
     fn attach(
         &mut self,
         client: &'static str,
-        stream: NodeLife,
+        stream: NodeIncarnation,
         clean_start: bool,
         expiry_s: u32,
         will_delay_s: Option<u32>,
@@ -360,10 +360,10 @@ impl Pair {
         let record = |epoch| Record::Detach {
             client: super::client(client),
             epoch,
-            departure: if is_clean {
-                crate::Departure::Clean
+            close_kind: if is_clean {
+                crate::CloseKind::Clean
             } else {
-                crate::Departure::Unclean
+                crate::CloseKind::Unclean
             },
             session_expiry_s: expiry_s,
             last: cursors.map(|cursors| {
@@ -431,7 +431,12 @@ impl Pair {
         begins.collect()
     }
 
-    fn floors(&mut self, stream: NodeLife, floors: [(PartitionId, u64); 2], joined: Option<usize>) {
+    fn floors(
+        &mut self,
+        stream: NodeIncarnation,
+        floors: [(PartitionId, u64); 2],
+        joined: Option<usize>,
+    ) {
         if self.model.over.contains(&stream) {
             return;
         }
@@ -450,7 +455,7 @@ impl Pair {
             laggards: Vec::new(),
             joined: member.into_iter().collect(),
         };
-        assert!(self.real.send(stream, &[record]).is_plain());
+        assert!(self.real.send(stream, &[record]).is_empty());
         let model = &mut self.model;
         model.hear(stream);
         for (partition, floor) in floors {
@@ -523,7 +528,7 @@ impl Pair {
             }),
             ..plain
         };
-        let outbox = NodeLife::outbox(THERE);
+        let outbox = NodeIncarnation::outbox(THERE);
         let outcome = self.real.send(outbox, &[Record::Publish(publish)]);
         let known = self
             .model
@@ -535,7 +540,10 @@ impl Pair {
         }
         let is_new = known.1.insert(number);
         let expected: &[u32] = if is_new { &[] } else { &[0] };
-        assert_eq!((&*outcome.repeated, &*outcome.refused), (expected, &[][..]));
+        assert_eq!(
+            (&*outcome.duplicates, &*outcome.refused),
+            (expected, &[][..])
+        );
         if is_new && retain {
             self.model.retained = (!is_empty).then(|| Bytes::copy_from_slice(payload));
         }
@@ -554,7 +562,7 @@ impl Pair {
             Some(number) => drop(numbers.remove(&number)),
             None => numbers.clear(),
         }
-        self.real.send(NodeLife::outbox(THERE), &[record]);
+        self.real.send(NodeIncarnation::outbox(THERE), &[record]);
     }
 }
 

@@ -31,7 +31,7 @@ fn a_repeat_by_another_node_is_answered_and_passed_over() {
     assert!(
         replica
             .send(A1, &[exactly_once(Epoch(5), SESSION, 1)])
-            .is_plain()
+            .is_empty()
     );
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     let again = replica.send(
@@ -41,13 +41,13 @@ fn a_repeat_by_another_node_is_answered_and_passed_over() {
             exactly_once(Epoch(9), SESSION, 1),
         ],
     );
-    assert_eq!(again.repeated, [1]);
+    assert_eq!(again.duplicates, [1]);
     assert!(again.refused.is_empty());
     assert_eq!(replica.state.skip(replica.index), Skip::Records(&[1]));
     // The answer was lost, and the node asks again.
     let (seq, records) = (1, [exactly_once(Epoch(9), SESSION, 1)]);
     match replica.append(B1, seq, &records) {
-        AppendAnswer::Repeat { outcome, .. } => assert_eq!(outcome.repeated, [1]),
+        AppendAnswer::Duplicate { outcome, .. } => assert_eq!(outcome.duplicates, [1]),
         other => panic!("{other:?}"),
     }
 }
@@ -58,13 +58,13 @@ fn a_released_identifier_is_a_new_message() {
     let publish = exactly_once(Epoch(5), SESSION, 1);
     replica.send(A1, &[publish.clone(), exactly_once(Epoch(5), SESSION, 2)]);
     replica.send(B1, &[release(SESSION, Some(1)), release(SESSION, Some(3))]);
-    assert!(replica.send(A1, &[publish]).is_plain());
+    assert!(replica.send(A1, &[publish]).is_empty());
     let second = replica.send(A1, &[exactly_once(Epoch(5), SESSION, 2)]);
-    assert_eq!(second.repeated, [0]);
+    assert_eq!(second.duplicates, [0]);
     // What is released of another incarnation is not released of this one.
     replica.send(A1, &[release(Epoch(4), Some(2)), release(Epoch(4), None)]);
     let second = replica.send(A1, &[exactly_once(Epoch(5), SESSION, 2)]);
-    assert_eq!(second.repeated, [0]);
+    assert_eq!(second.duplicates, [0]);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn the_end_of_a_session_releases_all_of_it() {
         keys.filter(|key| key[0] == table::RECEIVED).count()
     };
     assert_eq!(rows(&replica), 1);
-    replica.send(NodeLife::outbox(THERE), &[release(SESSION, None)]);
+    replica.send(NodeIncarnation::outbox(THERE), &[release(SESSION, None)]);
     assert_eq!(rows(&replica), 0);
 }
 
@@ -89,13 +89,13 @@ fn a_newer_incarnation_begins_anew_and_the_older_is_refused() {
     assert!(
         replica
             .send(B1, &[exactly_once(newer, newer, 1)])
-            .is_plain()
+            .is_empty()
     );
     let late = replica.send(A1, &[exactly_once(Epoch(5), SESSION, 2)]);
-    assert_eq!((late.refused, late.repeated), (vec![0], Vec::new()));
-    replica.send(NodeLife::outbox(THERE), &[release(SESSION, None)]);
+    assert_eq!((late.refused, late.duplicates), (vec![0], Vec::new()));
+    replica.send(NodeIncarnation::outbox(THERE), &[release(SESSION, None)]);
     let again = replica.send(B1, &[exactly_once(newer, newer, 1)]);
-    assert_eq!(again.repeated, [0], "a late end of the older one");
+    assert_eq!(again.duplicates, [0], "a late end of the older one");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_fenced_one_is_refused_and_not_remembered() {
     assert!(
         replica
             .send(B1, &[exactly_once(Epoch(9), SESSION, 1)])
-            .is_plain()
+            .is_empty()
     );
 }
 
@@ -123,8 +123,8 @@ fn every_identifier_can_be_in_use() {
         .rev()
         .map(|number| exactly_once(Epoch(5), SESSION, number))
         .collect();
-    assert!(replica.send(A1, &all).is_plain());
-    assert_eq!(replica.send(A1, &all).repeated.len(), 65_535);
+    assert!(replica.send(A1, &all).is_empty());
+    assert_eq!(replica.send(A1, &all).duplicates.len(), 65_535);
 }
 
 fn saying(to: &'static str, payload: &'static [u8]) -> Record {
@@ -140,10 +140,13 @@ fn saying(to: &'static str, payload: &'static [u8]) -> Record {
 fn another_message_under_an_unreleased_identifier_is_new() {
     let mut replica = Replica::of_version(Version::FOURTH);
     for (to, payload) in [("a", b"1"), ("a", b"2"), ("b", b"2"), ("a", b"1")] {
-        assert!(replica.send(A1, &[saying(to, payload)]).is_plain());
+        assert!(replica.send(A1, &[saying(to, payload)]).is_empty());
         let first = Position::at(replica.index, 0);
         let again = replica.send(B1, &[saying(to, payload)]);
-        assert_eq!((again.repeated, again.first), (vec![0], vec![(0, first)]));
+        assert_eq!(
+            (again.duplicates, again.originals),
+            (vec![0], vec![(0, first)])
+        );
     }
     replica.send(A1, &[release(SESSION, Some(1))]);
     let mut tables = replica.checkpoint.keys().map(|key| key[0]);
@@ -155,12 +158,12 @@ fn an_identifier_stored_by_an_older_version_stands_for_any_message() {
     for older in [Version::FIRST, Version::THIRD] {
         let mut replica = Replica::of_version(older);
         replica.send(A1, &[saying("a", b"1")]);
-        assert_eq!(replica.send(A1, &[saying("a", b"2")]).repeated, [0]);
-        replica.apply(&PartitionCommand::Raise {
+        assert_eq!(replica.send(A1, &[saying("a", b"2")]).duplicates, [0]);
+        replica.apply(&PartitionCommand::RaiseVersion {
             to: Version::FOURTH,
         });
         // This moves the row to the newest table.
         replica.send(A1, &[exactly_once(Epoch(5), SESSION, 2)]);
-        assert_eq!(replica.send(A1, &[saying("a", b"3")]).repeated, [0]);
+        assert_eq!(replica.send(A1, &[saying("a", b"3")]).duplicates, [0]);
     }
 }

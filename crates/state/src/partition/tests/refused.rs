@@ -1,13 +1,13 @@
 //! A CONNECT that is refused after its attach has committed.
 
 use super::*;
-use crate::Departure;
+use crate::CloseKind;
 
 pub(super) fn unused(epoch: Epoch) -> Record {
     Record::Detach {
         client: client("phone"),
         epoch,
-        departure: Departure::Unused,
+        close_kind: CloseKind::Unused,
         session_expiry_s: None,
         last: None,
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    Binding, Departure, MembershipChange, MembershipId, MembershipLimits, MembershipOptions,
+    Binding, CloseKind, JoinId, MembershipChange, MembershipLimits, MembershipOptions,
     MembershipStart, ShareSession, TopicMembershipRecord, VisibleHistory, partition_of,
 };
 
@@ -75,11 +75,11 @@ fn only_the_detach_of_an_accepted_connection_ends_the_mark() {
     let mut old = replicas();
     old[0].connect(A1, "phone", true, 60, None);
     let [mut new, _] = restored(old, false);
-    for (departure, is_restored) in [(Departure::Unused, true), (Departure::Clean, false)] {
+    for (close_kind, is_restored) in [(CloseKind::Unused, true), (CloseKind::Clean, false)] {
         let record = Record::Detach {
             client: client("phone"),
             epoch: new.connect(A1, "phone", false, 60, None).epoch,
-            departure,
+            close_kind,
             session_expiry_s: None,
             last: None,
         };
@@ -136,7 +136,7 @@ fn progress_is_kept_and_packet_identifiers_are_forgotten() {
     assert_eq!(new.session("phone").unwrap().inflight, []);
     assert_eq!(new.state.needed_above(THERE, &topic("a")), Some(floor));
     assert!(
-        new.send(A1, &[inbound()]).is_plain(),
+        new.send(A1, &[inbound()]).is_empty(),
         "no duplicate, and not fenced"
     );
 }
@@ -145,7 +145,7 @@ fn progress_is_kept_and_packet_identifiers_are_forgotten() {
 fn an_outbox_keeps_what_its_target_lacks_and_starts_at_one() {
     let target = usize::from(partition_of("gone", PARTITIONS).0);
     let source = 1 - target;
-    let outbox = NodeLife::outbox(PartitionId(source as u16));
+    let outbox = NodeIncarnation::outbox(PartitionId(source as u16));
     // The source has lost batch 1 to `OutboxDone`, and has 2 and 3. A fourth will belongs to a client that is still connected.
     let expected: [&[&str]; 5] = [
         &["2", "3", "4"],
@@ -176,7 +176,7 @@ fn an_outbox_keeps_what_its_target_lacks_and_starts_at_one() {
         let batches: Vec<_> = new[source].state.outbox().collect();
         for batch in batches {
             let answer = new[target].append(outbox, batch.seq, &[publish("a", Epoch(1))]);
-            assert!(matches!(answer, AppendAnswer::Taken(_)), "{answer:?}");
+            assert!(matches!(answer, AppendAnswer::Accepted(_)), "{answer:?}");
         }
     }
 }
@@ -195,10 +195,10 @@ fn join(session: Epoch, epoch: Epoch) -> Record {
     }
 }
 
-fn members(replica: &Replica) -> Vec<(MembershipId, Option<NodeLife>)> {
+fn members(replica: &Replica) -> Vec<(JoinId, Option<NodeIncarnation>)> {
     let members = replica.state.share_groups().flat_map(ShareGroup::members);
     members
-        .map(|it| (it.id(), it.at().map(|at| at.life)))
+        .map(|it| (it.id(), it.at().map(|at| at.stream)))
         .collect()
 }
 
@@ -212,16 +212,16 @@ fn share_groups_follow_the_restored_sessions_and_get_their_messages_back() {
     let later = Epoch::at(99, 0);
     old[1].send(A1, &[join(later, later)]);
     let (member, position) = (members(&old[1])[0].0, Position::at(50, 0));
-    let deals = vec![GroupDeals {
+    let assignments = vec![GroupAssignments {
         group: ShareGroupId(member.0),
         upto: position,
-        deals: vec![Deal {
+        assignments: vec![Assignment {
             position,
             member,
             qos: QoS::ExactlyOnce,
         }],
     }];
-    old[1].apply(&PartitionCommand::Deal { deals });
+    old[1].apply(&PartitionCommand::Assign { assignments });
 
     let mut new = restored(old, false);
     let needed = new[0].state.share_groups_need_above(&topic("chat/42"));
@@ -283,7 +283,7 @@ fn is_subscribed_after_restore(has_joined: bool, changes: &[bool]) -> bool {
             revision: SINCE,
         };
         let records = [Record::TopicMembership(Box::new(join))];
-        old[sessions].send(NodeLife::outbox(source), &records);
+        old[sessions].send(NodeIncarnation::outbox(source), &records);
     }
     for is_join in changes {
         let (change, start) = membership(*is_join);

@@ -64,7 +64,7 @@ fn one_that_is_refused_or_repeated_changes_nothing() {
     };
     replica.send(A1, &[Record::Publish(first.clone())]);
     replica.send(A1, &[Record::Publish(retain("a", b"2"))]);
-    assert_eq!(replica.send(A1, &[Record::Publish(first)]).repeated, [0]);
+    assert_eq!(replica.send(A1, &[Record::Publish(first)]).duplicates, [0]);
     replica.send(A1, &[fence]);
     replica.send(B1, &[Record::Publish(retain("a", b"3"))]);
     let found = replica.state.retained_matching(&filter("a"), None, 9);

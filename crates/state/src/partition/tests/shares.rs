@@ -7,10 +7,10 @@ mod too_large;
 
 use super::*;
 use crate::record::ShareSession;
-use crate::{MembershipId, ShareGroupId};
+use crate::{JoinId, ShareGroupId};
 
 const SHARED: &str = "$share/g/chat/+";
-const NODES: [NodeLife; 2] = [A1, B1];
+const NODES: [NodeIncarnation; 2] = [A1, B1];
 
 fn join(member: u64, qos: QoS, session: Option<ShareSession>) -> Record {
     Record::JoinShare {
@@ -31,7 +31,7 @@ fn session(id: &'static str, session: u64, epoch: u64) -> ShareSession {
 }
 
 /// What may have been sent.
-type Sent<'a> = Option<&'a [(MembershipId, Position)]>;
+type Sent<'a> = Option<&'a [(JoinId, Position)]>;
 
 fn leave(member: u64, session: Option<ShareSession>, sent: Sent<'_>) -> Record {
     Record::LeaveShare {
@@ -43,15 +43,15 @@ fn leave(member: u64, session: Option<ShareSession>, sent: Sent<'_>) -> Record {
 }
 
 fn part(member: u64, sent: Sent<'_>) -> Record {
-    Record::PartShare {
+    Record::DetachShare {
         member,
         sent: sent.map(<[_]>::to_vec),
     }
 }
 
-fn done(membership: MembershipId, positions: &[Position]) -> Record {
+fn done(join_id: JoinId, positions: &[Position]) -> Record {
     Record::ShareDone {
-        done: vec![(membership, positions.to_vec())],
+        done: vec![(join_id, positions.to_vec())],
     }
 }
 
@@ -64,7 +64,7 @@ impl Replica {
         self.state.share_groups().next().unwrap()
     }
 
-    fn membership(&self, nth: usize) -> MembershipId {
+    fn join_id(&self, nth: usize) -> JoinId {
         self.group().members().nth(nth).unwrap().id()
     }
 
@@ -74,31 +74,33 @@ impl Replica {
         at(self.index)
     }
 
-    fn deal(&mut self, deals: &[(Position, MembershipId, QoS)]) {
+    fn assign(&mut self, assignments: &[(Position, JoinId, QoS)]) {
         let group = self.group();
-        let upto = deals.iter().map(|deal| deal.0).max().unwrap();
-        let deals = GroupDeals {
+        let upto = assignments.iter().map(|it| it.0).max().unwrap();
+        let assignments = GroupAssignments {
             group: group.id(),
             upto: upto.max(group.next()),
-            deals: deals
+            assignments: assignments
                 .iter()
-                .map(|(position, member, qos)| Deal {
+                .map(|(position, member, qos)| Assignment {
                     position: *position,
                     member: *member,
                     qos: *qos,
                 })
                 .collect(),
         };
-        self.apply(&PartitionCommand::Deal { deals: vec![deals] });
+        self.apply(&PartitionCommand::Assign {
+            assignments: vec![assignments],
+        });
     }
 
     /// What connections of a node have, from the beginning: by connection and position. Every replica tells the same.
-    fn dealt(&self, stream: NodeLife) -> Vec<(u64, Position)> {
-        let (dealt, _, has_more) = self.state.dealt_to(stream, 0, usize::MAX);
+    fn assigned(&self, stream: NodeIncarnation) -> Vec<(u64, Position)> {
+        let (assigned, _, has_more) = self.state.assigned_to(stream, 0, usize::MAX);
         assert!(!has_more);
         let loaded = self.reloaded();
-        assert_eq!(loaded.dealt_to(stream, 0, usize::MAX).0, dealt);
-        dealt.iter().map(|it| (it.member, it.position)).collect()
+        assert_eq!(loaded.assigned_to(stream, 0, usize::MAX).0, assigned);
+        assigned.iter().map(|it| (it.member, it.position)).collect()
     }
 
     fn returned(&self) -> Vec<Position> {
@@ -107,7 +109,7 @@ impl Replica {
 }
 
 /// A node that only publishes.
-const A2B: NodeLife = stream(3, 1);
+const A2B: NodeIncarnation = stream(3, 1);
 
 /// A peer may write what reads like two share names.
 #[test]
@@ -133,24 +135,27 @@ fn a_message_is_of_one_member_until_it_is_done() {
     let mut replica = Replica::configured();
     replica.send(A1, &[join(1, QoS::AtLeastOnce, None)]);
     replica.send(B1, &[join(1, QoS::AtLeastOnce, None)]);
-    let (a, b) = (replica.membership(0), replica.membership(1));
+    let (a, b) = (replica.join_id(0), replica.join_id(1));
     let (m, n) = (replica.publish(), replica.publish());
     let to = topic("chat/g/42");
     assert_eq!(replica.state.share_groups_need_above(&to), None);
     let to = topic("chat/7");
     assert_eq!(replica.state.share_groups_need_above(&to), Some(a.0));
-    replica.deal(&[(m, a, QoS::AtLeastOnce)]);
+    replica.assign(&[(m, a, QoS::AtLeastOnce)]);
     // Overtaken: dealt already. A message of before the group is not its own.
-    replica.deal(&[(m, b, QoS::AtLeastOnce), (a.0, b, QoS::AtLeastOnce)]);
-    replica.deal(&[(n, b, QoS::AtLeastOnce)]);
-    assert_eq!(replica.dealt(A1), [(1, m)]);
-    assert_eq!(replica.dealt(B1), [(1, n)]);
+    replica.assign(&[(m, b, QoS::AtLeastOnce), (a.0, b, QoS::AtLeastOnce)]);
+    replica.assign(&[(n, b, QoS::AtLeastOnce)]);
+    assert_eq!(replica.assigned(A1), [(1, m)]);
+    assert_eq!(replica.assigned(B1), [(1, n)]);
     assert_eq!(replica.state.share_groups_need_above(&to), Some(n));
-    assert_eq!(replica.state.dealt_to(B1, replica.index - 1, 1).0.len(), 1);
-    assert_eq!(replica.state.dealt_to(B1, replica.index, 1).0, []);
+    assert_eq!(
+        replica.state.assigned_to(B1, replica.index - 1, 1).0.len(),
+        1
+    );
+    assert_eq!(replica.state.assigned_to(B1, replica.index, 1).0, []);
     replica.send(A1, &[done(a, &[m, n])]);
-    assert_eq!(replica.dealt(A1), []);
-    assert_eq!(replica.dealt(B1), [(1, n)], "not its own");
+    assert_eq!(replica.assigned(A1), []);
+    assert_eq!(replica.assigned(B1), [(1, n)], "not its own");
     replica.send(B1, &[done(b, &[n])]);
     assert_eq!(replica.state.share_groups_hold().count(), 0);
 }
@@ -165,10 +170,10 @@ fn what_a_member_leaves_goes_to_another_but_for_what_it_may_have_at_qos_2() {
             join(2, QoS::AtLeastOnce, None),
         ],
     );
-    let (a, b) = (replica.membership(0), replica.membership(1));
+    let (a, b) = (replica.join_id(0), replica.join_id(1));
     let messages: Vec<_> = (0..3).map(|_| replica.publish()).collect();
     let [m, n, o] = messages[..] else { panic!() };
-    replica.deal(&[
+    replica.assign(&[
         (m, a, QoS::AtLeastOnce),
         (n, a, QoS::ExactlyOnce),
         (o, a, QoS::ExactlyOnce),
@@ -178,9 +183,9 @@ fn what_a_member_leaves_goes_to_another_but_for_what_it_may_have_at_qos_2() {
     assert_eq!(replica.returned(), [m, o]);
     assert_eq!(replica.state.share_groups_with_returned().count(), 1);
     // Dealt to one that has gone: it stays returned.
-    replica.deal(&[(m, a, QoS::AtLeastOnce)]);
-    replica.deal(&[(m, b, QoS::AtLeastOnce), (o, b, QoS::AtLeastOnce)]);
-    assert_eq!(replica.dealt(A1), [(2, m), (2, o)]);
+    replica.assign(&[(m, a, QoS::AtLeastOnce)]);
+    replica.assign(&[(m, b, QoS::AtLeastOnce), (o, b, QoS::AtLeastOnce)]);
+    assert_eq!(replica.assigned(A1), [(2, m), (2, o)]);
     assert_eq!(replica.state.share_groups_with_returned().count(), 0);
     replica.send(A1, &[leave(2, None, None)]);
     assert_eq!(replica.state.share_groups().count(), 0, "nobody waits");
@@ -192,11 +197,11 @@ fn a_session_keeps_its_membership_and_what_it_has_at_qos_2() {
     let mut replica = Replica::configured();
     let phone = |epoch| Some(session("phone", 5, epoch));
     replica.send(A1, &[join(1, QoS::ExactlyOnce, phone(5))]);
-    let membership = replica.membership(0);
+    let join_id = replica.join_id(0);
     let (m, n) = (replica.publish(), replica.publish());
-    replica.deal(&[
-        (m, membership, QoS::AtLeastOnce),
-        (n, membership, QoS::ExactlyOnce),
+    replica.assign(&[
+        (m, join_id, QoS::AtLeastOnce),
+        (n, join_id, QoS::ExactlyOnce),
     ]);
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     assert!(
@@ -205,14 +210,17 @@ fn a_session_keeps_its_membership_and_what_it_has_at_qos_2() {
             .members()
             .all(|member| member.at().is_none())
     );
-    assert_eq!((replica.dealt(A1), replica.returned()), (vec![], vec![m]));
+    assert_eq!(
+        (replica.assigned(A1), replica.returned()),
+        (vec![], vec![m])
+    );
     // [MQTT-4.8.2-4]: on another node.
     let before = replica.index;
     replica.send(B1, &[join(9, QoS::ExactlyOnce, phone(8))]);
-    assert_eq!(replica.membership(0), membership);
-    assert_eq!(replica.dealt(B1), [(9, n)]);
+    assert_eq!(replica.join_id(0), join_id);
+    assert_eq!(replica.assigned(B1), [(9, n)]);
     assert_eq!(
-        replica.state.dealt_to(B1, before, 9).0.len(),
+        replica.state.assigned_to(B1, before, 9).0.len(),
         1,
         "it is new there"
     );
@@ -225,13 +233,13 @@ fn a_session_keeps_its_membership_and_what_it_has_at_qos_2() {
             part(4, Some(&[])),
         ],
     );
-    assert_eq!(replica.dealt(B1), [(9, n)]);
+    assert_eq!(replica.assigned(B1), [(9, n)]);
     // Another place without a word from the one before.
-    replica.deal(&[(m, membership, QoS::AtLeastOnce)]);
+    replica.assign(&[(m, join_id, QoS::AtLeastOnce)]);
     replica.send(A2, &[join(5, QoS::ExactlyOnce, phone(10))]);
     replica.send(B1, &[part(9, Some(&[]))]);
     assert_eq!(
-        (replica.dealt(A2), replica.dealt(B1)),
+        (replica.assigned(A2), replica.assigned(B1)),
         (vec![(5, n)], vec![])
     );
     assert_eq!(replica.returned(), [m]);
@@ -280,9 +288,9 @@ fn a_membership_that_nobody_ends_is_dropped_unless_it_is_used_again() {
         A1,
         &[join(1, QoS::AtLeastOnce, Some(session("phone", 5, 5)))],
     );
-    let membership = replica.membership(0);
-    let drop = |epoch| PartitionCommand::DropShares {
-        memberships: vec![(membership, Epoch(epoch))],
+    let join_id = replica.join_id(0);
+    let drop = |epoch| PartitionCommand::DropMembers {
+        join_ids: vec![(join_id, Epoch(epoch))],
     };
     replica.apply(&drop(5));
     assert_eq!(replica.state.share_groups().count(), 1, "it is online");
@@ -306,7 +314,7 @@ fn a_membership_that_nobody_ends_is_dropped_unless_it_is_used_again() {
 fn a_shared_delivery_is_bound_until_it_is_settled() {
     let mut replica = Replica::configured();
     let epoch = replica.connect(A1, "phone", true, 100, None).epoch;
-    let membership = MembershipId(at(3));
+    let join_id = JoinId(at(3));
     let bind = |number: u16, share| Record::Bind {
         client: client("phone"),
         epoch,
@@ -322,8 +330,8 @@ fn a_shared_delivery_is_bound_until_it_is_settled() {
         A1,
         &[
             bind(1, None),
-            bind(2, Some(membership)),
-            bind(3, Some(MembershipId(at(4)))),
+            bind(2, Some(join_id)),
+            bind(3, Some(JoinId(at(4)))),
         ],
     );
     let held = |replica: &Replica| -> Vec<_> {
@@ -368,7 +376,7 @@ fn a_shared_delivery_is_bound_until_it_is_settled() {
             packet_id: packet_id(2),
             partition: THERE,
             position: at(20),
-            share: Some(membership),
+            share: Some(join_id),
             copy: 0,
         }],
     };
@@ -376,10 +384,10 @@ fn a_shared_delivery_is_bound_until_it_is_settled() {
     let mut now = held(&replica);
     now.sort_by_key(|it| it.0);
     assert_eq!(now, [(2, Done), (2, Published), (3, Published)]);
-    let settle = |index| Record::Settle {
+    let settle = |index| Record::SettleShare {
         client: client("phone"),
         epoch,
-        deliveries: vec![(THERE, membership, at(index))],
+        deliveries: vec![(THERE, join_id, at(index))],
     };
     replica.send(A1, &[settle(10)]);
     assert_eq!(held(&replica), [(3, Published), (2, Published)]);

@@ -43,7 +43,7 @@ impl Old {
                 partition,
                 partitions,
             });
-            replica.apply(&PartitionCommand::Raise {
+            replica.apply(&PartitionCommand::RaiseVersion {
                 to: Version::NEWEST,
             });
             replica
@@ -267,9 +267,9 @@ fn an_idempotency_key_still_names_the_first_position() {
         A1,
         &["stored", "trimmed"].map(|it| Record::Publish(keyed(it))),
     );
-    assert_eq!(outcome.first, [(0, stored), (1, trimmed)]);
+    assert_eq!(outcome.originals, [(0, stored), (1, trimmed)]);
 
-    new[2].apply(&PartitionCommand::Limit(PartitionLimits {
+    new[2].apply(&PartitionCommand::SetLimits(PartitionLimits {
         keys_max: 1,
         ..PartitionLimits::default()
     }));
@@ -313,14 +313,14 @@ fn records_for_all_partitions_reach_each_new_one_once() {
         last: Position(2),
         messages: 2,
     };
-    replica.apply(&PartitionCommand::LoseAt {
+    replica.apply(&PartitionCommand::Evict {
         positions: Vec::new(),
-        told: vec![lost.clone()],
+        lost: vec![lost.clone()],
     });
     let new = old.split();
     assert_eq!(those(&new, |it| !it.sent_out().is_empty()), [2, 4]);
     assert_eq!(Vec::from_iter(new[2].released().into_values()), [6]);
-    let record = Record::Lost {
+    let record = Record::ReportLost {
         partition: id(4),
         topics: vec![lost],
     };
@@ -358,29 +358,33 @@ fn a_share_group_gets_each_assigned_message_back_in_one_partition() {
     let groups: Vec<_> = replica.state.share_groups().map(ids).collect();
     let (upto, qos) = (positions[2], QoS::AtLeastOnce);
     let (group, member) = groups[0];
-    let deals = positions
-        .map(|position| Deal {
+    let assignments = positions
+        .map(|position| Assignment {
             position,
             member,
             qos,
         })
         .to_vec();
-    let deals = vec![GroupDeals { group, upto, deals }];
-    replica.apply(&PartitionCommand::Deal { deals });
+    let assignments = vec![GroupAssignments {
+        group,
+        upto,
+        assignments,
+    }];
+    replica.apply(&PartitionCommand::Assign { assignments });
     let (group, member) = groups[1];
-    let topics = vec![TopicDeals {
+    let topics = vec![TopicAssignments {
         topic: topic(name(2)),
         member,
         messages: vec![(positions[1], qos)],
         behind: None,
     }];
-    let deals = vec![OrderedDeals {
+    let assignments = vec![OrderedAssignments {
         group,
         round: 0,
         upto,
         topics,
     }];
-    replica.apply(&PartitionCommand::DealInOrder { deals });
+    replica.apply(&PartitionCommand::AssignInOrder { assignments });
 
     let new = old.split();
     assert_eq!(
@@ -464,7 +468,7 @@ fn a_membership_moves_with_its_user_and_its_change_stays_ahead_of_later_ones() {
 fn events_follow_their_clients_and_every_child_continues_the_push_round() {
     let mut old = Old::new();
     let replica = &mut old.replicas[0];
-    replica.apply(&PartitionCommand::MakeEvents { is_on: true });
+    replica.apply(&PartitionCommand::SetEvents { is_on: true });
     replica.connect(A1, name(4), true, 60, None);
     let cursor = PushCursor {
         after: Position(7),
@@ -480,8 +484,8 @@ fn events_follow_their_clients_and_every_child_continues_the_push_round() {
         events: vec![Bytes::from_static(b"{}")],
     })));
     let new = old.split();
-    assert_eq!(those(&new, |it| it.state.makes_events()), CHILDREN);
-    assert_eq!(those(&new, |it| it.state.has_untold_events()), [4]);
+    assert_eq!(those(&new, |it| it.state.emits_events()), CHILDREN);
+    assert_eq!(those(&new, |it| it.state.has_pending_events()), [4]);
     assert_eq!(
         those(&new, |it| it.state.push_cursor() == Some(&cursor)),
         CHILDREN

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use super::super::Skip;
 use super::*;
 fn taken() -> AppendAnswer {
-    AppendAnswer::Taken(Outcome::default())
+    AppendAnswer::Accepted(Outcome::default())
 }
 
 #[test]
@@ -17,7 +17,7 @@ fn a_stream_takes_each_batch_once_and_in_order() {
     assert_eq!(replica.append(A1, 2, &batch), taken());
     assert_eq!(
         replica.append(A1, 2, &batch),
-        AppendAnswer::Repeat {
+        AppendAnswer::Duplicate {
             outcome: Outcome::default(),
             index: None,
         },
@@ -150,7 +150,7 @@ fn a_takeover_names_what_it_supersedes_and_a_late_detach_changes_nothing() {
         &[Record::Detach {
             client: client("phone"),
             epoch: old.epoch,
-            departure: crate::Departure::Clean,
+            close_kind: crate::CloseKind::Clean,
             session_expiry_s: None,
             last: None,
         }],
@@ -165,7 +165,7 @@ fn a_takeover_names_what_it_supersedes_and_a_late_detach_changes_nothing() {
         &[Record::Detach {
             client: client("phone"),
             epoch: new.epoch,
-            departure: crate::Departure::Clean,
+            close_kind: crate::CloseKind::Clean,
             session_expiry_s: None,
             last: None,
         }],
@@ -184,7 +184,7 @@ fn two_attaches_in_one_batch_have_different_epochs() {
         owner: None,
         replaces: None,
     };
-    let AppendAnswer::Taken(outcome) = replica.append(A1, 1, &[attach.clone(), attach]) else {
+    let AppendAnswer::Accepted(outcome) = replica.append(A1, 1, &[attach.clone(), attach]) else {
         panic!()
     };
     assert!(outcome.attached[0].epoch < outcome.attached[1].epoch);
@@ -207,12 +207,12 @@ fn a_fence_refuses_older_connections_until_their_node_has_closed_them() {
     );
 
     let refused = |ordinals: &[u32]| {
-        AppendAnswer::Taken(Outcome {
+        AppendAnswer::Accepted(Outcome {
             refused: ordinals.to_vec(),
             ..Outcome::default()
         })
     };
-    let repeated = AppendAnswer::Repeat {
+    let duplicates = AppendAnswer::Duplicate {
         outcome: Outcome {
             refused: vec![1],
             ..Outcome::default()
@@ -227,7 +227,7 @@ fn a_fence_refuses_older_connections_until_their_node_has_closed_them() {
     assert_eq!(replica.append(A1, 2, &mixed), refused(&[1]));
     assert_eq!(
         replica.append(A1, 2, &mixed),
-        repeated,
+        duplicates,
         "a repeat is told the same"
     );
     assert_eq!(
@@ -267,7 +267,7 @@ fn a_fence_refuses_older_connections_until_their_node_has_closed_them() {
 fn what_a_refused_life_held_stays_until_it_is_ended() {
     let mut replica = Replica::default();
     let held = replica.attach(A1, 1, "phone");
-    replica.append(B1, 1, &[Record::Refuse { life: A1 }]);
+    replica.append(B1, 1, &[Record::FenceStream { stream: A1 }]);
     assert_eq!(
         replica.append(A1, 2, &[publish("phone", held.epoch)]),
         AppendAnswer::Ended
@@ -286,7 +286,7 @@ fn what_a_refused_life_held_stays_until_it_is_ended() {
 
     let mut replica = Replica::default();
     replica.attach(A1, 1, "phone");
-    replica.append(B1, 1, &[Record::Refuse { life: A1 }]);
+    replica.append(B1, 1, &[Record::FenceStream { stream: A1 }]);
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     assert!(!replica.state.holders().contains(&A1));
     assert_eq!(replica.attach(B1, 2, "phone").superseded, None);

@@ -48,7 +48,7 @@ fn an_unsubscribe_never_comes_back() {
         filters: vec![filter("a"), filter("unknown")],
         inflight: Vec::new(),
     };
-    assert!(replica.send(A1, &[unsubscribe(first)]).is_plain());
+    assert!(replica.send(A1, &[unsubscribe(first)]).is_empty());
     let second = replica.connect(B1, "phone", false, 60, None);
     assert!(second.session_present);
     // What the old connection still had on its way.
@@ -164,7 +164,7 @@ fn a_filter_that_the_index_refuses_holds_messages_too() {
 }
 
 fn away(session: Epoch, made: &[StoredSubscription], ended: &[&'static str]) -> Record {
-    Record::SubscribeAway {
+    Record::SubscribeOffline {
         client: client("phone"),
         session,
         subscriptions: made.to_vec(),
@@ -187,7 +187,7 @@ fn a_session_without_a_connection_is_subscribed_for() {
     );
     assert_eq!(replica.state.needed_above(HERE, &topic("a")), None);
     replica.send(A1, &[detach("phone", epoch, true)]);
-    assert!(replica.send(B1, &[both]).is_plain());
+    assert!(replica.send(B1, &[both]).is_empty());
     assert_eq!(replica.state.needed_above(HERE, &topic("a")), Some(AT_5));
     // Once more, later: it begins where it began.
     let late = subscription("a", QoS::AtLeastOnce, &[(HERE, AT_9)]);

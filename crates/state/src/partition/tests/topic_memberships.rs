@@ -84,7 +84,8 @@ impl World {
 
     fn deliver(&mut self, count: usize) {
         for record in self.in_transit.drain(..count.min(self.in_transit.len())) {
-            self.sessions.send(NodeLife::outbox(THERE), &[record]);
+            self.sessions
+                .send(NodeIncarnation::outbox(THERE), &[record]);
         }
     }
 
@@ -225,7 +226,7 @@ fn a_connect_that_read_before_a_leave_does_not_revive_the_subscription() {
     assert_eq!(world.sessions.send(A1, &[stale]).conflicting, [0]);
     assert!(world.stored("phone").is_empty());
     let fresh = world.read("phone", epoch, &[]);
-    assert!(world.sessions.send(A1, &[fresh]).is_plain());
+    assert!(world.sessions.send(A1, &[fresh]).is_empty());
     assert_eq!(world.stored("phone"), [(filter("b"), MEMBER)]);
 }
 
@@ -247,7 +248,7 @@ fn a_connect_between_a_leave_and_a_new_join_does_not_subscribe_from_the_start_of
         since: Vec::new(),
     };
     let read = Record::TopicMembership(Box::new(read));
-    assert!(world.sessions.send(A1, &[read]).is_plain());
+    assert!(world.sessions.send(A1, &[read]).is_empty());
     world.deliver(usize::MAX);
     assert_eq!(world.needed_above("a/b"), Some(rejoined_at));
 }
@@ -271,11 +272,11 @@ fn a_subscription_that_comes_to_depend_on_a_membership_loses_its_older_messages(
 fn a_join_that_timed_out_does_not_undo_a_later_leave() {
     let mut world = World::new();
     let delayed = world.request("ann", "a", Some(QOS1));
-    assert_eq!(world.change("ann", "a", None).repeated, [0]);
+    assert_eq!(world.change("ann", "a", None).duplicates, [0]);
     world.confirm();
     assert_eq!(world.commit(delayed).conflicting, [0]);
     assert_eq!(world.users.state.topic_membership_count(), 0);
-    assert!(world.change("ann", "a", Some(QOS1)).is_plain());
+    assert!(world.change("ann", "a", Some(QOS1)).is_empty());
 }
 
 #[test]
@@ -285,18 +286,18 @@ fn a_join_that_timed_out_does_not_undo_a_leave_that_awaits_its_confirmation() {
     world.change("ann", "a", None);
     assert_eq!(world.commit(delayed).conflicting, [0]);
     assert_eq!(world.users.state.topic_membership_count(), 0);
-    assert!(world.commit(other).is_plain());
+    assert!(world.commit(other).is_empty());
     let bulk = ["a", "b"].map(|of| world.request("ann", of, Some(QOS1)));
-    assert!(world.users.send(A1, &bulk).is_plain());
+    assert!(world.users.send(A1, &bulk).is_empty());
 }
 
 #[test]
 fn a_retry_changes_nothing_but_is_confirmed_again() {
     let mut world = World::new();
-    assert!(world.change("ann", "a", Some(QOS1)).is_plain());
+    assert!(world.change("ann", "a", Some(QOS1)).is_empty());
     let first = world.users.state.memberships_of_user("ann", "", 9);
     let upto = world.users.state.membership_revision();
-    assert_eq!(world.change("ann", "a", Some(QOS1)).repeated, [0]);
+    assert_eq!(world.change("ann", "a", Some(QOS1)).duplicates, [0]);
     assert_eq!(world.users.state.memberships_of_user("ann", "", 9), first);
     world
         .users
@@ -314,11 +315,11 @@ fn limits_refuse_only_new_memberships_and_lists_page_both_ways() {
     let mut world = World::new();
     (world.limits.user_max, world.limits.partition_max) = (2, 4);
     for (user, of) in [("ann", "b"), ("ann", "a"), ("anna", "a"), ("bob", "a/b")] {
-        assert!(world.change(user, of, Some(QOS1)).is_plain());
+        assert!(world.change(user, of, Some(QOS1)).is_empty());
     }
     assert_eq!(world.change("ann", "c", Some(QOS1)).refused, [0]);
     assert_eq!(world.change("bob", "c", Some(QOS1)).full, [0]);
-    assert!(world.change("ann", "a", Some(QoS::ExactlyOnce)).is_plain());
+    assert!(world.change("ann", "a", Some(QoS::ExactlyOnce)).is_empty());
     let state = &world.users.state;
     let pairs = |all: Vec<crate::TopicMembership>| {
         all.iter()
@@ -336,16 +337,18 @@ fn limits_refuse_only_new_memberships_and_lists_page_both_ways() {
         ["anna a"]
     );
     world.change("ann", "b", None);
-    assert!(world.change("ann", "c", Some(QOS1)).is_plain());
+    assert!(world.change("ann", "c", Some(QOS1)).is_empty());
 }
 
 #[test]
 fn changes_wait_while_half_of_the_outbox_is_full() {
     let mut world = World::new();
-    world.users.apply(&PartitionCommand::Limit(PartitionLimits {
-        outbox_bytes_max: 2,
-        ..PartitionLimits::default()
-    }));
+    world
+        .users
+        .apply(&PartitionCommand::SetLimits(PartitionLimits {
+            outbox_bytes_max: 2,
+            ..PartitionLimits::default()
+        }));
     let requests = ["a", "b"].map(|of| world.request("ann", of, Some(QOS1)));
     assert_eq!(world.users.send(A1, &requests).conflicting, [1]);
 }
@@ -383,7 +386,7 @@ proptest! {
         let synchronize = |world: &mut World, (id, epoch, read): (&'static str, Epoch, Record)| {
             if !world.sessions.send(A1, &[read]).conflicting.is_empty() {
                 let again = world.read(id, epoch, &["a/b", "a/b/c"]);
-                assert!(world.sessions.send(A1, &[again]).is_plain());
+                assert!(world.sessions.send(A1, &[again]).is_empty());
             }
         };
         for op in ops {

@@ -185,7 +185,7 @@ fn batches_of_the_outbox_are_numbered_for_each_target_and_go_when_they_are_done(
 #[test]
 fn an_outbox_is_no_node() {
     let mut replica = Replica::configured();
-    let outbox = NodeLife::outbox(THERE);
+    let outbox = NodeIncarnation::outbox(THERE);
     let fence = Record::Fence {
         client: client("phone"),
         epoch: Epoch(9),
@@ -194,7 +194,7 @@ fn an_outbox_is_no_node() {
     replica.send(B1, &[fence]);
     let last_words = [publish("phone", Epoch(1))];
     assert!(replica.send(A1, &last_words).refused == [0]);
-    assert!(replica.send(outbox, &last_words).is_plain(), "no fence");
+    assert!(replica.send(outbox, &last_words).is_empty(), "no fence");
     assert!(
         replica
             .state
@@ -203,7 +203,7 @@ fn an_outbox_is_no_node() {
     );
     assert!(!replica.state.holders().contains(&outbox));
     replica.apply(&PartitionCommand::EndStream { stream: outbox });
-    assert!(replica.send(outbox, &last_words).is_plain(), "never ends");
+    assert!(replica.send(outbox, &last_words).is_empty(), "never ends");
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn an_attach_that_nobody_used_gives_back_the_delay_that_it_interrupted() {
     let unused = |epoch| Record::Detach {
         client: client("phone"),
         epoch,
-        departure: crate::Departure::Unused,
+        close_kind: crate::CloseKind::Unused,
         session_expiry_s: None,
         last: None,
     };
@@ -254,9 +254,9 @@ fn it_is_known_whose_wills_are_on_their_way() {
     replica.send(B1, &[detach("phone", attached.epoch, false)]);
     assert_eq!(replica.state.outbox_of(&client("phone")), [(target, 3)]);
 
-    assert!(replica.state.outbox_waits(target, 1));
+    assert!(replica.state.outbox_contains(target, 1));
     replica.apply(&PartitionCommand::OutboxDone { target, upto: 2 });
-    assert!(!replica.state.outbox_waits(target, 2) && replica.state.outbox_waits(target, 3));
+    assert!(!replica.state.outbox_contains(target, 2) && replica.state.outbox_contains(target, 3));
     let expected = (vec![(target, 3)], Vec::new(), true);
     assert_eq!(on_their_way(&replica), [expected.clone(), expected]);
     replica.apply(&PartitionCommand::OutboxDone { target, upto: 3 });

@@ -20,7 +20,7 @@ fn commands() -> Vec<PartitionCommand> {
         Record::Publish(signed),
         Record::PauseShare {
             member: 5,
-            sent: vec![(MEMBERSHIP, PLACE.1)],
+            sent: vec![(JOIN_ID, PLACE.1)],
         },
         Record::ResumeShare { member: 5 },
         Record::SetExpiry {
@@ -30,7 +30,7 @@ fn commands() -> Vec<PartitionCommand> {
         },
         Record::ShareTooLarge {
             member: 5,
-            membership: MEMBERSHIP,
+            join_id: JOIN_ID,
             position: PLACE.1,
             packet_bytes_max: 200,
         },
@@ -67,14 +67,14 @@ fn commands() -> Vec<PartitionCommand> {
                 copy: 57,
             }],
         },
-        Record::Seen {
+        Record::ClientSeen {
             client: phone(),
             at_ms: 1_700_000_000_123,
         },
-        Record::Alive {
+        Record::NodeAlive {
             at_ms: 1_700_000_000_123,
         },
-        Record::Deleted { client: phone() },
+        Record::MarkDeleted { client: phone() },
     ];
     let batches = records.map(|record| PartitionCommand::Append(batch(&[record])));
     let expire = PartitionCommand::ExpireRetained {
@@ -109,7 +109,7 @@ fn state() -> PartitionState {
     let mut state = PartitionState::default();
     state.apply(
         1,
-        &PartitionCommand::Raise {
+        &PartitionCommand::RaiseVersion {
             to: Version::FOURTH,
         }
         .encode(),
@@ -158,19 +158,19 @@ fn state() -> PartitionState {
     };
     state.apply(2, &append(1, &first));
     let (joined, position) = (Position::at(2, 0), Position::at(2, 4));
-    let deals = vec![GroupDeals {
+    let assignments = vec![GroupAssignments {
         group: ShareGroupId(joined),
         upto: position,
-        deals: vec![Deal {
+        assignments: vec![Assignment {
             position,
-            member: MembershipId(joined),
+            member: JoinId(joined),
             qos: QoS::AtLeastOnce,
         }],
     }];
-    state.apply(3, &PartitionCommand::Deal { deals }.encode());
+    state.apply(3, &PartitionCommand::Assign { assignments }.encode());
     let declined = Record::ShareTooLarge {
         member: 5,
-        membership: MembershipId(joined),
+        join_id: JoinId(joined),
         position,
         packet_bytes_max: 200,
     };

@@ -1,7 +1,7 @@
 //! What version 3 has added for share groups that keep topics in order.
 
 use super::*;
-use crate::partition::{OrderedDeals, TopicDeals};
+use crate::partition::{OrderedAssignments, TopicAssignments};
 
 /// As [`FIRST`].
 const THIRD: &str = include_str!("../3-order.txt");
@@ -30,23 +30,23 @@ fn commands() -> Vec<PartitionCommand> {
             basis: crate::Basis::Own,
         }],
     };
-    let deals = |messages: Vec<_>, behind| TopicDeals {
+    let assignments = |messages: Vec<_>, behind| TopicAssignments {
         topic: TopicName::from_static("chat/g/42"),
-        member: MEMBERSHIP,
+        member: JOIN_ID,
         messages,
         behind,
     };
     vec![
         PartitionCommand::Append(batch(&[join])),
         PartitionCommand::Append(batch(&[subscribe])),
-        PartitionCommand::DealInOrder {
-            deals: vec![OrderedDeals {
+        PartitionCommand::AssignInOrder {
+            assignments: vec![OrderedAssignments {
                 group: ShareGroupId(PLACE.1),
                 round: 7,
                 upto: PLACE.1,
                 topics: vec![
-                    deals(vec![(PLACE.1, QoS::ExactlyOnce)], None),
-                    deals(Vec::new(), Some(PLACE.1)),
+                    assignments(vec![(PLACE.1, QoS::ExactlyOnce)], None),
+                    assignments(Vec::new(), Some(PLACE.1)),
                 ],
             }],
         },

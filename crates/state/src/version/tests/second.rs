@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::PublishKey;
-use crate::partition::Awaited;
+use crate::partition::QueuedMessage;
 
 /// As [`FIRST`].
 const SECOND: &str = include_str!("../2.txt");
@@ -21,20 +21,20 @@ fn keyed() -> Record {
 fn commands() -> Vec<PartitionCommand> {
     vec![
         PartitionCommand::Append(batch(&[keyed()])),
-        PartitionCommand::Limit(PartitionLimits {
+        PartitionCommand::SetLimits(PartitionLimits {
             keys_max: 5,
             ..PartitionLimits::default()
         }),
-        PartitionCommand::MakeEvents { is_on: true },
-        PartitionCommand::Await {
+        PartitionCommand::SetEvents { is_on: true },
+        PartitionCommand::AnnounceQueued {
             partition: PLACE.0,
             late: true,
-            messages: vec![Awaited {
+            messages: vec![QueuedMessage {
                 topic: TopicName::from_static("chat/g/42"),
                 position: PLACE.1,
             }],
         },
-        PartitionCommand::Tell,
+        PartitionCommand::EmitEvents,
     ]
 }
 

@@ -6,7 +6,7 @@ use super::*;
 const THIRD: &str = include_str!("../3.txt");
 
 fn commands() -> Vec<PartitionCommand> {
-    let away = Record::SubscribeAway {
+    let away = Record::SubscribeOffline {
         client: phone(),
         session: EPOCH,
         subscriptions: vec![StoredSubscription {
@@ -22,7 +22,7 @@ fn commands() -> Vec<PartitionCommand> {
         ended: vec![TopicFilter::from_static("chat/g/+")],
     };
     vec![
-        PartitionCommand::Compare { part: 2, parts: 9 },
+        PartitionCommand::ComputeDigest { part: 2, parts: 9 },
         PartitionCommand::Append(batch(&[away])),
     ]
 }

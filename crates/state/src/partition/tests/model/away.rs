@@ -3,10 +3,10 @@
 use super::*;
 
 /// A node that holds none of them.
-const OTHER: NodeLife = stream(9, 1);
+const OTHER: NodeIncarnation = stream(9, 1);
 
 impl Pair {
-    pub(super) fn subscribe_away(
+    pub(super) fn subscribe_offline(
         &mut self,
         client: &'static str,
         (filter, partitions): (&'static str, &[PartitionId]),
@@ -19,7 +19,7 @@ impl Pair {
         let known = self.model.sessions.get_mut(client);
         let mut session = known.as_ref().map_or(Epoch(1), |known| known.incarnation);
         session.0 -= u64::from(is_stale);
-        let record = Record::SubscribeAway {
+        let record = Record::SubscribeOffline {
             client: super::client(client),
             session,
             subscriptions: vec![subscription(filter, QoS::AtLeastOnce, &places)],
@@ -28,7 +28,7 @@ impl Pair {
         let outcome = self.real.send(OTHER, &[record]);
         match known.filter(|known| known.attached.is_none() && !is_stale) {
             Some(known) => {
-                assert!(outcome.is_plain());
+                assert!(outcome.is_empty());
                 known.subscribe(filter, QoS::AtLeastOnce, since);
                 known.subscriptions.remove(ended);
             }

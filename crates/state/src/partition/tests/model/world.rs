@@ -9,7 +9,7 @@ pub(super) struct Model {
     pub(super) expiry_s: u32,
     pub(super) is_durable: bool,
     pub(super) owner: Option<&'static str>,
-    pub(super) attached: Option<(Epoch, NodeLife)>,
+    pub(super) attached: Option<(Epoch, NodeIncarnation)>,
     pub(super) is_joined: bool,
     pub(super) will: Option<(u32, Bytes)>,
     pub(super) delayed: Option<(u64, Bytes)>,
@@ -25,8 +25,8 @@ pub(super) struct Model {
 #[derive(Debug, Default)]
 pub(super) struct World {
     pub(super) sessions: BTreeMap<&'static str, Model>,
-    pub(super) floors: BTreeMap<(NodeLife, PartitionId), Position>,
-    pub(super) over: BTreeSet<NodeLife>,
+    pub(super) floors: BTreeMap<(NodeIncarnation, PartitionId), Position>,
+    pub(super) over: BTreeSet<NodeIncarnation>,
     pub(super) now: u64,
     pub(super) wills: Vec<Bytes>,
     pub(super) released: BTreeMap<(ClientId, Epoch), usize>,
@@ -71,7 +71,7 @@ impl Model {
 }
 
 impl World {
-    pub(super) fn attached(&self, client: &str) -> Option<(Epoch, NodeLife)> {
+    pub(super) fn attached(&self, client: &str) -> Option<(Epoch, NodeIncarnation)> {
         self.sessions.get(client)?.attached
     }
 
@@ -113,8 +113,8 @@ impl World {
         }
     }
 
-    pub(super) fn end_life(&mut self, stream: NodeLife) {
-        let is_over = |of: NodeLife| {
+    pub(super) fn end_stream(&mut self, stream: NodeIncarnation) {
+        let is_over = |of: NodeIncarnation| {
             of.node == stream.node && of.incarnation.counter <= stream.incarnation.counter
         };
         let held = |session: &Model| session.attached.is_some_and(|(_, holder)| is_over(holder));
@@ -129,9 +129,9 @@ impl World {
     }
 
     /// What the first batch of a stream does to the life before.
-    pub(super) fn hear(&mut self, stream: NodeLife) {
+    pub(super) fn hear(&mut self, stream: NodeIncarnation) {
         if stream == A2 && !self.over.contains(&A1) {
-            self.end_life(A1);
+            self.end_stream(A1);
         }
     }
 

@@ -16,28 +16,30 @@ pub(super) fn join_in_order(member: u64, qos: QoS, session: Option<ShareSession>
 }
 
 impl Replica {
-    pub(super) fn topic_deals(
+    pub(super) fn of_topic(
         &mut self,
         round: u64,
         upto: Position,
         to: &'static str,
-        member: MembershipId,
+        member: JoinId,
         messages: &[Position],
         behind: Option<Position>,
     ) {
         let messages = messages.iter();
-        let deals = OrderedDeals {
+        let assignments = OrderedAssignments {
             group: self.group().id(),
             round,
             upto,
-            topics: vec![TopicDeals {
+            topics: vec![TopicAssignments {
                 topic: topic(to),
                 member,
                 messages: messages.map(|it| (*it, QoS::ExactlyOnce)).collect(),
                 behind,
             }],
         };
-        self.apply(&PartitionCommand::DealInOrder { deals: vec![deals] });
+        self.apply(&PartitionCommand::AssignInOrder {
+            assignments: vec![assignments],
+        });
     }
 
     pub(super) fn behind(&self) -> Option<Position> {
@@ -60,13 +62,13 @@ fn what_a_holder_leaves_is_dealt_again_from_the_first_on() {
         ],
     );
     assert!(replica.group().is_in_order(), "for all of them");
-    let (a, b) = (replica.membership(0), replica.membership(1));
+    let (a, b) = (replica.join_id(0), replica.join_id(1));
     let messages: Vec<_> = (0..4).map(|_| replica.publish()).collect();
     let [m, n, o, p] = messages[..] else { panic!() };
     let to = topic("chat/42");
     // There was no room for the last one.
-    replica.topic_deals(0, p, "chat/42", a, &[m, n, o], Some(o));
-    assert_eq!(replica.dealt(A1), [(1, m), (1, n), (1, o)]);
+    replica.of_topic(0, p, "chat/42", a, &[m, n, o], Some(o));
+    assert_eq!(replica.assigned(A1), [(1, m), (1, n), (1, o)]);
     assert_eq!(replica.group().holder(&to), Some(a));
     assert_eq!(replica.group().behind_of(Some(a)).count(), 1);
     assert_eq!(replica.state.share_groups_need_above(&to), Some(o));
@@ -76,24 +78,24 @@ fn what_a_holder_leaves_is_dealt_again_from_the_first_on() {
     // Whatever was sent at QoS 2 in another group.
     let round = replica.group().round();
     replica.send(A1, &[part(1, None)]);
-    assert_eq!((replica.dealt(A1), replica.returned()), (vec![], vec![]));
+    assert_eq!((replica.assigned(A1), replica.returned()), (vec![], vec![]));
     assert_eq!(replica.group().holder(&to), None);
     assert_eq!(replica.behind(), Some(before(n)));
     let behind: Vec<_> = replica.group().behind_of(None).collect();
     assert_eq!(behind, [(before(n), &to)]);
     assert_eq!(replica.state.share_groups_with_returned().count(), 1);
     // Planned before it left.
-    replica.topic_deals(round, p, "chat/42", b, &[p], None);
-    assert_eq!(replica.dealt(A1), []);
+    replica.of_topic(round, p, "chat/42", b, &[p], None);
+    assert_eq!(replica.assigned(A1), []);
     let round = replica.group().round();
-    replica.topic_deals(round, p, "chat/42", a, &[n], None);
-    assert_eq!(replica.dealt(A1), [], "it has gone");
-    replica.topic_deals(round, p, "chat/42", b, &[n, o, p], None);
-    assert_eq!(replica.dealt(A1), [(2, n), (2, o), (2, p)]);
+    replica.of_topic(round, p, "chat/42", a, &[n], None);
+    assert_eq!(replica.assigned(A1), [], "it has gone");
+    replica.of_topic(round, p, "chat/42", b, &[n, o, p], None);
+    assert_eq!(replica.assigned(A1), [(2, n), (2, o), (2, p)]);
     assert_eq!(replica.behind(), None);
     assert_eq!(replica.state.share_groups_with_returned().count(), 0);
     // Of a plan that was made before, as by a leader that does not know yet that it is none.
-    replica.topic_deals(round, p, "chat/42", b, &[n, o, p], None);
+    replica.of_topic(round, p, "chat/42", b, &[n, o, p], None);
     replica.send(A1, &[done(b, &[n, o, p])]);
     assert_eq!(replica.group().holder(&to), None);
     assert_eq!(replica.group().open_count(), 0);
@@ -106,15 +108,18 @@ fn a_session_that_moves_gets_its_topics_again_in_order() {
     let mut replica = Replica::configured();
     let worker = |epoch| Some(session("worker", 5, epoch));
     replica.send(A1, &[join_in_order(1, QoS::AtLeastOnce, worker(5))]);
-    let a = replica.membership(0);
+    let a = replica.join_id(0);
     let (m, n) = (replica.publish(), replica.publish());
-    replica.topic_deals(0, n, "chat/42", a, &[m, n], None);
+    replica.of_topic(0, n, "chat/42", a, &[m, n], None);
     let round = replica.group().round();
     replica.send(B1, &[join(9, QoS::AtLeastOnce, worker(8))]);
     assert!(replica.group().is_in_order(), "nobody takes that back");
     let o = replica.publish();
-    replica.topic_deals(round, o, "chat/42", a, &[o], None);
-    assert_eq!((replica.dealt(A1), replica.dealt(B1)), (vec![], vec![]));
+    replica.of_topic(round, o, "chat/42", a, &[o], None);
+    assert_eq!(
+        (replica.assigned(A1), replica.assigned(B1)),
+        (vec![], vec![])
+    );
     assert_eq!(replica.behind(), Some(before(m)));
     // The group ends with topics that are behind.
     replica.send(B1, &[leave(9, worker(8), None)]);
@@ -125,18 +130,18 @@ fn a_session_that_moves_gets_its_topics_again_in_order() {
 fn what_was_dealt_before_there_was_an_order_goes_to_anybody() {
     let mut replica = Replica::configured();
     replica.send(A1, &[join(1, QoS::AtLeastOnce, None)]);
-    let a = replica.membership(0);
+    let a = replica.join_id(0);
     let (m, n) = (replica.publish(), replica.publish());
-    replica.deal(&[(m, a, QoS::AtLeastOnce)]);
+    replica.assign(&[(m, a, QoS::AtLeastOnce)]);
     replica.send(B1, &[join_in_order(1, QoS::AtLeastOnce, None)]);
-    let b = replica.membership(1);
-    replica.topic_deals(0, n, "chat/42", b, &[n], None);
+    let b = replica.join_id(1);
+    replica.of_topic(0, n, "chat/42", b, &[n], None);
     replica.send(A1, &[part(1, None)]);
     assert_eq!((replica.returned(), replica.behind()), (vec![m], None));
     let round = replica.group().round();
-    replica.deal(&[(m, b, QoS::AtLeastOnce)]);
+    replica.assign(&[(m, b, QoS::AtLeastOnce)]);
     assert_eq!(replica.group().round(), round, "it moves no topic");
-    assert_eq!(replica.dealt(B1), [(1, n), (1, m)]);
+    assert_eq!(replica.assigned(B1), [(1, n), (1, m)]);
     replica.send(B1, &[part(1, None)]);
     assert_eq!(replica.state.share_groups().count(), 0);
 }

@@ -16,7 +16,7 @@ enum Step {
     EndSession(usize),
     EndStream(usize),
     /// How many messages, to members from this one on; some of those that were returned before them.
-    Deal(usize, usize),
+    Assign(usize, usize),
     /// The nth message of the client's.
     Done(usize, usize),
 }
@@ -30,7 +30,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (client.clone(), any::<bool>()).prop_map(|(client, tells)| Step::Part(client, tells)),
         1 => client.clone().prop_map(Step::EndSession),
         1 => (0..2_usize).prop_map(Step::EndStream),
-        6 => (1..4_usize, 0..4_usize).prop_map(|(count, from)| Step::Deal(count, from)),
+        6 => (1..4_usize, 0..4_usize).prop_map(|(count, from)| Step::Assign(count, from)),
         4 => (client, 0..4_usize).prop_map(|(client, nth)| Step::Done(client, nth)),
     ]
 }
@@ -40,7 +40,7 @@ fn step() -> impl Strategy<Value = Step> {
 struct Model {
     replica: Replica,
     /// Life of each node.
-    lives: [u64; 2],
+    streams: [u64; 2],
     numbers: u64,
     epochs: u64,
     clients: [Naive; 4],
@@ -51,7 +51,7 @@ struct Model {
 #[derive(Debug, Default, Clone, Copy)]
 struct Naive {
     session: u64,
-    membership: Option<MembershipId>,
+    join_id: Option<JoinId>,
     at: Option<(usize, u64)>,
 }
 
@@ -72,9 +72,9 @@ impl Model {
         client >= 2
     }
 
-    fn stream(&self, node: usize) -> NodeLife {
-        let NodeLife { node: id, .. } = NODES[node];
-        stream(id.0, 1 + self.lives[node])
+    fn stream(&self, node: usize) -> NodeIncarnation {
+        let NodeIncarnation { node: id, .. } = NODES[node];
+        stream(id.0, 1 + self.streams[node])
     }
 
     fn share_session(&self, client: usize) -> Option<ShareSession> {
@@ -96,19 +96,19 @@ impl Model {
     }
 
     /// What the nodes would say of what was sent.
-    fn sent_of(&self, client: usize) -> Vec<(MembershipId, Position)> {
-        let Some(membership) = self.clients[client].membership else {
+    fn sent_of(&self, client: usize) -> Vec<(JoinId, Position)> {
+        let Some(join_id) = self.clients[client].join_id else {
             return Vec::new();
         };
         let sent = self.messages.keys().filter(|it| it.index() % 2 == 0);
-        sent.map(|position| (membership, *position)).collect()
+        sent.map(|position| (join_id, *position)).collect()
     }
 
     fn goes(&mut self, client: usize, tells: bool) {
         self.let_go(client, false, tells);
-        self.clients[client].membership = None;
+        self.clients[client].join_id = None;
         self.clients[client].at = None;
-        if self.clients.iter().all(|it| it.membership.is_none()) {
+        if self.clients.iter().all(|it| it.join_id.is_none()) {
             self.messages.clear();
         }
     }
@@ -126,17 +126,17 @@ impl Model {
         match *step {
             Step::Publish => {
                 let position = self.replica.publish();
-                if self.clients.iter().any(|it| it.membership.is_some()) {
+                if self.clients.iter().any(|it| it.join_id.is_some()) {
                     self.messages.insert(position, Fate::Waits);
                 }
             }
             Step::Join(client, node) => {
-                if !Self::is_durable(client) && self.clients[client].membership.is_some() {
+                if !Self::is_durable(client) && self.clients[client].join_id.is_some() {
                     return;
                 }
                 self.numbers += 1;
                 self.epochs += 1;
-                if self.clients[client].membership.is_none() {
+                if self.clients[client].join_id.is_none() {
                     self.clients[client].session = self.epochs;
                 }
                 let session = self.share_session(client);
@@ -146,8 +146,8 @@ impl Model {
                 self.let_go(client, true, false);
                 let known = &mut self.clients[client];
                 known.at = Some((node, self.numbers));
-                let place = MembershipId(at(self.replica.index));
-                known.membership.get_or_insert(place);
+                let place = JoinId(at(self.replica.index));
+                known.join_id.get_or_insert(place);
             }
             Step::Leave(client, tells) => {
                 let (Some((node, number)), session) =
@@ -172,7 +172,7 @@ impl Model {
                 self.parts(client, tells);
             }
             Step::EndSession(client) => {
-                if !Self::is_durable(client) || self.clients[client].membership.is_none() {
+                if !Self::is_durable(client) || self.clients[client].join_id.is_none() {
                     return;
                 }
                 let release = Record::Release {
@@ -186,14 +186,14 @@ impl Model {
             Step::EndStream(node) => {
                 let stream = self.stream(node);
                 self.replica.apply(&PartitionCommand::EndStream { stream });
-                self.lives[node] += 1;
+                self.streams[node] += 1;
                 for client in 0..CLIENTS.len() {
                     if self.clients[client].at.is_some_and(|(at, _)| at == node) {
                         self.parts(client, false);
                     }
                 }
             }
-            Step::Deal(count, from) => self.deal(count, from),
+            Step::Assign(count, from) => self.assign(count, from),
             Step::Done(client, nth) => {
                 let mine = self
                     .messages
@@ -203,15 +203,15 @@ impl Model {
                     return;
                 };
                 let position = *position;
-                let membership = self.clients[client].membership.unwrap();
-                self.replica.send(A2B, &[done(membership, &[position])]);
+                let join_id = self.clients[client].join_id.unwrap();
+                self.replica.send(A2B, &[done(join_id, &[position])]);
                 self.messages.insert(position, Fate::Over);
             }
         }
         self.check();
     }
 
-    fn deal(&mut self, count: usize, from: usize) {
+    fn assign(&mut self, count: usize, from: usize) {
         let open = self
             .messages
             .iter()
@@ -223,7 +223,7 @@ impl Model {
         if online.is_empty() || wanted.is_empty() {
             return;
         }
-        let mut deals = Vec::new();
+        let mut assignments = Vec::new();
         for (nth, position) in wanted.into_iter().enumerate() {
             let client = online[(from + nth) % online.len()];
             let is_twice = (from + nth).is_multiple_of(2);
@@ -232,10 +232,10 @@ impl Model {
             } else {
                 QoS::AtLeastOnce
             };
-            deals.push((position, self.clients[client].membership.unwrap(), qos));
+            assignments.push((position, self.clients[client].join_id.unwrap(), qos));
             self.messages.insert(position, Fate::Of(client, is_twice));
         }
-        self.replica.deal(&deals);
+        self.replica.assign(&assignments);
     }
 
     fn check(&self) {
@@ -262,8 +262,8 @@ impl Model {
         );
         for (node, _) in NODES.iter().enumerate() {
             let stream = self.stream(node);
-            let mut dealt = self.replica.dealt(stream);
-            dealt.sort_unstable_by_key(|it| it.1);
+            let mut assigned = self.replica.assigned(stream);
+            assigned.sort_unstable_by_key(|it| it.1);
             let expected = self
                 .messages
                 .iter()
@@ -274,7 +274,7 @@ impl Model {
                     }
                     _ => None,
                 });
-            assert_eq!(dealt, expected.collect::<Vec<_>>());
+            assert_eq!(assigned, expected.collect::<Vec<_>>());
         }
         let members: Vec<ShareGroupId> = vec![group.id()];
         assert!(

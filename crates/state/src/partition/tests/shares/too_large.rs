@@ -7,16 +7,16 @@ fn group_of(joins: &[Record]) -> (Replica, Position) {
     let mut replica = Replica::of_version(Version::FOURTH);
     replica.send(A1, joins);
     let position = replica.publish();
-    replica.deal(&[(position, replica.membership(0), QoS::ExactlyOnce)]);
+    replica.assign(&[(position, replica.join_id(0), QoS::ExactlyOnce)]);
     (replica, position)
 }
 
 /// Returns whether the message is discarded.
 fn decline(replica: &mut Replica, member: u64, position: Position, packet_bytes_max: u32) -> bool {
-    let membership = replica.membership(member as usize);
+    let join_id = replica.join_id(member as usize);
     let record = Record::ShareTooLarge {
         member,
-        membership,
+        join_id,
         position,
         packet_bytes_max,
     };
@@ -28,11 +28,11 @@ fn decline(replica: &mut Replica, member: u64, position: Position, packet_bytes_
 fn it_is_discarded_only_when_no_member_can_take_it() {
     let (mut replica, position) = group_of(&[0, 1, 2].map(|it| join(it, QoS::ExactlyOnce, None)));
     assert!(!decline(&mut replica, 0, position, 100));
-    assert_eq!(replica.dealt(A1), [(1, position)]);
+    assert_eq!(replica.assigned(A1), [(1, position)]);
     assert!(!decline(&mut replica, 0, position, 100), "a retry");
-    assert_eq!(replica.dealt(A1), [(1, position)]);
+    assert_eq!(replica.assigned(A1), [(1, position)]);
     assert!(!decline(&mut replica, 1, position, 200));
-    assert_eq!(replica.dealt(A1), [(2, position)]);
+    assert_eq!(replica.assigned(A1), [(2, position)]);
     assert!(decline(&mut replica, 2, position, 200));
     assert_eq!(replica.group().open_count(), 0);
 }
@@ -43,7 +43,7 @@ fn it_is_queued_for_an_offline_member() {
     let (mut replica, position) =
         group_of(&[join(0, QoS::ExactlyOnce, None), worker(1, 1), part(1, None)]);
     assert!(!decline(&mut replica, 0, position, 100));
-    assert_eq!(replica.dealt(A1), []);
+    assert_eq!(replica.assigned(A1), []);
     replica.send(B1, &[worker(7, 2)]);
-    assert_eq!(replica.dealt(B1), [(7, position)]);
+    assert_eq!(replica.assigned(B1), [(7, position)]);
 }

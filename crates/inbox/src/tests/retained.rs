@@ -7,7 +7,7 @@ use super::*;
 
 /// A client that has just subscribed to so many retained messages in each of these topics.
 fn retained(topics: &[&'static str], count: usize) -> World {
-    let mut world = World::lasting(100, 1000);
+    let mut world = World::persistent(100, 1000);
     topics.iter().for_each(|topic| world.publish(topic, count));
     world.log.iter_mut().for_each(|item| item.retain = true);
     world.subscribed("t/+")
@@ -27,17 +27,17 @@ fn copies_are_read_as_the_client_takes_them_and_come_before_live_messages() {
 fn the_next_connection_gets_the_copies_that_are_left() {
     let mut world = retained(&["t/a"], 4);
     world.take(3);
-    assert_eq!(world.acknowledge(3), Some(Done::Copy));
+    assert_eq!(world.acknowledge(3), Some(Done::Retained));
     // The first one is not found for its packet id, so it comes as a new copy.
     world.trimmed = 1;
     world.reconnect();
     assert_eq!(world.unacknowledged(), [2]);
     assert_eq!(world.receive(), [1, 4]);
     for number in [1, 4, 2] {
-        assert_eq!(world.inbox.poll_copies_delivered(&world.session()), []);
+        assert_eq!(world.inbox.poll_retained_done(&world.session()), []);
         world.acknowledge(number);
     }
-    let stored = world.inbox.poll_copies_delivered(&world.session());
+    let stored = world.inbox.poll_retained_done(&world.session());
     assert_eq!(stored[0].options.retain_handling, RetainHandling::DoNotSend);
 }
 
@@ -50,23 +50,23 @@ fn a_copy_for_a_former_subscription_does_not_count_for_a_new_one() {
     world = world.subscribed("other");
     assert_eq!(world.receive(), [2]);
     world.acknowledge(1);
-    assert_eq!(world.inbox.poll_copies_delivered(&world.session()), []);
+    assert_eq!(world.inbox.poll_retained_done(&world.session()), []);
 }
 
 #[test]
 fn a_message_is_sent_again_with_the_identifiers_of_the_first_time() {
-    let mut world = World::lasting(100, 1000);
+    let mut world = World::persistent(100, 1000);
     world.subscribe("t/#", options(QOS1), Some(1));
     world.subscribe("$share/g/t/#", options(QOS1), Some(3));
     world.publish("t/a", 1);
     world.subscribe("t/+", options(QOS1), Some(2));
     world.subscribe("$share/h/t/#", options(QOS1), Some(4));
-    let (deal @ (partition, _, position), progress) = (world.deal(1, QOS1), world.close());
+    let (shared @ (partition, _, position), progress) = (world.assign(1, QOS1), world.close());
     let session = world.stored(progress);
     for (origin, id) in [
         (Origin::Log(partition, position), 1),
         (Origin::Retained(partition, position), 2),
-        (Origin::Dealt(deal), 3),
+        (Origin::Shared(shared), 3),
     ] {
         let inflight = origin.stored(PacketId::MIN, QOS1, Stage::Published);
         let again = stored::send_again(&client(), &session, &inflight, &world.log[0], now());

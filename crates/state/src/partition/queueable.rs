@@ -8,11 +8,11 @@ use super::skipped::{Skip, Skipped};
 use super::{PartitionCommand, PartitionState, table};
 use crate::record::skim;
 use crate::wire::read_u8;
-use crate::{Carry, DecodeError, Position, Record};
+use crate::{DecodeError, LogExcerpt, Position, Record};
 
 /// A message in a command, that Sessions may wait for: not refused, not a repeat, not only retained, and of QoS 1 or 2.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Waiting {
+pub struct Queueable {
     /// Ordinal (0-based) of its record.
     pub ordinal: u32,
     /// Where the record begins in the command's bytes.
@@ -50,24 +50,24 @@ impl PartitionState {
 
 /// The messages of a command that Sessions may wait for, in order. `skip` is what the state says of its index.
 #[must_use]
-pub fn waiting(command: &Bytes, append: &super::Append, skip: Skip<'_>) -> Vec<Waiting> {
+pub fn queueable(command: &Bytes, append: &super::Append, skip: Skip<'_>) -> Vec<Queueable> {
     let skipped = match skip {
         Skip::Whole => return Vec::new(),
         Skip::Nothing => &[][..],
         Skip::Records(ordinals) => ordinals,
     };
-    let mut waiting = Vec::new();
+    let mut queueable = Vec::new();
     let mut rest = append.records.clone();
     for ordinal in 0..append.count {
         let before = rest.len();
-        let Ok(next) = next_waiting(&mut rest) else {
+        let Ok(next) = next_queueable(&mut rest) else {
             break;
         };
         let Some((topic, qos)) = next.filter(|_| !skipped.contains(&ordinal)) else {
             continue;
         };
         let length = |bytes| u32::try_from(bytes).expect("a command is far below 4 GiB");
-        waiting.push(Waiting {
+        queueable.push(Queueable {
             ordinal,
             // The records are the end of the command.
             offset: length(command.len() - before),
@@ -76,14 +76,14 @@ pub fn waiting(command: &Bytes, append: &super::Append, skip: Skip<'_>) -> Vec<W
             topic,
         });
     }
-    waiting
+    queueable
 }
 
 /// Takes a record off the front of `rest`; its topic and QoS, if it is a message that Sessions may wait for.
-fn next_waiting(rest: &mut Bytes) -> Result<Option<(TopicName, QoS)>, DecodeError> {
+fn next_queueable(rest: &mut Bytes) -> Result<Option<(TopicName, QoS)>, DecodeError> {
     if let Some(skimmed) = skim(rest) {
         let record = rest.split_to(skimmed.bytes);
-        if !skimmed.waits {
+        if !skimmed.is_queueable {
             return Ok(None);
         }
         let topic = Text::try_from(record.slice(skimmed.topic)).ok();
@@ -95,8 +95,8 @@ fn next_waiting(rest: &mut Bytes) -> Result<Option<(TopicName, QoS)>, DecodeErro
     }
     match Record::decode(rest)? {
         Record::Publish(publish) => {
-            let waits = publish.qos != QoS::AtMostOnce && !publish.retain_only;
-            Ok(waits.then(|| (publish.message.topic.clone(), publish.qos)))
+            let is_queueable = publish.qos != QoS::AtMostOnce && !publish.retain_only;
+            Ok(is_queueable.then(|| (publish.message.topic.clone(), publish.qos)))
         }
         _ => Ok(None),
     }
@@ -104,13 +104,13 @@ fn next_waiting(rest: &mut Bytes) -> Result<Option<(TopicName, QoS)>, DecodeErro
 
 /// What a snapshot of a partition carries beside its checkpoint: the messages of the log that nobody has been asked about yet.
 #[derive(Debug, Default)]
-pub struct Carried {
+pub struct LogMessages {
     kept: Kept,
     skipped: Skipped,
 }
 
-impl Carry for Carried {
-    fn see(&mut self, key: &[u8], value: &Bytes) -> Result<(), DecodeError> {
+impl LogExcerpt for LogMessages {
+    fn observe(&mut self, key: &[u8], value: &Bytes) -> Result<(), DecodeError> {
         let mut key = Bytes::copy_from_slice(key);
         match read_u8(&mut key, "table of a row")? {
             table::TRIMMED => self.kept.load_trimmed(value),
@@ -119,7 +119,7 @@ impl Carry for Carried {
         }
     }
 
-    fn from(&self) -> Option<u64> {
+    fn first_index(&self) -> Option<u64> {
         Some(self.kept.trimmed() + 1)
     }
 
@@ -127,14 +127,14 @@ impl Carry for Carried {
         let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(command) else {
             return Vec::new();
         };
-        let waiting = waiting(command, &append, self.skipped.at(index)).into_iter();
-        let row = |message: Waiting| {
+        let queueable = queueable(command, &append, self.skipped.at(index)).into_iter();
+        let row = |message: Queueable| {
             let position = Position::at(index, message.ordinal);
             let (start, end) = (message.offset, message.offset + message.bytes);
             let record = command.slice(start as usize..end as usize);
             (PartitionState::message_row(position), record)
         };
-        waiting.map(row).collect()
+        queueable.map(row).collect()
     }
 }
 
@@ -147,7 +147,7 @@ mod tests {
 
     use super::super::Append;
     use super::*;
-    use crate::{ClientId, Dedup, Epoch, NodeLife, Publish};
+    use crate::{ClientId, Dedup, Epoch, NodeIncarnation, Publish};
 
     fn publish(topic: &'static str, change: impl FnOnce(&mut Publish)) -> Record {
         let mut publish = Publish {
@@ -203,14 +203,14 @@ mod tests {
         let mut bytes = BytesMut::new();
         records.iter().for_each(|record| record.encode(&mut bytes));
         let append = Append {
-            stream: NodeLife::default(),
+            stream: NodeIncarnation::default(),
             seq: 1,
             has_control: true,
             count: 7,
             records: bytes.freeze(),
         };
         let command = PartitionCommand::Append(append.clone()).encode();
-        let found = waiting(&command, &append, Skip::Records(&[6]));
+        let found = queueable(&command, &append, Skip::Records(&[6]));
         let topics: Vec<(u32, &str)> = found
             .iter()
             .map(|message| (message.ordinal, message.topic.as_str()))

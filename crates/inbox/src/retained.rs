@@ -22,7 +22,7 @@ use crate::subscriptions::has_lanes;
 const DONE_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
-pub(crate) struct Copies {
+pub(crate) struct PendingRetained {
     /// What is left to read: one for each filter at most, so the limit of subscriptions bounds it.
     scans: VecDeque<Scan>,
     is_reading: bool,
@@ -34,7 +34,7 @@ pub(crate) struct Copies {
     owed: HashSet<TopicFilter>,
 }
 
-impl Copies {
+impl PendingRetained {
     /// Goes on where an earlier connection ended. `open` copies are sent again under their packet ids, so they are not read again; nor are
     /// those that are `done`, or in `sent`.
     pub(crate) fn restore(

@@ -3,28 +3,28 @@
 use magpie_codec::TopicFilter;
 use magpie_state::{LogMessage, PartitionId, Position};
 
-use crate::deals::Deferred;
+use crate::assignments::Deferred;
 use crate::retained_read::RetainedRead;
 
-/// Messages to be read. Each question needs an [`Answer`], also when the read fails: until then the inbox asks no other of its kind.
+/// Messages to be read. Each question needs an [`ReadResult`], also when the read fails: until then the inbox asks no other of its kind.
 #[derive(Debug)]
-pub enum Question {
+pub enum ReadRequest {
     /// The next ones for a lane that is behind.
     Log(LogRead),
     /// Those that share groups have dealt when there was no room.
-    Dealt(DealtRead),
+    Shared(SharedRead),
     /// The next retained ones for new subscriptions.
     Retained(RetainedRead),
 }
 
-/// What a [`Question`] has found. `None` is a read that failed; the inbox asks again.
+/// What a [`ReadRequest`] has found. `None` is a read that failed; the inbox asks again.
 #[derive(Debug)]
-pub enum Answer {
-    /// To [`Question::Log`].
+pub enum ReadResult {
+    /// To [`ReadRequest::Log`].
     Log(LogRead, Option<Page>),
-    /// To [`Question::Dealt`].
-    Dealt(DealtRead, Option<Page>),
-    /// To [`Question::Retained`], with the pages that it has taken.
+    /// To [`ReadRequest::Shared`].
+    Shared(SharedRead, Option<Page>),
+    /// To [`ReadRequest::Retained`], with the pages that it has taken.
     Retained(RetainedRead),
 }
 
@@ -50,14 +50,14 @@ impl LogRead {
 
 /// Asks for messages of a log by their positions.
 #[derive(Debug)]
-pub struct DealtRead {
+pub struct SharedRead {
     /// Whose log is to be read.
     pub partition: PartitionId,
     /// In the order of the log.
     pub(crate) deferred: Vec<Deferred>,
 }
 
-impl DealtRead {
+impl SharedRead {
     /// The positions that are wanted, ascending.
     #[must_use]
     pub fn positions(&self) -> Vec<Position> {

@@ -12,30 +12,30 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 
 use magpie_codec::{QoS, TopicFilter};
-use magpie_state::partition::Dealt;
-use magpie_state::{MembershipId, PartitionId, Position};
+use magpie_state::partition::Assigned;
+use magpie_state::{JoinId, PartitionId, Position};
 
-use crate::origin::Deal;
+use crate::origin::AssignmentId;
 
 /// Memberships that have ended and are remembered: what a group dealt before it knew of the end comes soon after it.
 const ENDED_MAX: usize = 4096;
 
 /// What a connection was dealt by share groups.
 #[derive(Debug, Default)]
-pub(crate) struct Deals {
-    known: HashMap<Deal, Known, foldhash::fast::RandomState>,
+pub(crate) struct Assignments {
+    known: HashMap<AssignmentId, Known, foldhash::fast::RandomState>,
     /// The deals that found no room, oldest first. The next read removes stale entries.
-    waiting: VecDeque<Deal>,
+    waiting: VecDeque<AssignmentId>,
     /// Those that have dealt something to this connection.
-    memberships: Memberships,
+    members: Members,
     /// In the order of their ends.
-    ended: VecDeque<Membership>,
+    ended: VecDeque<MemberKey>,
     /// The number of QoS 1 and 2 deals that were finished.
     acknowledged: u64,
 }
 
-type Membership = (PartitionId, MembershipId);
-type Memberships = HashMap<Membership, Member, foldhash::fast::RandomState>;
+type MemberKey = (PartitionId, JoinId);
+type Members = HashMap<MemberKey, Member, foldhash::fast::RandomState>;
 
 #[derive(Debug)]
 struct Member {
@@ -61,36 +61,36 @@ enum Stage {
 /// A deal whose message waits in the log.
 #[derive(Debug, Clone)]
 pub(crate) struct Deferred {
-    pub(crate) deal: Deal,
+    pub(crate) id: AssignmentId,
     pub(crate) qos: QoS,
     pub(crate) filter: TopicFilter,
 }
 
 impl Deferred {
     pub(crate) const fn position(&self) -> Position {
-        self.deal.2
+        self.id.2
     }
 }
 
-impl Deals {
+impl Assignments {
     /// An earlier connection of the session sent this at QoS 2; `is_done`: to the end.
-    pub(crate) fn restore(&mut self, deal: Deal, is_done: bool) {
+    pub(crate) fn restore(&mut self, id: AssignmentId, is_done: bool) {
         let stage = if is_done { Stage::Done } else { Stage::Sent };
         let qos = QoS::ExactlyOnce;
-        self.known.insert(deal, Known { qos, stage });
+        self.known.insert(id, Known { qos, stage });
     }
 
     /// A group has dealt a message to this connection. False if that is known, or not wanted any more.
-    pub(crate) fn offer(&mut self, deal: Deal, dealt: &Dealt) -> bool {
-        let member = self.memberships.entry(membership_of(deal));
+    pub(crate) fn offer(&mut self, id: AssignmentId, assigned: &Assigned) -> bool {
+        let member = self.members.entry(member_key(id));
         let member = member.or_insert_with(|| Member {
-            filter: dealt.filter.clone(),
+            filter: assigned.filter.clone(),
             has_left: false,
         });
-        match self.known.entry(deal) {
+        match self.known.entry(id) {
             Entry::Vacant(entry) if !member.has_left => {
                 entry.insert(Known {
-                    qos: dealt.qos,
+                    qos: assigned.qos,
                     stage: Stage::Queued,
                 });
                 true
@@ -100,10 +100,10 @@ impl Deals {
     }
 
     /// There is no room for it now.
-    pub(crate) fn defer(&mut self, deal: Deal) {
-        if let Some(known) = self.known.get_mut(&deal) {
+    pub(crate) fn defer(&mut self, id: AssignmentId) {
+        if let Some(known) = self.known.get_mut(&id) {
             known.stage = Stage::Waiting;
-            self.waiting.push_back(deal);
+            self.waiting.push_back(id);
         }
     }
 
@@ -118,29 +118,28 @@ impl Deals {
         count_max: usize,
         is_subscribed: impl Fn(&TopicFilter) -> bool,
     ) -> Option<(PartitionId, Vec<Deferred>)> {
-        let (known, memberships) = (&self.known, &self.memberships);
+        let (known, members) = (&self.known, &self.members);
         let waits = |known: &Known| known.stage == Stage::Waiting;
-        self.waiting
-            .retain(|deal| known.get(deal).is_some_and(waits));
-        let wanted = self.waiting.iter().filter_map(|deal| {
-            let filter = &memberships.get(&membership_of(*deal))?.filter;
+        self.waiting.retain(|id| known.get(id).is_some_and(waits));
+        let wanted = self.waiting.iter().filter_map(|id| {
+            let filter = &members.get(&member_key(*id))?.filter;
             is_subscribed(filter).then(|| Deferred {
-                deal: *deal,
-                qos: known[deal].qos,
+                id: *id,
+                qos: known[id].qos,
                 filter: filter.clone(),
             })
         });
         let mut wanted = wanted.peekable();
-        let (partition, ..) = wanted.peek()?.deal;
-        let of_partition = wanted.filter(|wanted| wanted.deal.0 == partition);
+        let (partition, ..) = wanted.peek()?.id;
+        let of_partition = wanted.filter(|wanted| wanted.id.0 == partition);
         let mut wanted: Vec<_> = of_partition.take(count_max).collect();
         wanted.sort_unstable_by_key(Deferred::position);
         Some((partition, wanted))
     }
 
     /// What was read is queued. False if it is not wanted any more.
-    pub(crate) fn queue(&mut self, deal: Deal) -> bool {
-        let known = self.known.get_mut(&deal);
+    pub(crate) fn queue(&mut self, id: AssignmentId) -> bool {
+        let known = self.known.get_mut(&id);
         let Some(known) = known.filter(|known| known.stage == Stage::Waiting) else {
             return false;
         };
@@ -149,107 +148,106 @@ impl Deals {
     }
 
     /// It is handed to the conversation.
-    pub(crate) fn note_sent(&mut self, deal: Deal) {
-        if let Some(known) = self.known.get_mut(&deal) {
+    pub(crate) fn note_sent(&mut self, id: AssignmentId) {
+        if let Some(known) = self.known.get_mut(&id) {
             known.stage = Stage::Sent;
         }
     }
 
     /// A deal is done. What is bound to a packet id (`is_bound`) is remembered until it is [settled](Self::settled).
     /// `None`: it was not known any more, and nobody is to be told.
-    pub(crate) fn finish(&mut self, deal: Deal, is_bound: bool) -> Option<DealDone> {
-        let known = self.known.get_mut(&deal)?;
+    pub(crate) fn finish(&mut self, id: AssignmentId, is_bound: bool) -> Option<ShareDone> {
+        let known = self.known.get_mut(&id)?;
         self.acknowledged += u64::from(known.qos > QoS::AtMostOnce);
         if is_bound && known.qos == QoS::ExactlyOnce {
             known.stage = Stage::Done;
-            return Some(DealDone::Bound(deal));
+            return Some(ShareDone::Bound(id));
         }
-        self.known.remove(&deal);
-        Some(DealDone::Unbound(deal))
+        self.known.remove(&id);
+        Some(ShareDone::Unbound(id))
     }
 
     /// Forgets a deal once its group and the session's partition know that it is done.
-    pub(crate) fn settled(&mut self, deal: Deal) {
-        self.known.remove(&deal);
+    pub(crate) fn settled(&mut self, id: AssignmentId) {
+        self.known.remove(&id);
     }
 
     /// Those of QoS 2 that are done, and that not everybody may know of.
-    pub(crate) fn unsettled(&self) -> Vec<Deal> {
+    pub(crate) fn unsettled(&self) -> Vec<AssignmentId> {
         self.of_qos_2(|_, stage| stage == Stage::Done)
     }
 
     /// Those of QoS 2 that reached the conversation: the connection ends, and nothing more will.
-    pub(crate) fn sent(&self) -> Vec<Deal> {
+    pub(crate) fn sent(&self) -> Vec<AssignmentId> {
         self.of_qos_2(|_, stage| matches!(stage, Stage::Sent | Stage::Done))
     }
 
     /// A subscription has ended: what waits for it is not wanted any more. Gives those of QoS 2 that reached the conversation, or
     /// still will.
-    pub(crate) fn leave(&mut self, filter: &TopicFilter) -> Vec<Deal> {
+    pub(crate) fn leave(&mut self, filter: &TopicFilter) -> Vec<AssignmentId> {
         let is_of = |member: &Member| member.filter == *filter;
-        let memberships = &self.memberships;
-        let member = |deal: &Deal| memberships.get(&membership_of(*deal));
-        self.known.retain(|deal, known| {
-            known.stage != Stage::Waiting || !member(deal).is_some_and(is_of)
-        });
+        let members = &self.members;
+        let member = |id: &AssignmentId| members.get(&member_key(*id));
+        self.known
+            .retain(|id, known| known.stage != Stage::Waiting || !member(id).is_some_and(is_of));
         // What an earlier connection was sent may be of this filter as well as of any other.
-        let sent = self.of_qos_2(|deal, _| member(deal).is_none_or(is_of));
-        for (membership, member) in &mut self.memberships {
+        let sent = self.of_qos_2(|id, _| member(id).is_none_or(is_of));
+        for (key, member) in &mut self.members {
             if member.filter == *filter && !std::mem::replace(&mut member.has_left, true) {
-                self.ended.push_back(*membership);
+                self.ended.push_back(*key);
             }
         }
         while self.ended.len() > ENDED_MAX {
             if let Some(oldest) = self.ended.pop_front() {
-                self.memberships.remove(&oldest);
+                self.members.remove(&oldest);
             }
         }
         sent
     }
 
     /// Forgets the deals that were not sent, and returns the others.
-    pub(crate) fn withdraw_unsent(&mut self) -> Vec<Deal> {
-        let memberships = &self.memberships;
+    pub(crate) fn withdraw_unsent(&mut self) -> Vec<AssignmentId> {
+        let members = &self.members;
         self.known
-            .retain(|deal, known| !is_unsent(memberships, *deal, *known));
+            .retain(|id, known| !is_unsent(members, *id, *known));
         self.waiting.clear();
         self.known.keys().copied().collect()
     }
 
-    pub(crate) fn contains(&self, deal: Deal) -> bool {
-        self.known.contains_key(&deal)
+    pub(crate) fn contains(&self, id: AssignmentId) -> bool {
+        self.known.contains_key(&id)
     }
 
-    pub(crate) fn progress(&self) -> DealProgress {
+    pub(crate) fn progress(&self) -> ShareProgress {
         let known = || self.known.iter();
-        DealProgress {
+        ShareProgress {
             acknowledged: self.acknowledged,
             has_unacknowledged: known()
                 .any(|(_, it)| it.stage == Stage::Sent && it.qos > QoS::AtMostOnce),
-            has_unsent: known().any(|(deal, it)| is_unsent(&self.memberships, *deal, *it)),
+            has_unsent: known().any(|(id, it)| is_unsent(&self.members, *id, *it)),
         }
     }
 
-    fn of_qos_2(&self, is_wanted: impl Fn(&Deal, Stage) -> bool) -> Vec<Deal> {
+    fn of_qos_2(&self, is_wanted: impl Fn(&AssignmentId, Stage) -> bool) -> Vec<AssignmentId> {
         let known = self.known.iter();
         let of_qos_2 = known.filter(|(_, known)| known.qos == QoS::ExactlyOnce);
-        let wanted = of_qos_2.filter(|(deal, known)| is_wanted(deal, known.stage));
-        wanted.map(|(deal, _)| *deal).collect()
+        let wanted = of_qos_2.filter(|(id, known)| is_wanted(id, known.stage));
+        wanted.map(|(id, _)| *id).collect()
     }
 }
 
 /// A deal that is done, and who must be told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DealDone {
+pub enum ShareDone {
     /// Only its group knows of it.
-    Unbound(Deal),
+    Unbound(AssignmentId),
     /// The session's partition has it under a packet id, and is told after the group.
-    Bound(Deal),
+    Bound(AssignmentId),
 }
 
 /// How a connection is getting on with the messages of its share groups.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct DealProgress {
+pub struct ShareProgress {
     /// The number of messages that the client has acknowledged so far.
     pub acknowledged: u64,
     /// Whether the client owes an acknowledgement.
@@ -259,15 +257,13 @@ pub struct DealProgress {
 }
 
 /// The queued messages of an ended membership do not count: their group expects them to be sent.
-fn is_unsent(memberships: &Memberships, deal: Deal, known: Known) -> bool {
+fn is_unsent(members: &Members, id: AssignmentId, known: Known) -> bool {
     matches!(known.stage, Stage::Waiting | Stage::Queued)
-        && memberships
-            .get(&membership_of(deal))
-            .is_some_and(|it| !it.has_left)
+        && members.get(&member_key(id)).is_some_and(|it| !it.has_left)
 }
 
-const fn membership_of((partition, membership, _): Deal) -> Membership {
-    (partition, membership)
+const fn member_key((partition, join_id, _): AssignmentId) -> MemberKey {
+    (partition, join_id)
 }
 
 #[cfg(test)]
@@ -278,10 +274,10 @@ mod tests {
 
     const HERE: PartitionId = PartitionId(3);
 
-    fn dealt(membership: u64, position: u64, qos: QoS) -> Dealt {
-        Dealt {
+    fn assigned(join_id: u64, position: u64, qos: QoS) -> Assigned {
+        Assigned {
             member: 1,
-            membership: MembershipId(Position(membership)),
+            join_id: JoinId(Position(join_id)),
             filter: TopicFilter::from_static("$share/g/a"),
             position: Position(position),
             qos,
@@ -289,126 +285,123 @@ mod tests {
         }
     }
 
-    fn deal(membership: u64, position: u64) -> Deal {
-        (HERE, MembershipId(Position(membership)), Position(position))
+    fn id_of(join_id: u64, position: u64) -> AssignmentId {
+        (HERE, JoinId(Position(join_id)), Position(position))
     }
 
     /// Whether it was taken.
-    fn offer(deals: &mut Deals, membership: u64, position: u64, qos: QoS) -> bool {
-        let dealt = dealt(membership, position, qos);
-        deals.offer(deal(membership, position), &dealt)
+    fn offer(shared: &mut Assignments, join_id: u64, position: u64, qos: QoS) -> bool {
+        let assigned = assigned(join_id, position, qos);
+        shared.offer(id_of(join_id, position), &assigned)
     }
 
     #[test]
     fn the_same_message_of_two_groups_is_two_deliveries() {
-        let mut deals = Deals::default();
-        assert!(offer(&mut deals, 1, 9, QoS::AtLeastOnce));
-        assert!(offer(&mut deals, 2, 9, QoS::AtLeastOnce));
-        assert!(!offer(&mut deals, 1, 9, QoS::AtLeastOnce));
-        deals.note_sent(deal(1, 9));
+        let mut shared = Assignments::default();
+        assert!(offer(&mut shared, 1, 9, QoS::AtLeastOnce));
+        assert!(offer(&mut shared, 2, 9, QoS::AtLeastOnce));
+        assert!(!offer(&mut shared, 1, 9, QoS::AtLeastOnce));
+        shared.note_sent(id_of(1, 9));
         assert_eq!(
-            deals.finish(deal(1, 9), true),
-            Some(DealDone::Unbound(deal(1, 9)))
+            shared.finish(id_of(1, 9), true),
+            Some(ShareDone::Unbound(id_of(1, 9)))
         );
-        assert_eq!(deals.finish(deal(1, 9), true), None);
+        assert_eq!(shared.finish(id_of(1, 9), true), None);
         assert_eq!(
-            deals.finish(deal(2, 9), true),
-            Some(DealDone::Unbound(deal(2, 9)))
+            shared.finish(id_of(2, 9), true),
+            Some(ShareDone::Unbound(id_of(2, 9)))
         );
     }
 
     #[test]
     fn what_was_bound_is_known_until_it_is_settled() {
-        let mut deals = Deals::default();
-        deals.restore(deal(1, 9), false);
-        deals.restore(deal(1, 10), true);
+        let mut shared = Assignments::default();
+        shared.restore(id_of(1, 9), false);
+        shared.restore(id_of(1, 10), true);
         // The group tells again what the session has.
         for position in [9, 10] {
-            assert!(!offer(&mut deals, 1, position, QoS::ExactlyOnce));
+            assert!(!offer(&mut shared, 1, position, QoS::ExactlyOnce));
         }
-        assert_eq!(deals.unsettled(), [deal(1, 10)]);
-        let mut told = deals.sent();
+        assert_eq!(shared.unsettled(), [id_of(1, 10)]);
+        let mut told = shared.sent();
         told.sort_unstable();
-        assert_eq!(told, [deal(1, 9), deal(1, 10)]);
+        assert_eq!(told, [id_of(1, 9), id_of(1, 10)]);
         assert_eq!(
-            deals.finish(deal(1, 9), true),
-            Some(DealDone::Bound(deal(1, 9)))
+            shared.finish(id_of(1, 9), true),
+            Some(ShareDone::Bound(id_of(1, 9)))
         );
-        assert!(!offer(&mut deals, 1, 9, QoS::ExactlyOnce));
-        deals.settled(deal(1, 9));
-        deals.settled(deal(1, 10));
-        assert_eq!(deals.unsettled().len() + deals.known.len(), 0);
+        assert!(!offer(&mut shared, 1, 9, QoS::ExactlyOnce));
+        shared.settled(id_of(1, 9));
+        shared.settled(id_of(1, 10));
+        assert_eq!(shared.unsettled().len() + shared.known.len(), 0);
     }
 
     #[test]
     fn what_waits_is_read_in_order_when_it_is_subscribed_to() {
-        let mut deals = Deals::default();
+        let mut shared = Assignments::default();
         for position in [12, 11, 13] {
-            assert!(offer(&mut deals, 1, position, QoS::AtLeastOnce));
-            deals.defer(deal(1, position));
+            assert!(offer(&mut shared, 1, position, QoS::AtLeastOnce));
+            shared.defer(id_of(1, position));
         }
-        assert!(deals.next_to_read(2, |_| false).is_none());
-        let (partition, wanted) = deals.next_to_read(2, |_| true).unwrap();
+        assert!(shared.next_to_read(2, |_| false).is_none());
+        let (partition, wanted) = shared.next_to_read(2, |_| true).unwrap();
         let positions: Vec<_> = wanted.iter().map(|wanted| wanted.position().0).collect();
         assert_eq!((partition, &positions[..]), (HERE, &[11, 12][..]));
-        assert!(wanted.iter().all(|wanted| deals.queue(wanted.deal)));
-        assert!(!deals.queue(wanted[0].deal));
-        assert_eq!(deals.leave(&wanted[0].filter), [], "of QoS 1");
-        assert!(deals.next_to_read(2, |_| true).is_none());
-        assert!(!deals.has_waiting());
-        assert!(!offer(&mut deals, 1, 14, QoS::AtLeastOnce), "it has left");
-        assert!(offer(&mut deals, 2, 14, QoS::AtLeastOnce));
+        assert!(wanted.iter().all(|wanted| shared.queue(wanted.id)));
+        assert!(!shared.queue(wanted[0].id));
+        assert_eq!(shared.leave(&wanted[0].filter), [], "of QoS 1");
+        assert!(shared.next_to_read(2, |_| true).is_none());
+        assert!(!shared.has_waiting());
+        assert!(!offer(&mut shared, 1, 14, QoS::AtLeastOnce), "it has left");
+        assert!(offer(&mut shared, 2, 14, QoS::AtLeastOnce));
     }
 
     /// Workers that take a rest leave their group, and come back as new members.
     #[test]
     fn who_joins_again_and_again_gets_messages_for_ever() {
-        let mut deals = Deals::default();
-        let filter = dealt(1, 1, QoS::ExactlyOnce).filter;
-        assert!(offer(&mut deals, 1, 1, QoS::ExactlyOnce));
-        for membership in 2..2 * ENDED_MAX as u64 {
-            assert!(offer(&mut deals, membership, membership, QoS::AtLeastOnce));
-            let finished = deals.finish(deal(membership, membership), false);
-            assert_eq!(
-                finished,
-                Some(DealDone::Unbound(deal(membership, membership)))
-            );
-            if membership % 64 == 0 {
-                deals.leave(&filter);
-                let late = offer(&mut deals, membership, membership + 1, QoS::AtLeastOnce);
+        let mut shared = Assignments::default();
+        let filter = assigned(1, 1, QoS::ExactlyOnce).filter;
+        assert!(offer(&mut shared, 1, 1, QoS::ExactlyOnce));
+        for join_id in 2..2 * ENDED_MAX as u64 {
+            assert!(offer(&mut shared, join_id, join_id, QoS::AtLeastOnce));
+            let finished = shared.finish(id_of(join_id, join_id), false);
+            assert_eq!(finished, Some(ShareDone::Unbound(id_of(join_id, join_id))));
+            if join_id % 64 == 0 {
+                shared.leave(&filter);
+                let late = offer(&mut shared, join_id, join_id + 1, QoS::AtLeastOnce);
                 assert!(!late, "it has left");
             }
         }
-        assert_eq!(deals.sent(), [], "the first one was not handed over");
-        assert_eq!(deals.leave(&filter), [deal(1, 1)]);
-        assert_eq!(deals.memberships.len(), ENDED_MAX);
+        assert_eq!(shared.sent(), [], "the first one was not handed over");
+        assert_eq!(shared.leave(&filter), [id_of(1, 1)]);
+        assert_eq!(shared.members.len(), ENDED_MAX);
     }
 
     /// What was dealt and did not get as far returns to the group.
     #[test]
     fn only_what_may_be_sent_is_told_when_a_subscription_ends() {
-        let mut deals = Deals::default();
+        let mut shared = Assignments::default();
         for position in [1, 2, 3] {
-            assert!(offer(&mut deals, 1, position, QoS::ExactlyOnce));
+            assert!(offer(&mut shared, 1, position, QoS::ExactlyOnce));
         }
-        let (sent, waits) = (deal(1, 1), deal(1, 3));
-        deals.note_sent(sent);
-        deals.defer(waits);
+        let (sent, waits) = (id_of(1, 1), id_of(1, 3));
+        shared.note_sent(sent);
+        shared.defer(waits);
         // Of an earlier connection, and nobody has said of which filter.
-        deals.restore(deal(7, 9), false);
-        let other = Dealt {
+        shared.restore(id_of(7, 9), false);
+        let other = Assigned {
             filter: TopicFilter::from_static("$share/g/b"),
-            ..dealt(5, 4, QoS::ExactlyOnce)
+            ..assigned(5, 4, QoS::ExactlyOnce)
         };
-        assert!(deals.offer(deal(5, 4), &other));
-        deals.note_sent(deal(5, 4));
-        let mut told = deals.leave(&TopicFilter::from_static("$share/g/a"));
+        assert!(shared.offer(id_of(5, 4), &other));
+        shared.note_sent(id_of(5, 4));
+        let mut told = shared.leave(&TopicFilter::from_static("$share/g/a"));
         told.sort_unstable();
-        assert_eq!(told, [deal(1, 1), deal(1, 2), deal(7, 9)]);
-        assert_eq!(deals.finish(waits, true), None);
+        assert_eq!(told, [id_of(1, 1), id_of(1, 2), id_of(7, 9)]);
+        assert_eq!(shared.finish(waits, true), None);
         // The connection ends before the queued one is handed over.
-        let mut told = deals.sent();
+        let mut told = shared.sent();
         told.sort_unstable();
-        assert_eq!(told, [deal(1, 1), deal(5, 4), deal(7, 9)]);
+        assert_eq!(told, [id_of(1, 1), id_of(5, 4), id_of(7, 9)]);
     }
 }
