@@ -25,6 +25,7 @@ use crate::{
 mod attach;
 mod fourth;
 mod history;
+mod json;
 mod order;
 mod replays;
 mod second;
