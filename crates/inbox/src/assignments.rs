@@ -1,10 +1,10 @@
 //! What share groups have dealt to one connection, and how far each message of it is.
 //!
 //! ```text
-//!  dealt ──► Queued ──► Sent ──► Done ──► (forgotten, when the group and the session's partition know)
-//!    │          ▲
-//!    │ no room  │ read
-//!    └──► Waiting
+//!  assigned ──► Queued ──► Sent ──► Done ──► (forgotten once the group and the session's partition have recorded it)
+//!    │            ▲
+//!    │ queue full │ read
+//!    └──────► Deferred
 //! ```
 //! No lane and no cursor tells of these: the group keeps the place of each until it is done.
 
@@ -25,7 +25,7 @@ const ENDED_MAX: usize = 4096;
 pub(crate) struct Assignments {
     known: HashMap<AssignmentId, Known, foldhash::fast::RandomState>,
     /// The deals that found no room, oldest first. The next read removes stale entries.
-    waiting: VecDeque<AssignmentId>,
+    deferred: VecDeque<AssignmentId>,
     /// Those that have dealt something to this connection.
     members: Members,
     /// In the order of their ends.
@@ -52,7 +52,7 @@ struct Known {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Waiting,
+    Deferred,
     Queued,
     Sent,
     Done,
@@ -102,14 +102,14 @@ impl Assignments {
     /// There is no room for it now.
     pub(crate) fn defer(&mut self, id: AssignmentId) {
         if let Some(known) = self.known.get_mut(&id) {
-            known.stage = Stage::Waiting;
-            self.waiting.push_back(id);
+            known.stage = Stage::Deferred;
+            self.deferred.push_back(id);
         }
     }
 
     /// Whether messages wait for room.
-    pub(crate) fn has_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+    pub(crate) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
     }
 
     /// The next messages to be read, of one partition, in the order of its log, if their subscription is there.
@@ -119,9 +119,10 @@ impl Assignments {
         is_subscribed: impl Fn(&TopicFilter) -> bool,
     ) -> Option<(PartitionId, Vec<Deferred>)> {
         let (known, members) = (&self.known, &self.members);
-        let waits = |known: &Known| known.stage == Stage::Waiting;
-        self.waiting.retain(|id| known.get(id).is_some_and(waits));
-        let wanted = self.waiting.iter().filter_map(|id| {
+        let is_deferred = |known: &Known| known.stage == Stage::Deferred;
+        self.deferred
+            .retain(|id| known.get(id).is_some_and(is_deferred));
+        let wanted = self.deferred.iter().filter_map(|id| {
             let filter = &members.get(&member_key(*id))?.filter;
             is_subscribed(filter).then(|| Deferred {
                 id: *id,
@@ -140,7 +141,7 @@ impl Assignments {
     /// What was read is queued. False if it is not wanted any more.
     pub(crate) fn queue(&mut self, id: AssignmentId) -> bool {
         let known = self.known.get_mut(&id);
-        let Some(known) = known.filter(|known| known.stage == Stage::Waiting) else {
+        let Some(known) = known.filter(|known| known.stage == Stage::Deferred) else {
             return false;
         };
         known.stage = Stage::Queued;
@@ -189,7 +190,7 @@ impl Assignments {
         let members = &self.members;
         let member = |id: &AssignmentId| members.get(&member_key(*id));
         self.known
-            .retain(|id, known| known.stage != Stage::Waiting || !member(id).is_some_and(is_of));
+            .retain(|id, known| known.stage != Stage::Deferred || !member(id).is_some_and(is_of));
         // What an earlier connection was sent may be of this filter as well as of any other.
         let sent = self.of_qos_2(|id, _| member(id).is_none_or(is_of));
         for (key, member) in &mut self.members {
@@ -210,7 +211,7 @@ impl Assignments {
         let members = &self.members;
         self.known
             .retain(|id, known| !is_unsent(members, *id, *known));
-        self.waiting.clear();
+        self.deferred.clear();
         self.known.keys().copied().collect()
     }
 
@@ -258,7 +259,7 @@ pub struct ShareProgress {
 
 /// The queued messages of an ended membership do not count: their group expects them to be sent.
 fn is_unsent(members: &Members, id: AssignmentId, known: Known) -> bool {
-    matches!(known.stage, Stage::Waiting | Stage::Queued)
+    matches!(known.stage, Stage::Deferred | Stage::Queued)
         && members.get(&member_key(id)).is_some_and(|it| !it.has_left)
 }
 
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_bound_is_known_until_it_is_settled() {
+    fn a_bound_assignment_is_known_until_it_is_settled() {
         let mut shared = Assignments::default();
         shared.restore(id_of(1, 9), false);
         shared.restore(id_of(1, 10), true);
@@ -323,9 +324,9 @@ mod tests {
             assert!(!offer(&mut shared, 1, position, QoS::ExactlyOnce));
         }
         assert_eq!(shared.unsettled(), [id_of(1, 10)]);
-        let mut told = shared.sent();
-        told.sort_unstable();
-        assert_eq!(told, [id_of(1, 9), id_of(1, 10)]);
+        let mut reported = shared.sent();
+        reported.sort_unstable();
+        assert_eq!(reported, [id_of(1, 9), id_of(1, 10)]);
         assert_eq!(
             shared.finish(id_of(1, 9), true),
             Some(ShareDone::Bound(id_of(1, 9)))
@@ -337,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_read_in_order_when_it_is_subscribed_to() {
+    fn deferred_messages_are_read_in_order_while_subscribed() {
         let mut shared = Assignments::default();
         for position in [12, 11, 13] {
             assert!(offer(&mut shared, 1, position, QoS::AtLeastOnce));
@@ -351,14 +352,14 @@ mod tests {
         assert!(!shared.queue(wanted[0].id));
         assert_eq!(shared.leave(&wanted[0].filter), [], "of QoS 1");
         assert!(shared.next_to_read(2, |_| true).is_none());
-        assert!(!shared.has_waiting());
+        assert!(!shared.has_deferred());
         assert!(!offer(&mut shared, 1, 14, QoS::AtLeastOnce), "it has left");
         assert!(offer(&mut shared, 2, 14, QoS::AtLeastOnce));
     }
 
     /// Workers that take a rest leave their group, and come back as new members.
     #[test]
-    fn who_joins_again_and_again_gets_messages_for_ever() {
+    fn a_member_that_keeps_rejoining_keeps_getting_messages() {
         let mut shared = Assignments::default();
         let filter = assigned(1, 1, QoS::ExactlyOnce).filter;
         assert!(offer(&mut shared, 1, 1, QoS::ExactlyOnce));
@@ -379,14 +380,14 @@ mod tests {
 
     /// What was dealt and did not get as far returns to the group.
     #[test]
-    fn only_what_may_be_sent_is_told_when_a_subscription_ends() {
+    fn leaving_reports_only_messages_that_may_be_sent() {
         let mut shared = Assignments::default();
         for position in [1, 2, 3] {
             assert!(offer(&mut shared, 1, position, QoS::ExactlyOnce));
         }
-        let (sent, waits) = (id_of(1, 1), id_of(1, 3));
+        let (sent, deferred) = (id_of(1, 1), id_of(1, 3));
         shared.note_sent(sent);
-        shared.defer(waits);
+        shared.defer(deferred);
         // Of an earlier connection, and nobody has said of which filter.
         shared.restore(id_of(7, 9), false);
         let other = Assigned {
@@ -395,13 +396,13 @@ mod tests {
         };
         assert!(shared.offer(id_of(5, 4), &other));
         shared.note_sent(id_of(5, 4));
-        let mut told = shared.leave(&TopicFilter::from_static("$share/g/a"));
-        told.sort_unstable();
-        assert_eq!(told, [id_of(1, 1), id_of(1, 2), id_of(7, 9)]);
-        assert_eq!(shared.finish(waits, true), None);
+        let mut reported = shared.leave(&TopicFilter::from_static("$share/g/a"));
+        reported.sort_unstable();
+        assert_eq!(reported, [id_of(1, 1), id_of(1, 2), id_of(7, 9)]);
+        assert_eq!(shared.finish(deferred, true), None);
         // The connection ends before the queued one is handed over.
-        let mut told = shared.sent();
-        told.sort_unstable();
-        assert_eq!(told, [id_of(1, 1), id_of(5, 4), id_of(7, 9)]);
+        let mut reported = shared.sent();
+        reported.sort_unstable();
+        assert_eq!(reported, [id_of(1, 1), id_of(5, 4), id_of(7, 9)]);
     }
 }

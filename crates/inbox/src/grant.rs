@@ -47,12 +47,12 @@ impl Grant {
     #[must_use]
     pub fn delivery(self, item: &LogMessage, qos: QoS, origin: Origin, now: Now) -> Delivery {
         // [MQTT-3.3.1-8 v3.1.1]
-        let is_copy = matches!(origin, Origin::Retained(..));
+        let is_retained = matches!(origin, Origin::Retained(..));
         Delivery {
             message: Arc::clone(&item.message),
             qos,
             // [MQTT-3.3.1-12], [MQTT-3.3.1-13]
-            retain: is_copy || (item.retain && self.retain_as_published),
+            retain: is_retained || (item.retain && self.retain_as_published),
             subscription_ids: self.ids,
             overlapping: self.overlapping,
             token: origin.into(),

@@ -23,13 +23,13 @@ use crate::subscriptions::Subscriptions;
 use crate::weight::{Weight, compact};
 
 /// A lane is read only when the queue has this much free capacity.
-pub(crate) const LOG_ROOM: Weight = Weight {
+pub(crate) const LOG_SPACE: Weight = Weight {
     messages: 1024,
     bytes: 2 * LogRead::BYTES,
 };
 
 /// The number of deals in one read. Their size is unknown beforehand, so half of the queue's bytes must be free.
-const SHARED_ROOM: Weight = Weight {
+const SHARED_SPACE: Weight = Weight {
     messages: 64,
     bytes: usize::MAX,
 };
@@ -116,8 +116,8 @@ impl Inbox {
         queue: &impl QueueLock,
         accepts: impl FnOnce(QoS) -> bool,
     ) -> Option<Delivery> {
-        if let Some(copies) = self.retained.as_mut().filter(|it| it.come_first()) {
-            return copies.next_if(accepts);
+        if let Some(retained) = self.retained.as_mut().filter(|it| it.has_priority()) {
+            return retained.next_if(accepts);
         }
         // Inspect it in place. Moving it out first makes the compiler split and reassemble the struct, which stalls the CPU.
         let next = self.batch.front().filter(|next| accepts(next.qos))?;
@@ -221,12 +221,12 @@ impl Inbox {
     }
 
     fn request_shared(&mut self, queue: &mut Queue, session: &Session) -> Option<ReadRequest> {
-        if self.is_reading_shared || !queue.has_room_to_read(SHARED_ROOM) {
+        if self.is_reading_shared || !queue.has_space_to_read(SHARED_SPACE) {
             return None;
         }
         let is_subscribed = |filter: &_| session.subscription(filter).is_some();
         let shared = queue.shared.as_mut()?;
-        let (partition, deferred) = shared.next_to_read(SHARED_ROOM.messages, is_subscribed)?;
+        let (partition, deferred) = shared.next_to_read(SHARED_SPACE.messages, is_subscribed)?;
         self.is_reading_shared = true;
         Some(ReadRequest::Shared(SharedRead {
             partition,
@@ -235,7 +235,7 @@ impl Inbox {
     }
 
     fn request_lane(&mut self, queue: &mut Queue) -> Option<ReadRequest> {
-        if self.is_reading_log || !queue.has_room_to_read(LOG_ROOM) {
+        if self.is_reading_log || !queue.has_space_to_read(LOG_SPACE) {
             return None;
         }
         let (partition, unread) = queue.lanes.as_mut()?.next_to_read()?;
@@ -282,9 +282,9 @@ impl Inbox {
                 }
             }
             ReadResult::Retained(mut read) => {
-                self.leave_out_live(queue, &mut read);
-                if let Some(copies) = &mut self.retained {
-                    copies.take(read);
+                self.remove_live(queue, &mut read);
+                if let Some(retained) = &mut self.retained {
+                    retained.take(read);
                 }
             }
         }
@@ -392,31 +392,31 @@ impl Inbox {
 
     /// Takes the first retained messages of a SUBSCRIBE that was answered. The inbox requests the remaining pages itself.
     pub fn handle_retained(&mut self, queue: &impl QueueLock, mut read: RetainedRead) {
-        self.leave_out_live(queue, &mut read);
+        self.remove_live(queue, &mut read);
         if !read.is_empty() {
             self.retained.get_or_insert_default().add(read);
         }
     }
 
     /// Removes retained messages that are already queued as live messages of the direct class, so that they are not sent twice.
-    fn leave_out_live(&self, queue: &impl QueueLock, read: &mut RetainedRead) {
+    fn remove_live(&self, queue: &impl QueueLock, read: &mut RetainedRead) {
         if read.may_repeat() {
-            queue.with_queue(|queue| read.leave_out(self.batch.iter().chain(&queue.deliveries)));
+            queue.with_queue(|queue| read.remove_live(self.batch.iter().chain(&queue.deliveries)));
         }
     }
 
     /// The filters whose stored subscriptions still wait for retained messages.
     #[must_use]
     pub fn pending_retained(&self) -> HashSet<TopicFilter> {
-        let copies = self.retained.iter();
-        copies.flat_map(|it| it.owed()).cloned().collect()
+        let retained = self.retained.iter();
+        retained.flat_map(|it| it.pending()).cloned().collect()
     }
 
     /// Once all retained messages are acknowledged, returns the subscriptions to store with that fact. Call it only while no SUBSCRIBE or UNSUBSCRIBE
     /// is pending, because storing them would undo that change.
     pub fn poll_retained_done(&mut self, session: &Session) -> Vec<StoredSubscription> {
-        let delivered = self.retained.take_if(|copies| copies.are_delivered());
-        delivered.map_or_else(Vec::new, |copies| copies.into_stored(session))
+        let delivered = self.retained.take_if(|retained| retained.are_delivered());
+        delivered.map_or_else(Vec::new, |retained| retained.into_stored(session))
     }
 
     /// Whether [`shrink`](Self::shrink) may free something.

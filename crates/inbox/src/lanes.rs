@@ -84,7 +84,7 @@ impl Lanes {
     }
 
     /// Creates the lanes of a non-persistent session that has taken every message so far. Each lane starts at the next message that its tail offers.
-    pub(crate) const fn of_connection() -> Self {
+    pub(crate) const fn non_persistent() -> Self {
         Self {
             lanes: Vec::new(),
             turn: 0,
@@ -146,12 +146,12 @@ impl Lanes {
         }
     }
 
-    /// Decides on a QoS 1 or 2 message that the tail offers. `has_room` says whether the queue can take it.
+    /// Decides on a QoS 1 or 2 message that the tail offers. `has_space` says whether the queue can take it.
     pub(crate) fn offer(
         &mut self,
         partition: PartitionId,
         position: Position,
-        has_room: bool,
+        has_space: bool,
     ) -> Verdict {
         let (ahead_max, is_persistent) = (self.ahead_max, self.is_persistent);
         // The tail has already offered every earlier message.
@@ -166,13 +166,13 @@ impl Lanes {
         if position <= lane.handed {
             return Verdict::Known;
         }
-        let is_barred = lane.is_barred(ahead_max);
+        let is_blocked = lane.is_blocked(ahead_max);
         match &mut lane.source {
             Source::Behind { missed } | Source::Resuming { missed, .. } => {
                 *missed = position.max(*missed);
                 Verdict::Deferred
             }
-            Source::Live if has_room && !is_barred => {
+            Source::Live if has_space && !is_blocked => {
                 lane.handed = position;
                 if !is_persistent || lane.hold(position) {
                     Verdict::Taken
@@ -302,7 +302,7 @@ impl Lanes {
     pub(crate) fn finish(&mut self, partition: PartitionId, position: Position) -> bool {
         let ahead_max = self.ahead_max;
         self.lane_mut(partition).is_some_and(|lane| {
-            let was_ahead = lane.is_barred(ahead_max);
+            let was_ahead = lane.is_blocked(ahead_max);
             if let Ok(at) = lane.pending.binary_search_by_key(&position, |(it, _)| *it) {
                 lane.pending[at].1 = true;
             }
@@ -412,14 +412,14 @@ impl Lane {
 
     /// Whether the lane is blocked: its first pending message was handed over and is unacknowledged, and `ahead_max` are pending. Done entries that a
     /// restored lane has not reached yet must not block it, because only reading removes them.
-    fn is_barred(&self, ahead_max: usize) -> bool {
+    fn is_blocked(&self, ahead_max: usize) -> bool {
         let first = self.pending.front();
         let holds_open = first.is_some_and(|(at, is_done)| !is_done && *at <= self.handed);
         holds_open && self.pending.len() >= ahead_max
     }
 
     fn must_read(&self, ahead_max: usize) -> bool {
-        if self.is_barred(ahead_max) {
+        if self.is_blocked(ahead_max) {
             return false;
         }
         match self.source {

@@ -4,11 +4,11 @@
 //! It has two halves, since two parties work on it:
 //!
 //! ```text
-//!  tails, share groups,          ┌───────┐  exchange   ┌───────┐ ── poll_delivery ─► the conversation
+//!  tails, share groups,          ┌───────┐  exchange   ┌───────┐ ── poll_delivery ─► the session
 //!  direct messages ── offer ───► │ Queue │ ◄─────────► │ Inbox │ ◄─ handle_done ────
-//!                                └───────┘             └───────┘ ── poll_question ─► the partitions
-//!                             everybody's, under    the connection's ◄─ handle_answer ──
-//!                                one lock                 own
+//!                                └───────┘             └───────┘ ── poll_read ─────► the partitions
+//!                              shared, under        owned by the ◄── handle_read ────
+//!                                one lock            connection
 //! ```
 //!
 //! The [`Queue`] decides whether a message is taken now or left in the log. The [`Inbox`] hands messages on, and asks for what was left in the log

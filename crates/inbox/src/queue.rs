@@ -81,23 +81,23 @@ impl Queue {
     #[inline]
     pub fn offer(&mut self, mut delivery: Delivery, compactor: &mut Compactor) -> Offered {
         let weight = Weight::of(&delivery);
-        let has_room = self.has_room_for(weight);
+        let has_space = self.has_space_for(weight);
         match delivery.token.into() {
             Origin::Log(partition, position) if delivery.qos > QoS::AtMostOnce => {
-                if !has_room && self.lanes.is_none() {
+                if !has_space && self.lanes.is_none() {
                     if self.is_stopped {
                         return Offered::Ignored;
                     }
-                    self.lanes = Some(Box::new(Lanes::of_connection()));
+                    self.lanes = Some(Box::new(Lanes::non_persistent()));
                 }
                 let lanes = self.lanes.as_mut();
-                match lanes.map(|lanes| lanes.offer(partition, position, has_room)) {
+                match lanes.map(|lanes| lanes.offer(partition, position, has_space)) {
                     None | Some(Verdict::Taken) => {}
                     Some(Verdict::Known) => return Offered::Ignored,
                     Some(Verdict::Deferred) => return self.defer(),
                 }
             }
-            _ if has_room => {}
+            _ if has_space => {}
             _ if self.is_stopped => return Offered::Ignored,
             _ if delivery.qos == QoS::AtMostOnce => return Offered::Dropped,
             _ => return Offered::Overflowed,
@@ -122,14 +122,14 @@ impl Queue {
             return Offered::Ignored;
         }
         let id = (partition, assigned.join_id, assigned.position);
-        let delivery = delivery.filter(|it| self.has_room_for(Weight::of(it)));
+        let delivery = delivery.filter(|it| self.has_space_for(Weight::of(it)));
         let shared = self.shared.get_or_insert_default();
         if !shared.offer(id, assigned) {
             return Offered::Ignored;
         }
         match delivery {
             // It must not overtake deals that are still to be read from the log.
-            Some(delivery) if !shared.has_waiting() => {
+            Some(delivery) if !shared.has_deferred() => {
                 self.push(delivery);
                 Offered::Queued
             }
@@ -250,7 +250,7 @@ impl Queue {
     }
 
     /// Whether a read is worthwhile: there is capacity for `wanted`, or at least half of the queue is free.
-    pub(crate) fn has_room_to_read(&self, wanted: Weight) -> bool {
+    pub(crate) fn has_space_to_read(&self, wanted: Weight) -> bool {
         let Self { held, limit, .. } = self;
         held.messages + wanted.messages.min(limit.messages / 2).max(1) <= limit.messages
             && held.bytes + wanted.bytes.min(limit.bytes / 2) <= limit.bytes
@@ -258,7 +258,10 @@ impl Queue {
 
     pub(crate) fn has_unread(&self) -> bool {
         self.lanes.as_deref().is_some_and(Lanes::must_read)
-            || self.shared.as_deref().is_some_and(Assignments::has_waiting)
+            || self
+                .shared
+                .as_deref()
+                .is_some_and(Assignments::has_deferred)
     }
 
     pub(crate) fn shrink(&mut self) {
@@ -271,7 +274,7 @@ impl Queue {
     }
 
     #[inline]
-    const fn has_room_for(&self, weight: Weight) -> bool {
+    const fn has_space_for(&self, weight: Weight) -> bool {
         let Self { held, limit, .. } = self;
         let fits = held.messages < limit.messages && held.bytes + weight.bytes <= limit.bytes;
         !self.is_stopped && (fits || held.messages == 0)

@@ -31,7 +31,7 @@ pub(crate) struct PendingRetained {
     /// How many of QoS 1 and 2 are read and not acknowledged.
     open: usize,
     done: Vec<Origin>,
-    owed: HashSet<TopicFilter>,
+    pending: HashSet<TopicFilter>,
 }
 
 impl PendingRetained {
@@ -44,15 +44,15 @@ impl PendingRetained {
         open: usize,
     ) -> Option<Box<Self>> {
         let sent = Arc::new(sent);
-        let scans = owed_in(stored).map(|it| Scan::again(it, &stored.cursors, &sent));
-        let copies = Self {
+        let scans = pending_in(stored).map(|it| Scan::restore(it, &stored.cursors, &sent));
+        let retained = Self {
             scans: scans.collect(),
-            owed: owed_in(stored).map(|it| it.filter.clone()).collect(),
+            pending: pending_in(stored).map(|it| it.filter.clone()).collect(),
             open,
             done,
             ..Self::default()
         };
-        (!copies.are_delivered()).then(|| Box::new(copies))
+        (!retained.are_delivered()).then(|| Box::new(retained))
     }
 
     /// Takes the first read of a SUBSCRIBE.
@@ -61,7 +61,7 @@ impl PendingRetained {
             // Any of them may be asked for again.
             self.done.clear();
         }
-        self.owed.extend(read.owed);
+        self.pending.extend(read.pending);
         self.make_ready(read.deliveries);
         self.append(read.scans);
     }
@@ -103,7 +103,7 @@ impl PendingRetained {
     }
 
     /// Whether other messages have to wait.
-    pub(crate) fn come_first(&self) -> bool {
+    pub(crate) fn has_priority(&self) -> bool {
         !self.ready.is_empty() || !self.scans.is_empty() || self.is_reading
     }
 
@@ -114,13 +114,13 @@ impl PendingRetained {
     /// A copy is acknowledged, or has expired.
     pub(crate) fn finish(&mut self, copy: Origin) {
         self.open = self.open.saturating_sub(1);
-        if !self.owed.is_empty() && self.done.len() < DONE_MAX {
+        if !self.pending.is_empty() && self.done.len() < DONE_MAX {
             self.done.push(copy);
         }
     }
 
-    pub(crate) const fn owed(&self) -> &HashSet<TopicFilter> {
-        &self.owed
+    pub(crate) const fn pending(&self) -> &HashSet<TopicFilter> {
+        &self.pending
     }
 
     /// Those that the next connection need not send.
@@ -133,12 +133,12 @@ impl PendingRetained {
     }
 
     pub(crate) fn are_delivered(&self) -> bool {
-        !self.come_first() && self.open == 0
+        !self.has_priority() && self.open == 0
     }
 
     /// The subscriptions that were owed copies, as they are stored when they have them.
     pub(crate) fn into_stored(self, session: &Session) -> Vec<StoredSubscription> {
-        let stored = self.owed.into_iter().filter_map(|filter| {
+        let stored = self.pending.into_iter().filter_map(|filter| {
             let mut state = *session.subscription(&filter)?;
             state.options.retain_handling = RetainHandling::DoNotSend;
             has_lanes(&filter, state.options.qos).then(|| StoredSubscription {
@@ -155,7 +155,7 @@ impl PendingRetained {
 }
 
 /// The subscriptions of a stored session that are owed copies.
-pub(crate) fn owed_in(stored: &StoredSession) -> impl Iterator<Item = &StoredSubscription> {
+pub(crate) fn pending_in(stored: &StoredSession) -> impl Iterator<Item = &StoredSubscription> {
     stored.subscriptions.iter().filter(|it| {
         has_lanes(&it.filter, it.options.qos)
             && it.options.retain_handling != RetainHandling::DoNotSend

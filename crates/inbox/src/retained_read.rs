@@ -28,7 +28,7 @@ pub struct RetainedRead {
     /// Those of them that went the direct way at about the time of the subscription, which may have got them live.
     uncertain: Vec<Token>,
     /// See [`mark_pending`](Self::mark_pending).
-    pub(crate) owed: Vec<TopicFilter>,
+    pub(crate) pending: Vec<TopicFilter>,
     bytes: usize,
     pages: usize,
 }
@@ -160,15 +160,15 @@ impl RetainedRead {
     /// Whether there is nothing to deliver, to read, or to store afterwards.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        !self.has_found() && self.scans.is_empty() && self.owed.is_empty()
+        !self.has_found() && self.scans.is_empty() && self.pending.is_empty()
     }
 
-    /// Notes in the subscriptions of a SUBSCRIBE, before they are stored, whether they are owed copies. `still_owed`: what
+    /// Notes in the subscriptions of a SUBSCRIBE, before they are stored, whether they are owed copies. `still_pending`: what
     /// [`Inbox::pending_retained`](crate::Inbox::pending_retained) said.
     pub fn mark_pending(
         &mut self,
         subscriptions: &mut [StoredSubscription],
-        still_owed: &HashSet<TopicFilter>,
+        still_pending: &HashSet<TopicFilter>,
     ) {
         let unread: HashSet<_> = self.scans.iter().map(|scan| &scan.filter).collect();
         for StoredSubscription {
@@ -176,14 +176,14 @@ impl RetainedRead {
         } in subscriptions
         {
             let mut open = self.deliveries.iter().filter(|it| it.qos > QoS::AtMostOnce);
-            let is_owed = has_lanes(filter, options.qos)
+            let is_pending = has_lanes(filter, options.qos)
                 && (unread.contains(filter)
-                    || still_owed.contains(filter)
+                    || still_pending.contains(filter)
                     || open.any(|copy| filter.matches(&copy.message.topic)));
             options.retain_handling = RetainHandling::DoNotSend;
-            if is_owed {
+            if is_pending {
                 options.retain_handling = RetainHandling::Send;
-                self.owed.push(filter.clone());
+                self.pending.push(filter.clone());
             }
         }
     }
@@ -193,7 +193,7 @@ impl RetainedRead {
     }
 
     /// Leaves out the uncertain copies that are among the `live` deliveries. The Subscription Identifier must be there too: clients route by it.
-    pub(crate) fn leave_out<'a>(&mut self, live: impl Iterator<Item = &'a Delivery>) {
+    pub(crate) fn remove_live<'a>(&mut self, live: impl Iterator<Item = &'a Delivery>) {
         let live = live.filter(|it| Origin::from(it.token) == Origin::Nowhere);
         let live: HashSet<_> = live
             .flat_map(|it| {
@@ -224,7 +224,7 @@ impl Scan {
     }
 
     /// For a stored subscription that is owed copies.
-    pub(crate) fn again(
+    pub(crate) fn restore(
         subscription: &StoredSubscription,
         cursors: &[Cursor],
         sent: &Arc<HashSet<Origin>>,

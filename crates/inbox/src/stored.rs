@@ -19,7 +19,7 @@ use crate::origin::{Origin, position_in};
 use crate::overlap::SentAs;
 use crate::queue::QueueLock;
 use crate::replays::Replays;
-use crate::retained::{PendingRetained, owed_in};
+use crate::retained::{PendingRetained, pending_in};
 use crate::weight::Weight;
 
 impl Inbox {
@@ -43,13 +43,14 @@ impl Inbox {
     ) -> Session {
         let (mut restored, mut open, mut shared) =
             (Vec::new(), HashSet::new(), None::<Box<Assignments>>);
-        let (mut copies_sent, mut copies_done, mut copies_open) = (HashSet::new(), Vec::new(), 0);
+        let (mut retained_sent, mut retained_done, mut retained_open) =
+            (HashSet::new(), Vec::new(), 0);
         let mut replayed = Vec::new();
         for inflight in &stored.inflight {
             let origin = Origin::of(inflight);
             let item = resends.message_of(origin);
             let stage = match (inflight.stage, item) {
-                (Stage::Published, Some(item)) => Some(RestoredStage::Published(send_again(
+                (Stage::Published, Some(item)) => Some(RestoredStage::Published(resend(
                     client, stored, inflight, item, now,
                 ))),
                 // A limit has removed it. The client may have it, and then waits for PUBREL under its id.
@@ -76,9 +77,9 @@ impl Inbox {
                 Origin::Retained(..) => {
                     // One that was not found comes again as any other retained message.
                     let is_sent = inflight.stage != Stage::Published || item.is_some();
-                    copies_sent.extend(is_sent.then_some(origin));
-                    copies_done.extend(is_done.then_some(origin));
-                    copies_open += usize::from(stage.is_some());
+                    retained_sent.extend(is_sent.then_some(origin));
+                    retained_done.extend(is_done.then_some(origin));
+                    retained_open += usize::from(stage.is_some());
                 }
             }
             restored.extend(stage.map(|stage| Restored {
@@ -91,7 +92,8 @@ impl Inbox {
             }));
         }
         self.replays = Replays::restore(stored, replayed);
-        self.retained = PendingRetained::restore(stored, copies_sent, copies_done, copies_open);
+        self.retained =
+            PendingRetained::restore(stored, retained_sent, retained_done, retained_open);
         for it in &stored.subscriptions {
             self.subscriptions.begin(&it.filter, it.since.clone());
         }
@@ -99,7 +101,7 @@ impl Inbox {
             self.subscriptions
                 .change(&it.filter, state_of(it), it.since.clone());
         }
-        let since = beginnings(stored, partitions);
+        let since = starts(stored, partitions);
         // The state may have a cursor for copies too, which names no log.
         let cursors = (stored.cursors.iter())
             .filter(|it| matches!(Origin::at(it.partition, it.floor), Origin::Log(..)));
@@ -130,13 +132,13 @@ impl Inbox {
             queue.lanes = None;
             Some((cursors?, queue.unsettled_shared()))
         })?;
-        let copies = self.retained.iter().flat_map(|copies| copies.done());
+        let retained = self.retained.iter().flat_map(|retained| retained.done());
         let replayed = self.replays.iter().flat_map(|replays| replays.done());
         // No cursor tells of these, so they would come again. They have no packet id any more.
         let done = (shared
             .into_iter()
             .map(Origin::Shared)
-            .chain(copies)
+            .chain(retained)
             .chain(replayed))
         .map(|origin| origin.stored(PacketId::MIN, QoS::ExactlyOnce, Stage::Done));
         let inflight = session?.inflight().filter_map(stored).chain(done).collect();
@@ -198,7 +200,7 @@ impl Resends {
 
     /// The filters under which a copy that has left the log may still be found among the retained messages.
     pub fn retained_filters(stored: &StoredSession) -> impl Iterator<Item = &TopicFilter> {
-        owed_in(stored).map(|subscription| &subscription.filter)
+        pending_in(stored).map(|subscription| &subscription.filter)
     }
 
     /// Takes a message that was missing.
@@ -233,20 +235,20 @@ impl Resends {
 }
 
 /// Where the oldest subscription begins in each log. Nothing before is for the session.
-fn beginnings(stored: &StoredSession, partitions: u16) -> BTreeMap<PartitionId, Position> {
-    let mut beginnings = BTreeMap::new();
+fn starts(stored: &StoredSession, partitions: u16) -> BTreeMap<PartitionId, Position> {
+    let mut starts = BTreeMap::new();
     for it in stored.queueing() {
         for partition in partitions_of(&it.filter, partitions) {
             let since = position_in(&it.since, partition);
-            let first = beginnings.entry(partition).or_insert(since);
+            let first = starts.entry(partition).or_insert(since);
             *first = since.min(*first);
         }
     }
-    beginnings
+    starts
 }
 
 /// A message comes again as it came the first time: with the identifiers of the subscriptions that brought it then.
-pub(crate) fn send_again(
+pub(crate) fn resend(
     client: &ClientId,
     stored: &StoredSession,
     inflight: &Inflight,
@@ -263,29 +265,29 @@ pub(crate) fn send_again(
             expires_at: now.expiry_of(&item.message, item.published_ms),
         };
     }
-    let is_copy = matches!(origin, Origin::Retained(..));
+    let is_retained = matches!(origin, Origin::Retained(..));
     let is_shared = matches!(origin, Origin::Shared(_));
-    let brought_it = stored.subscriptions.iter().filter(|it| {
+    let matching = stored.subscriptions.iter().filter(|it| {
         let is_older = |(partition, position)| position_in(&it.since, partition) < position;
-        let is_its_time = match origin {
+        let was_active = match origin {
             // With an identifier, it was recorded above.
             Origin::Replayed(..) => it.id.is_none(),
             // A copy is for a subscription that is newer than its message.
-            _ => origin.in_log().is_some_and(is_older) != is_copy,
+            _ => origin.in_log().is_some_and(is_older) != is_retained,
         };
-        is_its_time && it.filter.is_shared() == is_shared && it.filter.matches(&item.message.topic)
+        was_active && it.filter.is_shared() == is_shared && it.filter.matches(&item.message.topic)
     });
-    let as_it_was = |now: &StoredSubscription| {
+    let state_then = |now: &StoredSubscription| {
         let mut earlier = stored.earlier.iter().filter(|it| it.filter == now.filter);
         let then = earlier.find(|it| {
             matches!(origin, Origin::Log(partition, at) if at <= position_in(&it.since, partition))
         });
         state_of(then.unwrap_or(now))
     };
-    let mut states: Vec<_> = brought_it.map(as_it_was).collect();
+    let mut states: Vec<_> = matching.map(state_then).collect();
     states.retain(|it| !(it.options.no_local && item.publisher == *client));
     // A deal or a copy was for one of them, and nobody knows which: no identifier is better than a wrong one.
-    if (is_shared || is_copy) && states.len() > 1 {
+    if (is_shared || is_retained) && states.len() > 1 {
         states.clear();
     }
     let grant = Grant::of(states).unwrap_or_default();

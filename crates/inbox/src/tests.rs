@@ -46,7 +46,7 @@ struct World {
     trimmed: u64,
     subscriptions: Vec<StoredSubscription>,
     replays: magpie_state::StoredReplays,
-    room: usize,
+    capacity: usize,
     ahead_max: usize,
     queue: RefCell<Queue>,
     inbox: Inbox,
@@ -55,26 +55,26 @@ struct World {
 }
 
 impl World {
-    /// A session that ends with its connection. Its queue has `room` for so many messages.
-    fn clean(room: usize) -> Self {
+    /// A session that ends with its connection. Its queue has `capacity` for so many messages.
+    fn clean(capacity: usize) -> Self {
         Self {
             log: Vec::new(),
             passed: 0,
             trimmed: 0,
             subscriptions: Vec::new(),
             replays: magpie_state::StoredReplays::default(),
-            room,
+            capacity,
             ahead_max: 0,
-            queue: queue(room, usize::MAX),
+            queue: queue(capacity, usize::MAX),
             inbox: Inbox::default(),
             open: Vec::new(),
         }
     }
 
-    fn persistent(room: usize, ahead_max: usize) -> Self {
+    fn persistent(capacity: usize, ahead_max: usize) -> Self {
         let mut world = Self {
             ahead_max,
-            ..Self::clean(room)
+            ..Self::clean(capacity)
         };
         world.inbox.make_persistent(&world.queue, ahead_max);
         world
@@ -335,7 +335,7 @@ impl World {
                 resends.insert(partition, self.log[position.index() as usize - 1].clone());
             }
         }
-        (self.queue, self.inbox) = (queue(self.room, usize::MAX), Inbox::default());
+        (self.queue, self.inbox) = (queue(self.capacity, usize::MAX), Inbox::default());
         self.inbox.make_persistent(&self.queue, self.ahead_max);
         let session =
             self.inbox

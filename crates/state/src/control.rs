@@ -371,9 +371,9 @@ impl ControlState {
             node: member.id,
             incarnation: member.incarnation,
         };
-        let verdict = self.check_announce(id, previous);
-        if verdict != ControlAnswer::Done {
-            return verdict;
+        let answer = self.check_announce(id, previous);
+        if answer != ControlAnswer::Done {
+            return answer;
         }
         let known = self.members.get(&member.id);
         if known.is_some_and(|known| known.incarnation != member.incarnation) {

@@ -8,7 +8,7 @@ use magpie_state::{ClientId, PartitionId, Position, Replay};
 
 use super::{Replays, Running};
 use crate::grant::{Grant, Now};
-use crate::inbox::{Inbox, LOG_ROOM};
+use crate::inbox::{Inbox, LOG_SPACE};
 use crate::origin::{Origin, Positions};
 use crate::queue::QueueLock;
 use crate::weight::Weight;
@@ -55,7 +55,7 @@ impl Inbox {
                 })
             });
             // The held messages wait for the step. If they keep the lanes from reading, the step must not wait for those.
-            let can_read = || queue.has_room_to_read(LOG_ROOM) && queue.has_unread();
+            let can_read = || queue.has_space_to_read(LOG_SPACE) && queue.has_unread();
             if replays.holds_live
                 && self.batch.is_empty()
                 && queue.deliveries.is_empty()

@@ -9,7 +9,7 @@ fn worker() -> World {
 }
 
 #[test]
-fn deals_without_room_are_read_in_order_and_one_read_at_a_time() {
+fn deferred_assignments_are_read_in_order_and_one_read_at_a_time() {
     let mut world = worker();
     let shared = [1, 2, 3].map(|number| world.assign(number, QOS1));
     assert_eq!(world.take(9), [1]);
@@ -25,7 +25,7 @@ fn deals_without_room_are_read_in_order_and_one_read_at_a_time() {
 }
 
 #[test]
-fn a_deal_that_the_log_has_dropped_is_done() {
+fn an_assignment_that_the_log_has_dropped_is_done() {
     let mut world = worker();
     let shared = [1, 2, 3].map(|number| world.assign(number, QOS1));
     world.take(9);
@@ -36,7 +36,7 @@ fn a_deal_that_the_log_has_dropped_is_done() {
 }
 
 #[test]
-fn only_deals_of_qos_2_stay_with_the_session() {
+fn only_qos_2_assignments_stay_with_the_session() {
     let mut world = worker();
     let assign_all = |world: &mut World| {
         [(1, QOS1), (2, QoS::ExactlyOnce), (3, QoS::ExactlyOnce)]

@@ -83,7 +83,7 @@ fn a_full_queue_turns_to_the_log_and_back() {
 }
 
 #[test]
-fn a_trimmed_log_is_a_gap_only_for_a_session_that_does_not_last() {
+fn a_trimmed_log_is_a_gap_only_for_a_non_persistent_session() {
     for (world, expected) in [
         (World::clean(1), Err(Gap)),
         (World::persistent(1, 1000), Ok(vec![])),
@@ -327,7 +327,7 @@ fn what_passes_while_the_connection_ends_comes_on_the_next_one() {
 
 /// The client publishes before and after each of three SUBSCRIBEs, while it is behind. [MQTT-3.8.4-4]
 #[test]
-fn what_waits_comes_as_the_subscription_was_then() {
+fn a_queued_message_uses_the_options_of_its_time() {
     let (kept, live) = (options(QOS1), options(QoS::AtMostOnce));
     let deaf = SubscriptionOptions {
         no_local: true,

@@ -61,7 +61,7 @@ fn small_messages_are_bounded_by_the_memory_that_they_take() {
 
 /// Otherwise a small message could keep a whole log entry in memory.
 #[test]
-fn waiting_messages_do_not_keep_their_buffers_alive() {
+fn queued_messages_do_not_keep_their_buffers_alive() {
     let mut world = World::clean(10_000);
     let buffers: Vec<_> = (0..2 * SLICES_MAX)
         .map(|_| bytes::Bytes::from(vec![b'x'; 1000]))

@@ -99,20 +99,20 @@ impl Run {
                 world.queue.get_mut().stop();
                 world.offer(offered);
                 world.reconnect();
-                self.go_on();
+                self.resume();
             }
             Step::Crash if self.is_persistent => {
                 world.crash();
-                self.go_on();
+                self.resume();
             }
             _ => {}
         }
         // One read of each kind may come on top.
-        assert!(self.world.queue.get_mut().held().messages <= self.world.room + 2 * READ_MAX);
+        assert!(self.world.queue.get_mut().held().messages <= self.world.capacity + 2 * READ_MAX);
     }
 
     /// On a new connection, no old answer comes, and the group deals again what is not done.
-    fn go_on(&mut self) {
+    fn resume(&mut self) {
         self.under_way.clear();
         for number in self.due() {
             if self.topic(number) == "jobs" {
@@ -176,13 +176,13 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_is_lost_doubled_or_reordered(
+    fn nothing_is_lost_duplicated_or_reordered(
         is_persistent in prop::bool::weighted(0.8),
-        room in 1..8usize,
+        capacity in 1..8usize,
         ahead_max in 1..12usize,
         steps in prop::collection::vec(step(), 1..300),
     ) {
-        let world = if is_persistent { World::persistent(room, ahead_max) } else { World::clean(room) };
+        let world = if is_persistent { World::persistent(capacity, ahead_max) } else { World::clean(capacity) };
         let world = world.subscribed("t/+").subscribed(GROUP);
         let mut run = Run { world, is_persistent, under_way: Vec::new(), acknowledged: BTreeSet::new(), late_since: None };
         steps.iter().for_each(|step| run.step(step));

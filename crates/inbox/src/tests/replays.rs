@@ -246,13 +246,13 @@ proptest! {
     fn every_message_comes_once_and_in_the_order_of_its_topic(
         is_persistent: bool,
         was_subscribed: bool,
-        room in 1..20usize,
+        capacity in 1..20usize,
         stored in 0..30usize,
         dropped in 0..20usize,
         page in 1..6usize,
         steps in prop::collection::vec(step(), 0..300),
     ) {
-        let world = if is_persistent { World::persistent(room, 8) } else { World::clean(room) };
+        let world = if is_persistent { World::persistent(capacity, 8) } else { World::clean(capacity) };
         let mut run = begin(world, stored, was_subscribed, dropped, page);
         let rest = [Step::Offer(9), Step::ReadLane, Step::Replay { fails: false }, Step::Take(9), Step::Acknowledge];
         steps.iter().chain(rest.iter().cycle().take(3000)).for_each(|step| run.take(step));
@@ -274,7 +274,7 @@ proptest! {
         prop_assert_eq!(by_topic(run.received.clone()), by_topic((1..=run.world.end()).collect()));
         prop_assert!(!run.world.inbox.is_sifting());
         prop_assert_eq!(run.world.queue.borrow().held(), Weight::default());
-        prop_assert_eq!(run.world.queue.borrow().limit.messages, room);
+        prop_assert_eq!(run.world.queue.borrow().limit.messages, capacity);
     }
 }
 

@@ -69,7 +69,7 @@ fn a_message_is_sent_again_with_the_identifiers_of_the_first_time() {
         (Origin::Shared(shared), 3),
     ] {
         let inflight = origin.stored(PacketId::MIN, QOS1, Stage::Published);
-        let again = stored::send_again(&client(), &session, &inflight, &world.log[0], now());
+        let again = stored::resend(&client(), &session, &inflight, &world.log[0], now());
         assert_eq!(again.subscription_ids[..], [id]);
     }
 }

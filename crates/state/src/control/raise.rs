@@ -1,7 +1,7 @@
 //! Raising the cluster's version, in two steps.
 //!
 //! ```text
-//! version 1 ── PrepareRaise ──► every member writes the new number into its data directory ── CommitRaise ──► version 2
+//! format 1 ─── PrepareRaise ──► every member writes the new number into its data directory ── CommitRaise ──► format 2
 //!     ▲                                   │
 //!     └────────── CancelRaise ────────────┘
 //! ```

@@ -378,7 +378,7 @@ fn only_the_first_replicas_found_a_partition_and_only_once() {
 }
 
 #[test]
-fn a_life_declared_down_comes_back_only_as_a_new_one() {
+fn a_member_marked_down_returns_only_as_a_new_incarnation() {
     let mut state = formed(3);
     let id = |counter| NodeIncarnation {
         node: NodeId(2),
@@ -444,7 +444,7 @@ fn a_route_that_does_not_fit_is_refused_alone() {
 }
 
 #[test]
-fn routes_go_with_the_life_that_made_them() {
+fn routes_end_with_their_incarnation() {
     let mut state = formed(3);
     routes(
         &mut state,

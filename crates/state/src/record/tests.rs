@@ -326,7 +326,7 @@ fn a_publish_is_stamped_in_place() {
 }
 
 #[test]
-fn a_subscription_wakes_with_the_qos_that_it_had() {
+fn a_suspended_subscription_resumes_with_its_qos() {
     let since = vec![(PartitionId(2), Position::end_of(9))];
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
         for filter in ["chat", "$share/g/chat"].map(TopicFilter::from_static) {
