@@ -1,4 +1,4 @@
-//! What share groups have dealt to one connection, and how far each message of it is.
+//! Tracks the messages that share groups have assigned to one connection.
 //!
 //! ```text
 //!  assigned ──► Queued ──► Sent ──► Done ──► (forgotten once the group and the session's partition have recorded it)
@@ -6,7 +6,7 @@
 //!    │ queue full │ read
 //!    └──────► Deferred
 //! ```
-//! No lane and no cursor tells of these: the group keeps the place of each until it is done.
+//! Lanes and cursors do not cover these messages: the group keeps the position of each until it is done.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -17,20 +17,19 @@ use magpie_state::{JoinId, PartitionId, Position};
 
 use crate::origin::AssignmentId;
 
-/// Memberships that have ended and are remembered: what a group dealt before it knew of the end comes soon after it.
+/// The most departed members to remember. Assignments that a group made before it learned of a departure arrive soon after it.
 const ENDED_MAX: usize = 4096;
 
-/// What a connection was dealt by share groups.
 #[derive(Debug, Default)]
 pub(crate) struct Assignments {
     known: HashMap<AssignmentId, Known, foldhash::fast::RandomState>,
-    /// The deals that found no room, oldest first. The next read removes stale entries.
+    /// The assignments that did not fit into the queue, oldest first. The next read removes stale entries.
     deferred: VecDeque<AssignmentId>,
-    /// Those that have dealt something to this connection.
+    /// The members for which this connection has received an assignment.
     members: Members,
-    /// In the order of their ends.
+    /// The members that have left, oldest first.
     ended: VecDeque<MemberKey>,
-    /// The number of QoS 1 and 2 deals that were finished.
+    /// The number of QoS 1 and 2 assignments that were finished.
     acknowledged: u64,
 }
 
@@ -40,7 +39,7 @@ type Members = HashMap<MemberKey, Member, foldhash::fast::RandomState>;
 #[derive(Debug)]
 struct Member {
     filter: TopicFilter,
-    /// Its subscription has ended: what is still dealt to it goes back to the group when that knows. A new subscription is a new membership.
+    /// Its subscription has ended, and the group will take back any later assignment. Subscribing again creates a new member.
     has_left: bool,
 }
 
@@ -58,7 +57,7 @@ enum Stage {
     Done,
 }
 
-/// A deal whose message waits in the log.
+/// An assignment whose message must be read from the log.
 #[derive(Debug, Clone)]
 pub(crate) struct Deferred {
     pub(crate) id: AssignmentId,
@@ -73,14 +72,14 @@ impl Deferred {
 }
 
 impl Assignments {
-    /// An earlier connection of the session sent this at QoS 2; `is_done`: to the end.
+    /// Restores a QoS 2 assignment that an earlier connection sent. `is_done` means that its PUBCOMP was received.
     pub(crate) fn restore(&mut self, id: AssignmentId, is_done: bool) {
         let stage = if is_done { Stage::Done } else { Stage::Sent };
         let qos = QoS::ExactlyOnce;
         self.known.insert(id, Known { qos, stage });
     }
 
-    /// A group has dealt a message to this connection. False if that is known, or not wanted any more.
+    /// Records a new assignment. Returns false if it is already known, or if its member has left.
     pub(crate) fn offer(&mut self, id: AssignmentId, assigned: &Assigned) -> bool {
         let member = self.members.entry(member_key(id));
         let member = member.or_insert_with(|| Member {
@@ -99,7 +98,6 @@ impl Assignments {
         }
     }
 
-    /// There is no room for it now.
     pub(crate) fn defer(&mut self, id: AssignmentId) {
         if let Some(known) = self.known.get_mut(&id) {
             known.stage = Stage::Deferred;
@@ -107,12 +105,11 @@ impl Assignments {
         }
     }
 
-    /// Whether messages wait for room.
     pub(crate) fn has_deferred(&self) -> bool {
         !self.deferred.is_empty()
     }
 
-    /// The next messages to be read, of one partition, in the order of its log, if their subscription is there.
+    /// The next deferred messages of one partition, in log order. Skips those for which the session has no subscription.
     pub(crate) fn next_to_read(
         &mut self,
         count_max: usize,
@@ -138,7 +135,7 @@ impl Assignments {
         Some((partition, wanted))
     }
 
-    /// What was read is queued. False if it is not wanted any more.
+    /// Marks a deferred assignment as queued after its read. Returns false if it is no longer deferred.
     pub(crate) fn queue(&mut self, id: AssignmentId) -> bool {
         let known = self.known.get_mut(&id);
         let Some(known) = known.filter(|known| known.stage == Stage::Deferred) else {
@@ -148,15 +145,15 @@ impl Assignments {
         true
     }
 
-    /// It is handed to the conversation.
+    /// Records that the message was passed to the session.
     pub(crate) fn note_sent(&mut self, id: AssignmentId) {
         if let Some(known) = self.known.get_mut(&id) {
             known.stage = Stage::Sent;
         }
     }
 
-    /// A deal is done. What is bound to a packet id (`is_bound`) is remembered until it is [settled](Self::settled).
-    /// `None`: it was not known any more, and nobody is to be told.
+    /// Completes an assignment. One that is bound to a packet id (`is_bound`) is remembered until it is [settled](Self::settled). Returns `None` if
+    /// it is unknown, so that there is nothing to report.
     pub(crate) fn finish(&mut self, id: AssignmentId, is_bound: bool) -> Option<ShareDone> {
         let known = self.known.get_mut(&id)?;
         self.acknowledged += u64::from(known.qos > QoS::AtMostOnce);
@@ -168,30 +165,30 @@ impl Assignments {
         Some(ShareDone::Unbound(id))
     }
 
-    /// Forgets a deal once its group and the session's partition know that it is done.
+    /// Forgets an assignment once its group and the session's partition have recorded that it is done.
     pub(crate) fn settled(&mut self, id: AssignmentId) {
         self.known.remove(&id);
     }
 
-    /// Those of QoS 2 that are done, and that not everybody may know of.
+    /// The QoS 2 assignments that are done, but not yet settled.
     pub(crate) fn unsettled(&self) -> Vec<AssignmentId> {
         self.of_qos_2(|_, stage| stage == Stage::Done)
     }
 
-    /// Those of QoS 2 that reached the conversation: the connection ends, and nothing more will.
+    /// The QoS 2 assignments that were passed to the session. Call it when the connection ends, so that no more can follow.
     pub(crate) fn sent(&self) -> Vec<AssignmentId> {
         self.of_qos_2(|_, stage| matches!(stage, Stage::Sent | Stage::Done))
     }
 
-    /// A subscription has ended: what waits for it is not wanted any more. Gives those of QoS 2 that reached the conversation, or
-    /// still will.
+    /// Ends a shared subscription, and drops its deferred assignments. Returns its QoS 2 assignments that were passed to the session, or still will
+    /// be.
     pub(crate) fn leave(&mut self, filter: &TopicFilter) -> Vec<AssignmentId> {
         let is_of = |member: &Member| member.filter == *filter;
         let members = &self.members;
         let member = |id: &AssignmentId| members.get(&member_key(*id));
         self.known
             .retain(|id, known| known.stage != Stage::Deferred || !member(id).is_some_and(is_of));
-        // What an earlier connection was sent may be of this filter as well as of any other.
+        // A restored assignment has no known filter, so it may belong to this one.
         let sent = self.of_qos_2(|id, _| member(id).is_none_or(is_of));
         for (key, member) in &mut self.members {
             if member.filter == *filter && !std::mem::replace(&mut member.has_left, true) {
@@ -206,7 +203,7 @@ impl Assignments {
         sent
     }
 
-    /// Forgets the deals that were not sent, and returns the others.
+    /// Forgets the assignments that were not sent, and returns the others.
     pub(crate) fn withdraw_unsent(&mut self) -> Vec<AssignmentId> {
         let members = &self.members;
         self.known
@@ -237,27 +234,27 @@ impl Assignments {
     }
 }
 
-/// A deal that is done, and who must be told.
+/// A completed assignment, and where its completion must be reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShareDone {
-    /// Only its group knows of it.
+    /// Report it to its group only.
     Unbound(AssignmentId),
-    /// The session's partition has it under a packet id, and is told after the group.
+    /// It is bound to a packet id. Report it to its group, and then to the session's partition.
     Bound(AssignmentId),
 }
 
-/// How a connection is getting on with the messages of its share groups.
+/// A connection's progress with the messages of its share groups.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ShareProgress {
     /// The number of messages that the client has acknowledged so far.
     pub acknowledged: u64,
-    /// Whether the client owes an acknowledgement.
+    /// Whether a message awaits the client's acknowledgement.
     pub has_unacknowledged: bool,
     /// Whether a message is still to be sent, and its group could take it back.
     pub has_unsent: bool,
 }
 
-/// The queued messages of an ended membership do not count: their group expects them to be sent.
+/// The queued messages of a member that has left do not count: their group expects them to be sent.
 fn is_unsent(members: &Members, id: AssignmentId, known: Known) -> bool {
     matches!(known.stage, Stage::Deferred | Stage::Queued)
         && members.get(&member_key(id)).is_some_and(|it| !it.has_left)
@@ -290,7 +287,6 @@ mod tests {
         (HERE, JoinId(Position(join_id)), Position(position))
     }
 
-    /// Whether it was taken.
     fn offer(shared: &mut Assignments, join_id: u64, position: u64, qos: QoS) -> bool {
         let assigned = assigned(join_id, position, qos);
         shared.offer(id_of(join_id, position), &assigned)
@@ -319,7 +315,7 @@ mod tests {
         let mut shared = Assignments::default();
         shared.restore(id_of(1, 9), false);
         shared.restore(id_of(1, 10), true);
-        // The group tells again what the session has.
+        // The group redelivers the assignments that the session has stored.
         for position in [9, 10] {
             assert!(!offer(&mut shared, 1, position, QoS::ExactlyOnce));
         }
@@ -357,7 +353,7 @@ mod tests {
         assert!(offer(&mut shared, 2, 14, QoS::AtLeastOnce));
     }
 
-    /// Workers that take a rest leave their group, and come back as new members.
+    /// Workers that pause leave their group, and return as new members.
     #[test]
     fn a_member_that_keeps_rejoining_keeps_getting_messages() {
         let mut shared = Assignments::default();
@@ -378,7 +374,7 @@ mod tests {
         assert_eq!(shared.members.len(), ENDED_MAX);
     }
 
-    /// What was dealt and did not get as far returns to the group.
+    /// The other assignments return to the group.
     #[test]
     fn leaving_reports_only_messages_that_may_be_sent() {
         let mut shared = Assignments::default();
@@ -388,7 +384,7 @@ mod tests {
         let (sent, deferred) = (id_of(1, 1), id_of(1, 3));
         shared.note_sent(sent);
         shared.defer(deferred);
-        // Of an earlier connection, and nobody has said of which filter.
+        // An earlier connection sent this one, so its filter is unknown.
         shared.restore(id_of(7, 9), false);
         let other = Assigned {
             filter: TopicFilter::from_static("$share/g/b"),

@@ -1,4 +1,4 @@
-//! How a client gets a message: with which QoS, flag and identifiers, and until when.
+//! Derives the QoS, RETAIN flag, Subscription Identifiers and expiry of a delivery from the matching subscriptions.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -64,9 +64,9 @@ impl Grant {
 /// One moment on both clocks of the node.
 #[derive(Debug, Clone, Copy)]
 pub struct Now {
-    /// On the monotonic clock, which the conversation goes by.
+    /// The monotonic clock, which the session uses.
     pub instant: Instant,
-    /// Milliseconds since 1970, as messages are stamped.
+    /// The wall clock in Unix milliseconds, which publish times use.
     pub wall_ms: u64,
 }
 

@@ -1,7 +1,7 @@
 //! The half of an inbox that the connection's task owns: it chooses the next delivery, and requests the messages that are not in memory.
 //!
 //! It takes deliveries from the [`Queue`] in batches, passes them to the session, and reports completed ones back to the lanes. It knows no packets
-//! or inflight window, and does no I/O: the task executes each [`ReadRequest`] and returns an [`ReadResult`].
+//! or inflight window, and does no I/O: the task executes each [`ReadRequest`] and returns a [`ReadResult`].
 
 use std::collections::{HashSet, VecDeque};
 use std::mem;
@@ -28,17 +28,17 @@ pub(crate) const LOG_SPACE: Weight = Weight {
     bytes: 2 * LogRead::BYTES,
 };
 
-/// The number of deals in one read. Their size is unknown beforehand, so half of the queue's bytes must be free.
+/// The number of assignments in one read. Their size is unknown beforehand, so half of the queue's bytes must be free.
 const SHARED_SPACE: Weight = Weight {
     messages: 64,
     bytes: usize::MAX,
 };
 
 /// Gives a connection its next delivery, and requests reads for messages that are not in memory. It reads only while the queue has capacity, so a
-/// slow client's memory is bounded by the queue's limit plus one answer of each kind.
+/// slow client's memory is bounded by the queue's limit plus one read of each kind.
 ///
 /// In each round, the task calls [`exchange`](Self::exchange), then any `handle_*` methods, then [`poll_delivery`](Self::poll_delivery) and
-/// [`poll_read`](Self::poll_read) until they return `None`. After a round without progress, it may sleep until an offer, an answer or an
+/// [`poll_read`](Self::poll_read) until they return `None`. After a round without progress, it may sleep until an offer, a read result or an
 /// acknowledgement arrives.
 #[derive(Debug, Default)]
 pub struct Inbox {
@@ -49,9 +49,8 @@ pub struct Inbox {
     pub(crate) freed: Weight,
     /// The messages from a log that were completed since the last exchange.
     pub(crate) finished: Positions,
-    /// The session is persistent.
     pub(crate) is_persistent: bool,
-    /// Messages may be waiting in a log. While this is false, `poll_read` does not take the lock.
+    /// A log may have unread messages. While this is false, `poll_read` does not take the lock.
     has_unread: bool,
     is_reading_log: bool,
     is_reading_shared: bool,
@@ -123,7 +122,7 @@ impl Inbox {
         let next = self.batch.front().filter(|next| accepts(next.qos))?;
         self.freed += Weight::of(next);
         if let Origin::Shared(id) = next.token.into() {
-            // Record this immediately, because other tasks ask the queue which deals the client may have received.
+            // Record this immediately, because other tasks ask the queue which assignments the client may have received.
             queue.with_queue(|queue| queue.shared.as_mut().map(|shared| shared.note_sent(id)));
         }
         self.batch.pop_front()
@@ -142,7 +141,7 @@ impl Inbox {
         copies
     }
 
-    /// Completes a QoS 1 or 2 delivery that was acknowledged or discarded [MQTT-4.8.2-6], or a QoS 0 deal that was sent.
+    /// Completes a QoS 1 or 2 delivery that was acknowledged or discarded [MQTT-4.8.2-6], or a QoS 0 assignment that was sent.
     #[inline]
     pub fn handle_done(&mut self, queue: &impl QueueLock, token: Token) -> Option<Done> {
         match token.into() {
@@ -167,9 +166,9 @@ impl Inbox {
         }
     }
 
-    /// Drops the share groups' messages that were not sent, so that other members can get them. Returns the deals that stay with this connection.
+    /// Drops the share groups' unsent messages, so that other members can get them. Returns the assignments that stay with this connection.
     ///
-    /// Does nothing and returns `None` while deals are being read: if they were assigned here again, that read could reorder them.
+    /// Does nothing and returns `None` while assignments are being read: if they were assigned here again, that read could reorder them.
     pub fn withdraw_shared(&mut self, queue: &mut Queue) -> Option<Vec<AssignmentId>> {
         if self.is_reading_shared {
             return None;
@@ -249,7 +248,7 @@ impl Inbox {
         }))
     }
 
-    /// Handles the result of a read. Returns the deals whose messages a limit has deleted; the caller must report them to their groups as done.
+    /// Handles the result of a read. Returns the assignments whose messages a limit has evicted; the caller must report them to their groups as done.
     ///
     /// # Errors
     /// [`Gap`] if unread messages of a non-persistent session were trimmed.
@@ -304,7 +303,7 @@ impl Inbox {
         found.retain(|(position, _)| lanes.take_read(partition, *position));
         lanes.read_upto(partition, page.upto, page.items.is_empty());
         if !lanes.must_read() {
-            // A restored session has a history entry per subscription. Entries for live lanes without traffic remain until `shrink`.
+            // A restored session has a timeline per subscription. Those of live lanes without traffic remain until `shrink`.
             let are_past = |positions: &Positions| lanes.are_past(positions, |_| Position::START);
             self.subscriptions.forget(are_past);
         }
@@ -442,7 +441,7 @@ impl Inbox {
     }
 }
 
-/// Queues the deals that were read, and returns those whose messages are no longer in the log.
+/// Queues the assignments that were read, and returns those whose messages are no longer in the log.
 fn take_shared(
     queue: &mut Queue,
     read: &SharedRead,

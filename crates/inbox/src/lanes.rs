@@ -35,7 +35,6 @@ pub(crate) struct Lanes {
     /// A lane with this many pending messages takes no more until the first is acknowledged. Messages that are done after an unacknowledged one are
     /// tracked and stored individually, so their number needs a limit.
     ahead_max: usize,
-    /// The session is persistent.
     is_persistent: bool,
 }
 

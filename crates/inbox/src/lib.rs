@@ -1,7 +1,7 @@
-//! What is to be delivered to one client, in which order, and what of it is done.
+//! Decides which messages one client receives and in which order, and tracks which of them are done.
 //!
-//! This crate knows no socket, clock, task or disk. Messages, answers and the time come in; deliveries, questions and progress go out.
-//! It has two halves, since two parties work on it:
+//! This crate uses no socket, clock, task or disk. Its inputs are messages, read results and the time; its outputs are deliveries, read requests and
+//! progress. It has two halves, one that all tasks share and one that the connection owns:
 //!
 //! ```text
 //!  tails, share groups,          ┌───────┐  exchange   ┌───────┐ ── poll_delivery ─► the session
@@ -11,9 +11,9 @@
 //!                                one lock            connection
 //! ```
 //!
-//! The [`Queue`] decides whether a message is taken now or left in the log. The [`Inbox`] hands messages on, and asks for what was left in the log
-//! and for retained messages. [`Inbox::close`] and [`Inbox::restore`] carry both from one connection of a session to the next.
-//! During a replay of history, deliveries go from the queue to the inbox through [`Inbox::sift`].
+//! The [`Queue`] decides whether a message is accepted now or left in the log. The [`Inbox`] passes messages to the session, and requests retained
+//! messages and those left in the log. [`Inbox::close`] and [`Inbox::restore`] carry both from one connection of a session to the next. During a
+//! replay of history, deliveries go from the queue to the inbox through [`Inbox::sift`].
 
 mod assignments;
 mod grant;

@@ -1,10 +1,10 @@
-//! Where a delivery comes from, and how that is written in a [`Token`], and in a stored session.
+//! The source of a delivery, and its encoding in a [`Token`] and in a stored session.
 
 use magpie_codec::{PacketId, QoS};
 use magpie_session::Token;
 use magpie_state::{Inflight, JoinId, PartitionId, Position, REPLAYED, Stage};
 
-/// Marks in the stored number of a partition, far above the real ones. They are part of the data format.
+/// Flags in a stored partition number, far above all real ones. They are part of the data format.
 const RETAINED: u16 = 0x8000;
 const PARITY: u16 = 0x2000;
 const NOWHERE: u16 = u16::MAX;
@@ -14,23 +14,23 @@ const NOWHERE: u16 = u16::MAX;
 pub enum Origin {
     /// The log of a partition.
     Log(PartitionId, Position),
-    /// A copy of a retained message, which came at that place of the log.
+    /// A retained message, which was published at this position.
     Retained(PartitionId, Position),
     /// History, in a step of this [parity](magpie_state::StoredReplays::parity).
     Replayed(PartitionId, Position, bool),
-    /// A share group has dealt it.
+    /// An assignment of a share group.
     Shared(AssignmentId),
-    /// It came the direct way, and cannot be read again.
+    /// The direct class. The message cannot be read again.
     Nowhere,
 }
 
-/// Which delivery of a share group it is, cluster-wide: the message, and the membership that has it.
+/// Identifies an assignment across the cluster: the partition, the share group member, and the position of the message.
 pub type AssignmentId = (PartitionId, JoinId, Position);
 
-/// A position in each of some partitions.
+/// At most one position per partition.
 pub type Positions = Vec<(PartitionId, Position)>;
 
-/// The start of the log, for a partition that is not listed.
+/// Returns the start of the log for a partition that is not listed.
 pub(crate) fn position_in(
     positions: &[(PartitionId, Position)],
     partition: PartitionId,
@@ -40,7 +40,7 @@ pub(crate) fn position_in(
 }
 
 impl Origin {
-    /// Of a message that is stored as sent.
+    /// The origin of a stored inflight message.
     pub(crate) fn of(inflight: &Inflight) -> Self {
         let (partition, position) = (inflight.partition, inflight.position);
         match inflight.share {
@@ -78,7 +78,7 @@ impl Origin {
         }
     }
 
-    /// The reverse of [`place`](Self::place), of what no group has dealt.
+    /// The reverse of [`place`](Self::place), for all origins but `Shared`.
     pub(crate) const fn at(partition: PartitionId, position: Position) -> Self {
         match partition.0 {
             ..REPLAYED => Self::Log(partition, position),
@@ -94,7 +94,7 @@ impl Origin {
         }
     }
 
-    /// As it is stored, beside the [membership](Self::join_id).
+    /// The stored partition number and position. The [`join_id`](Self::join_id) is stored separately.
     pub(crate) const fn place(self) -> (PartitionId, Position) {
         match self {
             Self::Log(partition, position) | Self::Shared((partition, _, position)) => {
@@ -135,7 +135,7 @@ impl From<Origin> for Token {
         Self {
             partition: partition.0,
             position: position.0,
-            // Never 0: it is the place of an entry, and those begin at 1.
+            // A real id is never 0, because log indexes begin at 1.
             join_id: origin.join_id().map_or(0, |join_id| join_id.0.0),
             copy: 0,
         }

@@ -110,7 +110,7 @@ impl Queue {
         Offered::Queued
     }
 
-    /// Offers a message that a share group has assigned to this connection (a deal). Without a `delivery`, it is read from the log later.
+    /// Offers a message that a share group has assigned to this connection. Without a `delivery`, it is read from the log later.
     pub fn offer_shared(
         &mut self,
         partition: PartitionId,
@@ -128,7 +128,7 @@ impl Queue {
             return Offered::Ignored;
         }
         match delivery {
-            // It must not overtake deals that are still to be read from the log.
+            // It must not overtake assignments that are still to be read from the log.
             Some(delivery) if !shared.has_deferred() => {
                 self.push(delivery);
                 Offered::Queued
@@ -201,13 +201,13 @@ impl Queue {
         Some(lanes.cursors(passed))
     }
 
-    /// Ends a shared subscription. Returns the QoS 2 deals that the group must not reassign to another member, or `None` if this connection has never
-    /// had a deal.
+    /// Ends a shared subscription. Returns the QoS 2 assignments that the group must not give to another member, or `None` if this connection has
+    /// never had an assignment.
     pub fn leave_group(&mut self, filter: &TopicFilter) -> Option<Vec<AssignmentId>> {
         Some(self.shared.as_mut()?.leave(filter))
     }
 
-    /// The QoS 2 deals that the client may have received.
+    /// The QoS 2 assignments that the client may have received.
     #[must_use]
     pub fn sent_shared(&self) -> Vec<AssignmentId> {
         self.shared
@@ -224,14 +224,14 @@ impl Queue {
             .unwrap_or_default()
     }
 
-    /// The QoS 2 deals that are done but not yet [settled](Self::settle_shared).
+    /// The QoS 2 assignments that are done but not yet [settled](Self::settle_shared).
     #[must_use]
     pub fn unsettled_shared(&self) -> Vec<AssignmentId> {
         let shared = self.shared.as_deref();
         shared.map_or_else(Vec::new, Assignments::unsettled)
     }
 
-    /// Forgets deals whose completion both their groups and the session's partition have recorded.
+    /// Forgets assignments whose completion both their groups and the session's partition have recorded.
     pub fn settle_shared(&mut self, settled: &[AssignmentId]) {
         if let Some(shared) = &mut self.shared {
             settled.iter().for_each(|id| shared.settled(*id));

@@ -13,8 +13,8 @@
 //!
 //! A round ends at a read index that is taken after it was opened. So it has every message that was dropped before.
 //!
-//! Only a read tells which messages history [keeps](Kept). Every page reports it; a message that arrives before the first page is held, and a
-//! *probe* reads just that. Queued messages that history lacks are delivered as usual. They are the oldest, so the first page waits for them.
+//! Only a read shows which messages history [keeps](Kept). Every page reports it; a message that arrives before the first page is held, and a *probe*
+//! reads just that. Queued messages that history lacks are delivered as usual. They are the oldest, so the first page waits for them.
 
 mod narrow;
 mod read;
@@ -151,8 +151,8 @@ impl Inbox {
 }
 
 impl Replays {
-    /// Continues the replays of a stored session. `sent` are the replayed messages that it lists, each with whether it is sent again under
-    /// its packet id. A replay at QoS 0 ends with its connection, because nothing tells which messages the client has received.
+    /// Continues the replays of a stored session. `sent` are the replayed messages that it lists, each with whether it is resent under its packet id.
+    /// A replay at QoS 0 ends with its connection, because it is unknown which messages the client has received.
     pub(crate) fn restore(
         stored: &StoredSession,
         mut sent: Vec<(Origin, bool)>,
@@ -176,7 +176,7 @@ impl Replays {
                 continue;
             }
             for cursor in &mut replay.cursors {
-                // The subscription had no right to live messages while it was suspended.
+                // The subscription had no permission for live messages while it was suspended.
                 let since = position_in(&all[at].since, cursor.partition);
                 cursor.terms.live_above = since.max(cursor.terms.live_above);
             }

@@ -1,4 +1,4 @@
-//! What an inbox asks the partitions for, and their answers. Each question comes back inside its answer, so nobody keeps a table of them.
+//! The reads that an inbox requests from the partitions, and their results. Each result contains its request, so no table of requests is needed.
 
 use magpie_codec::TopicFilter;
 use magpie_state::{LogMessage, PartitionId, Position};
@@ -6,54 +6,54 @@ use magpie_state::{LogMessage, PartitionId, Position};
 use crate::assignments::Deferred;
 use crate::retained_read::RetainedRead;
 
-/// Messages to be read. Each question needs an [`ReadResult`], also when the read fails: until then the inbox asks no other of its kind.
+/// A request to read messages. Each needs a [`ReadResult`], even if the read fails, because the inbox has only one of each kind outstanding.
 #[derive(Debug)]
 pub enum ReadRequest {
-    /// The next ones for a lane that is behind.
+    /// The next messages for a lane that is behind.
     Log(LogRead),
-    /// Those that share groups have dealt when there was no room.
+    /// Messages that share groups assigned while the queue was full.
     Shared(SharedRead),
-    /// The next retained ones for new subscriptions.
+    /// The next retained messages for new subscriptions.
     Retained(RetainedRead),
 }
 
-/// What a [`ReadRequest`] has found. `None` is a read that failed; the inbox asks again.
+/// The result of a [`ReadRequest`]. A page of `None` means that the read failed; the inbox then retries.
 #[derive(Debug)]
 pub enum ReadResult {
-    /// To [`ReadRequest::Log`].
+    /// The result of [`ReadRequest::Log`].
     Log(LogRead, Option<Page>),
-    /// To [`ReadRequest::Shared`].
+    /// The result of [`ReadRequest::Shared`].
     Shared(SharedRead, Option<Page>),
-    /// To [`ReadRequest::Retained`], with the pages that it has taken.
+    /// The request of [`ReadRequest::Retained`], with the pages that it has collected.
     Retained(RetainedRead),
 }
 
-/// Asks for the messages of a log that match some filters.
+/// Reads the messages of a log that match some filters.
 #[derive(Debug)]
 pub struct LogRead {
-    /// Whose log is to be read.
+    /// The partition whose log is read.
     pub partition: PartitionId,
     /// A message is wanted if any of these matches. The driver may take this list; the inbox does not need it back.
     pub filters: Vec<TopicFilter>,
     /// Only messages above this position are wanted.
     pub after: Position,
-    /// The log is known to reach this far. A replica that answers less is behind, and it is no use to ask it again at once.
+    /// The log is known to reach this position. A replica that returns less is lagging, so an immediate retry is useless.
     pub expected: Position,
     /// The version of the subscriptions that `filters` were taken from.
     pub(crate) version: u32,
 }
 
 impl LogRead {
-    /// The size of an answer, about.
+    /// The approximate size of a page.
     pub const BYTES: usize = 256 << 10;
 }
 
-/// Asks for messages of a log by their positions.
+/// Reads assigned messages by their positions.
 #[derive(Debug)]
 pub struct SharedRead {
-    /// Whose log is to be read.
+    /// The partition whose log is read.
     pub partition: PartitionId,
-    /// In the order of the log.
+    /// In log order.
     pub(crate) deferred: Vec<Deferred>,
 }
 
@@ -62,19 +62,19 @@ impl SharedRead {
     #[must_use]
     pub fn positions(&self) -> Vec<Position> {
         let mut positions: Vec<_> = self.deferred.iter().map(Deferred::position).collect();
-        // Two groups may have dealt the same message.
+        // Two groups may have assigned the same message.
         positions.dedup();
         positions
     }
 }
 
-/// The first of the messages that were asked for.
+/// The first part of the requested messages.
 #[derive(Debug)]
 pub struct Page {
-    /// In the order of the log.
+    /// In log order.
     pub items: Vec<LogMessage>,
-    /// Up to here, the log has no others that were asked for.
+    /// The page has all requested messages up to this position.
     pub upto: Position,
-    /// Nothing in this range was trimmed. If false, only what lasting sessions need is left of it.
+    /// Nothing in this range was trimmed. Otherwise only the messages that persistent sessions need remain.
     pub is_whole: bool,
 }

@@ -1,9 +1,9 @@
-//! Copies of retained messages on their way to a client: read a part at a time, as fast as the client takes them.
+//! Delivers the retained messages of new subscriptions. They are read in parts, as fast as the client accepts them.
 //!
-//! A stored subscription uses its Retain Handling to say whether copies are *owed*: [`RetainHandling::Send`] from the SUBSCRIBE until all are
-//! acknowledged, [`RetainHandling::DoNotSend`] from then on. If the connection breaks in between, the next one reads them again, and leaves out
-//! those that the session has stored as sent or done. [`RetainHandling::SendIfNew`] stands for `Send` in a subscription that began without a
-//! connection: the backend has made it, or it has woken. That one is owed the copies of QoS 0, too.
+//! The Retain Handling of a stored subscription records whether retained messages are *pending*: it is [`RetainHandling::Send`] from the SUBSCRIBE
+//! until all are acknowledged, and then [`RetainHandling::DoNotSend`]. If the connection breaks in between, the next one reads them again, except
+//! those that the session has stored as sent or done. [`RetainHandling::SendIfNew`] replaces `Send` if the subscription began without a connection,
+//! because the HTTP API created it or its suspension ended. Such a subscription also receives the QoS 0 messages.
 
 use std::collections::{HashSet, VecDeque};
 use std::mem;
@@ -18,25 +18,25 @@ use crate::origin::Origin;
 use crate::retained_read::{RetainedRead, Scan};
 use crate::subscriptions::has_lanes;
 
-/// Acknowledged copies that are remembered. The next connection may repeat the others.
+/// The most acknowledged messages to remember. The next connection may redeliver the others.
 const DONE_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct PendingRetained {
-    /// What is left to read: one for each filter at most, so the limit of subscriptions bounds it.
+    /// The unfinished scans. There is at most one per filter, so the limit on subscriptions bounds them.
     scans: VecDeque<Scan>,
     is_reading: bool,
-    /// Read, and not handed on.
+    /// Messages that were read, and not yet passed to the session.
     ready: VecDeque<Delivery>,
-    /// How many of QoS 1 and 2 are read and not acknowledged.
+    /// The number of QoS 1 and 2 messages that were read and are not acknowledged.
     open: usize,
     done: Vec<Origin>,
     pending: HashSet<TopicFilter>,
 }
 
 impl PendingRetained {
-    /// Goes on where an earlier connection ended. `open` copies are sent again under their packet ids, so they are not read again; nor are
-    /// those that are `done`, or in `sent`.
+    /// Resumes after an earlier connection. `open` messages are resent under their packet ids, so they are not read again; nor are those in `done` or
+    /// `sent`.
     pub(crate) fn restore(
         stored: &StoredSession,
         sent: HashSet<Origin>,
@@ -58,7 +58,7 @@ impl PendingRetained {
     /// Takes the first read of a SUBSCRIBE.
     pub(crate) fn add(&mut self, read: RetainedRead) {
         if !read.scans.is_empty() {
-            // Any of them may be asked for again.
+            // The new subscription may match any of them again.
             self.done.clear();
         }
         self.pending.extend(read.pending);
@@ -66,7 +66,7 @@ impl PendingRetained {
         self.append(read.scans);
     }
 
-    /// The next read, once the client has taken the last one. It comes back by [`take`](Self::take).
+    /// The next read, once the client has taken all messages of the previous one. The caller must return it through [`take`](Self::take).
     pub(crate) fn next_read(&mut self, session: &Session) -> Option<RetainedRead> {
         if self.is_reading || !self.ready.is_empty() {
             return None;
@@ -85,7 +85,7 @@ impl PendingRetained {
         self.append(newer);
     }
 
-    /// A filter that is asked for again starts over.
+    /// A filter that is subscribed to again restarts its scan.
     fn append(&mut self, newer: VecDeque<Scan>) {
         let again: HashSet<_> = newer.iter().map(|scan| &scan.filter).collect();
         self.scans.retain(|older| !again.contains(&older.filter));
@@ -111,7 +111,7 @@ impl PendingRetained {
         self.ready.pop_front_if(|next| accepts(next.qos))
     }
 
-    /// A copy is acknowledged, or has expired.
+    /// Records that a retained message was acknowledged or has expired.
     pub(crate) fn finish(&mut self, copy: Origin) {
         self.open = self.open.saturating_sub(1);
         if !self.pending.is_empty() && self.done.len() < DONE_MAX {
@@ -123,9 +123,9 @@ impl PendingRetained {
         &self.pending
     }
 
-    /// Those that the next connection need not send.
+    /// The messages that the next connection need not send.
     pub(crate) fn done(&self) -> impl Iterator<Item = Origin> {
-        // A message for two subscriptions has two copies, and the second may still be here. At QoS 1 both come again; at QoS 2 the first must not.
+        // A message for two subscriptions has two copies, and the second may be unsent. At QoS 1 both are resent; at QoS 2 the first must not be.
         let ready = self.ready.iter().filter(|it| it.qos == QoS::AtLeastOnce);
         let ready: HashSet<Origin> = ready.map(|it| it.token.into()).collect();
         let done = self.done.iter().copied();
@@ -136,7 +136,7 @@ impl PendingRetained {
         !self.has_priority() && self.open == 0
     }
 
-    /// The subscriptions that were owed copies, as they are stored when they have them.
+    /// The subscriptions to store once their retained messages are delivered.
     pub(crate) fn into_stored(self, session: &Session) -> Vec<StoredSubscription> {
         let stored = self.pending.into_iter().filter_map(|filter| {
             let mut state = *session.subscription(&filter)?;
@@ -145,7 +145,7 @@ impl PendingRetained {
                 filter,
                 options: state.options,
                 id: state.id,
-                // The partition keeps where it began.
+                // The partition keeps the stored start.
                 since: Vec::new(),
                 basis: magpie_state::Basis::Own,
             })
@@ -154,7 +154,7 @@ impl PendingRetained {
     }
 }
 
-/// The subscriptions of a stored session that are owed copies.
+/// The subscriptions of a stored session whose retained messages are pending.
 pub(crate) fn pending_in(stored: &StoredSession) -> impl Iterator<Item = &StoredSubscription> {
     stored.subscriptions.iter().filter(|it| {
         has_lanes(&it.filter, it.options.qos)

@@ -1,4 +1,4 @@
-//! One read of retained messages: which pages to ask for, and which of their messages the client gets.
+//! One read of retained messages: it chooses the pages to request, and the messages in them that the client receives.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -15,17 +15,17 @@ use crate::subscriptions::has_lanes;
 const MESSAGES_MAX: usize = 256;
 /// ... or bytes of topics and payloads ...
 const BYTES_MAX: usize = 256 << 10;
-/// ... or after so many pages: many filters may match nothing.
+/// ... or after this many pages, because many filters may match nothing.
 const PAGES_MAX: usize = 512;
 
 /// Collects the next retained messages for some subscriptions. Its driver calls [`poll_page`](Self::poll_page) and
 /// [`handle_page`](Self::handle_page) in turn, and may stop at any time.
 #[derive(Debug, Default)]
 pub struct RetainedRead {
-    /// What is left to read.
+    /// The unfinished scans.
     pub(crate) scans: VecDeque<Scan>,
     pub(crate) deliveries: Vec<Delivery>,
-    /// Those of them that went the direct way at about the time of the subscription, which may have got them live.
+    /// The deliveries of the direct class that were published at about the time of the SUBSCRIBE, and so may also have arrived live.
     uncertain: Vec<Token>,
     /// See [`mark_pending`](Self::mark_pending).
     pub(crate) pending: Vec<TopicFilter>,
@@ -33,18 +33,18 @@ pub struct RetainedRead {
     pages: usize,
 }
 
-/// How far the retained messages of one subscription are read.
+/// The progress of reading one subscription's retained messages.
 #[derive(Debug)]
 pub(crate) struct Scan {
     pub(crate) filter: TopicFilter,
     state: SubscriptionState,
-    /// The partitions that are left, the present one last. What is above these positions comes by the lanes.
+    /// The remaining partitions, the current one last. The lanes deliver the messages above these positions.
     upto: Positions,
-    /// The last topic that was read in the present partition.
+    /// The last topic that was read in the current partition.
     after: Option<TopicName>,
-    /// In a restored session: what an earlier connection has sent.
+    /// The messages that an earlier connection of a restored session has sent.
     sent: Option<Arc<HashSet<Origin>>>,
-    /// An earlier connection has made the subscription. Nobody has noted which copies of QoS 0 it sent, and they come at most once.
+    /// An earlier connection made the subscription. It did not record which QoS 0 messages it sent, and they must arrive at most once.
     skips_qos_0: bool,
     /// See [`RetainedRead::require`].
     required: Arc<[(PartitionId, u64)]>,
@@ -53,13 +53,13 @@ pub(crate) struct Scan {
 /// The page that a [`RetainedRead`] needs next.
 #[derive(Debug, Clone, Copy)]
 pub struct PageQuery<'a> {
-    /// Whose retained messages are wanted.
+    /// The partition to read.
     pub partition: PartitionId,
-    /// What their topics must match.
+    /// The filter that the topics must match.
     pub filter: &'a TopicFilter,
     /// The replica that answers must have applied this log index.
     pub at_least: u64,
-    /// The page begins behind this topic.
+    /// The page begins after this topic.
     pub after: Option<&'a TopicName>,
 }
 
@@ -71,7 +71,7 @@ impl RetainedRead {
         }
     }
 
-    /// Also reads what was retained when this subscription began.
+    /// Adds a scan of the messages that were retained when this subscription began.
     pub fn add(&mut self, subscription: &StoredSubscription) {
         self.scans.push_back(Scan::new(subscription));
     }
@@ -90,7 +90,7 @@ impl RetainedRead {
         }
     }
 
-    /// The next page to be read; `None` when this read has enough, or all.
+    /// The next page to read; `None` if this read is full or complete.
     pub fn poll_page(&mut self) -> Option<PageQuery<'_>> {
         while self.scans.pop_front_if(|it| it.upto.is_empty()).is_some() {}
         let is_full = self.deliveries.len() >= MESSAGES_MAX || self.bytes >= BYTES_MAX;
@@ -108,7 +108,7 @@ impl RetainedRead {
         })
     }
 
-    /// Takes the page that was asked for: messages, each with whether it went the direct way, and the topic behind which the `next` page begins.
+    /// Takes the requested page: its messages, each with whether it is of the direct class, and the topic after which the `next` page begins.
     pub fn handle_page(
         &mut self,
         client: &ClientId,
@@ -163,8 +163,8 @@ impl RetainedRead {
         !self.has_found() && self.scans.is_empty() && self.pending.is_empty()
     }
 
-    /// Notes in the subscriptions of a SUBSCRIBE, before they are stored, whether they are owed copies. `still_pending`: what
-    /// [`Inbox::pending_retained`](crate::Inbox::pending_retained) said.
+    /// Records in the subscriptions of a SUBSCRIBE, before they are stored, whether retained messages are pending for them. `still_pending` is the
+    /// result of [`Inbox::pending_retained`](crate::Inbox::pending_retained).
     pub fn mark_pending(
         &mut self,
         subscriptions: &mut [StoredSubscription],
@@ -192,7 +192,7 @@ impl RetainedRead {
         !self.uncertain.is_empty()
     }
 
-    /// Leaves out the uncertain copies that are among the `live` deliveries. The Subscription Identifier must be there too: clients route by it.
+    /// Drops the uncertain deliveries that are also among the `live` ones. The Subscription Identifier must match too, because clients route by it.
     pub(crate) fn remove_live<'a>(&mut self, live: impl Iterator<Item = &'a Delivery>) {
         let live = live.filter(|it| Origin::from(it.token) == Origin::Nowhere);
         let live: HashSet<_> = live
@@ -223,7 +223,7 @@ impl Scan {
         }
     }
 
-    /// For a stored subscription that is owed copies.
+    /// Restarts the scan of a stored subscription whose retained messages are pending.
     pub(crate) fn restore(
         subscription: &StoredSubscription,
         cursors: &[Cursor],
@@ -232,7 +232,7 @@ impl Scan {
         let mut scan = Self::new(subscription);
         scan.sent = Some(Arc::clone(sent));
         scan.skips_qos_0 = subscription.options.retain_handling == RetainHandling::Send;
-        // `since` is that of the first SUBSCRIBE. A later one also asks for what was retained in between, and the lane does not bring that again.
+        // `since` is that of the first SUBSCRIBE. A later one also needs the messages retained in between, which the lane does not deliver again.
         for (partition, upto) in &mut scan.upto {
             let cursor = cursors.iter().find(|it| it.partition == *partition);
             *upto = cursor.map_or(*upto, |cursor| cursor.floor.max(*upto));

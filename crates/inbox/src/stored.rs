@@ -1,4 +1,4 @@
-//! The inbox of a session that outlives its connection: what is stored of it, and how the next connection goes on from that.
+//! Stores the inbox of a persistent session when its connection ends, and restores it for the next connection.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -23,15 +23,15 @@ use crate::retained::{PendingRetained, pending_in};
 use crate::weight::Weight;
 
 impl Inbox {
-    /// From now on the session outlives its connection. A client that leaves a message unacknowledged gets at most `ahead_max` from that
-    /// partition, and the rest of one read, until it acknowledges.
+    /// Makes the session persistent. While a message is unacknowledged, the client receives at most `ahead_max` messages from its partition, plus the
+    /// rest of one read.
     pub fn make_persistent(&mut self, queue: &impl QueueLock, ahead_max: usize) {
         self.is_persistent = true;
         queue.with_queue(|queue| queue.lanes = Some(Box::new(Lanes::new(ahead_max))));
     }
 
-    /// Goes on with a stored session, after [`make_persistent`](Self::make_persistent); gives the conversation's part of it. All messages come from
-    /// the log until [`Queue::activate`](crate::Queue::activate).
+    /// Resumes a stored session, and returns its protocol state. Call [`make_persistent`](Self::make_persistent) first. All messages come from the
+    /// log until [`Queue::activate`](crate::Queue::activate).
     pub fn restore(
         &mut self,
         queue: &impl QueueLock,
@@ -53,9 +53,9 @@ impl Inbox {
                 (Stage::Published, Some(item)) => Some(RestoredStage::Published(resend(
                     client, stored, inflight, item, now,
                 ))),
-                // A limit has removed it. The client may have it, and then waits for PUBREL under its id.
+                // A limit has evicted it. The client may have received it, and then waits for a PUBREL with its packet id.
                 (Stage::Published, None) => {
-                    // A binding is stored as QoS 2, also that of a copy of QoS 1.
+                    // A binding is always stored as QoS 2, even for a QoS 1 copy.
                     let qos = SentAs::decode(inflight.copy).map_or(inflight.qos, |it| it.qos);
                     (qos == QoS::ExactlyOnce).then_some(RestoredStage::Released)
                 }
@@ -75,7 +75,7 @@ impl Inbox {
                 Origin::Replayed(..) if stage.is_none() && !is_done => {}
                 Origin::Replayed(..) => replayed.push((origin, stage.is_some())),
                 Origin::Retained(..) => {
-                    // One that was not found comes again as any other retained message.
+                    // One that was not found is read again like any other retained message.
                     let is_sent = inflight.stage != Stage::Published || item.is_some();
                     retained_sent.extend(is_sent.then_some(origin));
                     retained_done.extend(is_done.then_some(origin));
@@ -102,7 +102,7 @@ impl Inbox {
                 .change(&it.filter, state_of(it), it.since.clone());
         }
         let since = starts(stored, partitions);
-        // The state may have a cursor for copies too, which names no log.
+        // The state may also have cursors for retained and replayed messages, which refer to no log.
         let cursors = (stored.cursors.iter())
             .filter(|it| matches!(Origin::at(it.partition, it.floor), Origin::Log(..)));
         queue.with_queue(|queue| {
@@ -116,8 +116,8 @@ impl Inbox {
         Session::restore(stored.session_expiry_s, subscriptions, restored)
     }
 
-    /// The connection has ended: empties the queue, and gives what is to be stored if the session lasts. `passed`: how far the tails have
-    /// offered everything.
+    /// Empties the queue when the connection ends. Returns the progress to store if the session is persistent. `passed` gives the position up to
+    /// which each tail has offered every message.
     pub fn close(
         &mut self,
         queue: &impl QueueLock,
@@ -134,7 +134,7 @@ impl Inbox {
         })?;
         let retained = self.retained.iter().flat_map(|retained| retained.done());
         let replayed = self.replays.iter().flat_map(|replays| replays.done());
-        // No cursor tells of these, so they would come again. They have no packet id any more.
+        // No cursor covers these, so they would be redelivered unless they are listed. They no longer have a packet id.
         let done = (shared
             .into_iter()
             .map(Origin::Shared)
@@ -145,7 +145,7 @@ impl Inbox {
         Some(SessionProgress { cursors, inflight })
     }
 
-    /// What must be stored before a delivery of QoS 2 is sent under this packet id. `None` if the message is in no log.
+    /// The binding to store before a QoS 2 delivery is sent under this packet id; `None` if the message is in no log.
     #[must_use]
     pub fn binding(packet_id: PacketId, token: Token) -> Option<Binding> {
         let origin = Origin::from(token);
@@ -159,8 +159,8 @@ impl Inbox {
         })
     }
 
-    /// What must be stored with an UNSUBSCRIBE: the unacknowledged messages of QoS 1 that only a subscription would bring again. Those of QoS 2
-    /// are bound already, and deals return to their group.
+    /// The inflight messages to store with an UNSUBSCRIBE: the QoS 1 messages that only their subscription would redeliver. QoS 2 messages are
+    /// already bound, and assignments return to their group.
     #[must_use]
     pub fn unbound(session: &Session) -> Vec<Inflight> {
         let sent = session.inflight().filter(|it| it.qos == QoS::AtLeastOnce);
@@ -169,7 +169,7 @@ impl Inbox {
     }
 }
 
-/// The messages that a stored session has to send again under their packet ids. They are read before it is restored.
+/// The messages that a stored session must resend under their packet ids. They are read before it is restored.
 #[derive(Debug, Default)]
 pub struct Resends {
     found: HashMap<(PartitionId, Position), LogMessage>,
@@ -198,7 +198,7 @@ impl Resends {
         missing
     }
 
-    /// The filters under which a copy that has left the log may still be found among the retained messages.
+    /// The filters under which a message that is no longer in the log may still be found among the retained messages.
     pub fn retained_filters(stored: &StoredSession) -> impl Iterator<Item = &TopicFilter> {
         pending_in(stored).map(|subscription| &subscription.filter)
     }
@@ -234,7 +234,7 @@ impl Resends {
     }
 }
 
-/// Where the oldest subscription begins in each log. Nothing before is for the session.
+/// The start of the oldest subscription in each log. No earlier message is for the session.
 fn starts(stored: &StoredSession, partitions: u16) -> BTreeMap<PartitionId, Position> {
     let mut starts = BTreeMap::new();
     for it in stored.queueing() {
@@ -247,7 +247,7 @@ fn starts(stored: &StoredSession, partitions: u16) -> BTreeMap<PartitionId, Posi
     starts
 }
 
-/// A message comes again as it came the first time: with the identifiers of the subscriptions that brought it then.
+/// Rebuilds a PUBLISH as it was first sent, with the identifiers of the subscriptions that matched it then.
 pub(crate) fn resend(
     client: &ClientId,
     stored: &StoredSession,
@@ -272,7 +272,7 @@ pub(crate) fn resend(
         let was_active = match origin {
             // With an identifier, it was recorded above.
             Origin::Replayed(..) => it.id.is_none(),
-            // A copy is for a subscription that is newer than its message.
+            // A retained message is sent for a subscription that is newer than the message.
             _ => origin.in_log().is_some_and(is_older) != is_retained,
         };
         was_active && it.filter.is_shared() == is_shared && it.filter.matches(&item.message.topic)
@@ -286,7 +286,7 @@ pub(crate) fn resend(
     };
     let mut states: Vec<_> = matching.map(state_then).collect();
     states.retain(|it| !(it.options.no_local && item.publisher == *client));
-    // A deal or a copy was for one of them, and nobody knows which: no identifier is better than a wrong one.
+    // An assignment or a retained message was for only one of them, which is unknown. No identifier is better than a wrong one.
     if (is_shared || is_retained) && states.len() > 1 {
         states.clear();
     }
@@ -312,9 +312,9 @@ fn stored(sent: Unacknowledged) -> Option<Inflight> {
         ..origin.stored(sent.packet_id, sent.qos, stage)
     };
     match origin {
-        // A deal returns to its group, and a direct message cannot be read again.
+        // An assignment returns to its group, and a direct message cannot be read again.
         Origin::Shared(_) | Origin::Nowhere if sent.qos < QoS::ExactlyOnce => None,
-        // The client may know the packet id, and must release it before it stands for another message.
+        // The client may know the packet id, and must release it before it is reused for another message.
         Origin::Nowhere => Some(Inflight {
             stage: Stage::Released,
             position: Position(u64::from(sent.packet_id.number())),

@@ -1,7 +1,7 @@
-//! What the subscriptions of a session were, as far back as it still reads the log.
+//! The earlier options of a session's subscriptions, as far back as it still has to read the log.
 //!
-//! A message that is read late comes as it would have come live: under the subscriptions of its time. Since data format 4, the stored session
-//! has the changes too. Before, the next connection knows only where each subscription began, and its newest options.
+//! A message that is read late is delivered as it would have been live: under the subscriptions of its time. Since data format 4, the stored session
+//! has the changes too. Before, the next connection knows only the start of each subscription and its newest options.
 
 use std::collections::HashMap;
 
@@ -12,10 +12,10 @@ use magpie_state::{ClientId, LogMessage, PartitionId, Position, partitions_of};
 use crate::grant::{Grant, Now};
 use crate::origin::{Origin, Positions, position_in};
 
-/// Changes of one subscription that are remembered. With more, the oldest messages come under the options that followed.
+/// The most changes to remember per subscription. Beyond that, the oldest messages are delivered under later options.
 const CHANGES_MAX: usize = 8;
 
-/// Has an entry only for a subscription that began or changed after what some lane may still read.
+/// Has an entry only for a subscription that began or changed at a position that a lane may still read.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
     recent: HashMap<TopicFilter, Timeline>,
@@ -24,7 +24,7 @@ pub(crate) struct Subscriptions {
 #[derive(Debug, Default)]
 struct Timeline {
     since: Positions,
-    /// What the subscription was, and up to where; the oldest first.
+    /// The earlier options, each with the positions up to which it applied, oldest first.
     earlier: Vec<(SubscriptionState, Positions)>,
 }
 
@@ -40,7 +40,7 @@ impl Subscriptions {
         self.recent.insert(filter.clone(), timeline);
     }
 
-    /// A subscription that is replaced loses nothing [MQTT-3.8.4-4].
+    /// Replacing a subscription loses no message [MQTT-3.8.4-4].
     pub(crate) fn change(&mut self, filter: &TopicFilter, was: SubscriptionState, upto: Positions) {
         let earlier = &mut self.recent.entry(filter.clone()).or_default().earlier;
         if earlier.len() == CHANGES_MAX {
@@ -53,7 +53,7 @@ impl Subscriptions {
         self.recent.remove(filter);
     }
 
-    /// Forgets what happened at positions that will not be read again.
+    /// Forgets the changes at positions that will not be read again.
     pub(crate) fn forget(&mut self, are_past: impl Fn(&Positions) -> bool) {
         self.recent.retain(|_, timeline| {
             timeline.earlier.retain(|(_, upto)| !are_past(upto));
@@ -62,7 +62,7 @@ impl Subscriptions {
         self.recent.shrink_to_fit();
     }
 
-    /// The filters for which messages may wait in `partition`, above `after`.
+    /// The filters that may have queued messages in `partition` above `after`.
     pub(crate) fn filters(
         &self,
         session: &Session,
@@ -80,7 +80,7 @@ impl Subscriptions {
         wanted.map(|(filter, _)| filter.clone()).collect()
     }
 
-    /// The deliveries for those messages of a log that have waited for the session.
+    /// The deliveries for those of `items` that are queued for the session.
     pub(crate) fn deliveries(
         &self,
         client: &ClientId,
@@ -89,7 +89,7 @@ impl Subscriptions {
         items: &[LogMessage],
         now: Now,
     ) -> Vec<(Position, Delivery)> {
-        // A session may have thousands of exact filters: those are looked up.
+        // A session may have thousands of exact filters, so those are looked up rather than scanned.
         let wild: Vec<_> = session
             .subscriptions()
             .filter(|(filter, _)| !filter.is_shared() && !filter.is_exact())
@@ -103,7 +103,7 @@ impl Subscriptions {
             let states = (matching.copied().chain(exact))
                 .filter_map(|(filter, now)| self.state_at(filter, *now, partition, item.position))
                 .filter(|state| !(state.options.no_local && item.publisher == *client));
-            // Subscriptions of QoS 0 add their identifiers [MQTT-3.3.4-3], but nothing waits for them alone.
+            // QoS 0 subscriptions add their identifiers [MQTT-3.3.4-3], but queue no message on their own.
             let grant = Grant::of(states)?;
             // [MQTT-3.8.4-8]
             let qos = item.qos.min(grant.qos);
@@ -113,7 +113,7 @@ impl Subscriptions {
         items.iter().filter_map(delivery).collect()
     }
 
-    /// What the subscription was when a message came; `None` if it had not begun.
+    /// The state of a subscription at `position`; `None` if it began later.
     fn state_at(
         &self,
         filter: &TopicFilter,
@@ -133,7 +133,7 @@ impl Subscriptions {
     }
 }
 
-/// Whether the session itself keeps its place in the logs for such a subscription. Nothing waits at QoS 0, and a share group keeps its own place.
+/// Whether the session tracks its own log positions for such a subscription. QoS 0 queues nothing, and a share group tracks its own position.
 pub(crate) fn has_lanes(filter: &TopicFilter, qos: QoS) -> bool {
     !filter.is_shared() && qos > QoS::AtMostOnce
 }

@@ -1,4 +1,4 @@
-//! The inbox through its public methods, between a list that stands for the logs and a client that notes what it gets.
+//! Tests the inbox through its public methods. A list stands in for the logs, and a fake client records its deliveries.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod groups;
@@ -37,12 +37,12 @@ impl QueueLock for RefCell<Queue> {
     }
 }
 
-/// One client and all that is around its inbox. Messages are numbered from 1 on; the number is also the index in the log of their partition.
+/// One client, its inbox and their environment. Messages are numbered from 1; the number is also the index in their partition's log.
 struct World {
     log: Vec<LogMessage>,
     /// The tails have offered, or lost, the messages up to this one.
     passed: u64,
-    /// The logs hold the messages up to this one only for sessions that last.
+    /// The logs hold the messages up to this one only for persistent sessions.
     trimmed: u64,
     subscriptions: Vec<StoredSubscription>,
     replays: magpie_state::StoredReplays,
@@ -50,12 +50,12 @@ struct World {
     ahead_max: usize,
     queue: RefCell<Queue>,
     inbox: Inbox,
-    /// What the client has and has not acknowledged.
+    /// The messages that the client has received and not acknowledged.
     open: Vec<Delivery>,
 }
 
 impl World {
-    /// A session that ends with its connection. Its queue has `capacity` for so many messages.
+    /// A non-persistent session, whose queue holds `capacity` messages.
     fn clean(capacity: usize) -> Self {
         Self {
             log: Vec::new(),
@@ -175,7 +175,7 @@ impl World {
         }
     }
 
-    /// The share group deals a message of the log to the client.
+    /// The share group assigns a message of the log to the client.
     fn assign(&mut self, number: u64, qos: QoS) -> AssignmentId {
         let item = &self.log[number as usize - 1];
         let (join_id, position) = (JoinId(Position(1)), item.position);
@@ -201,7 +201,7 @@ impl World {
             .poll_read(&self.queue, &self.session(), PARTITIONS, false)
     }
 
-    /// What the partitions would answer now, with at most so many messages; with 0, the read fails.
+    /// The result that the partitions would return now, with at most `most` messages. With 0, the read fails.
     fn read(&self, request: ReadRequest, most: usize) -> ReadResult {
         let page = |partition, after: Position, wanted: &dyn Fn(&LogMessage) -> bool| {
             let items = self
@@ -241,7 +241,7 @@ impl World {
         }
     }
 
-    /// Reads so many pages of retained messages, one for each partition. No message replaces another.
+    /// Reads a number of pages of retained messages, one per partition. No message replaces another.
     fn fill(&self, read: &mut RetainedRead, pages: usize) {
         for _ in 0..pages {
             let Some(query) = read.poll_page() else {
@@ -260,13 +260,13 @@ impl World {
             .handle_read(&self.queue, answer, &client(), &self.session(), now())
     }
 
-    /// The next question, read now and not answered yet.
+    /// Executes the next read, without passing its result to the inbox.
     fn start_read(&mut self, most: usize) -> ReadResult {
         let request = self.ask().expect("a question");
         self.read(request, most)
     }
 
-    /// The client takes at most so many of the messages in memory.
+    /// The client takes a limited number of the messages in memory.
     fn take(&mut self, most: usize) -> Vec<u64> {
         let next = || {
             self.inbox.exchange(self.queue.get_mut(), true);
@@ -299,7 +299,7 @@ impl World {
         done
     }
 
-    /// The connection ends in good order, and a new one goes on. What was open is sent again, and stays open.
+    /// The connection closes normally, and a new one resumes. Unacknowledged messages are resent, and stay unacknowledged.
     fn reconnect(&mut self) {
         let progress = self.close();
         self.restore(progress);
@@ -314,7 +314,7 @@ impl World {
             .unwrap()
     }
 
-    /// The node dies right after a report of progress, and a new connection goes on from that.
+    /// The node dies right after a progress report, and a new connection resumes from it.
     fn crash(&mut self) {
         let cursors = self
             .queue

@@ -1,7 +1,7 @@
-//! The memory that waiting messages take.
+//! Accounts for the memory of queued messages.
 //!
-//! A new message is a slice of a log entry or of a read buffer, and keeps all of that alive. While the client keeps up, this is cheaper than a
-//! copy. A message that has to wait gets allocations of its own, so that its weight tells the truth.
+//! A new message is a slice of a log entry or of a read buffer, and keeps all of that alive. While the client keeps up, this is cheaper than a copy.
+//! A message that stays queued is copied into allocations of its own, so that its weight is accurate.
 
 use std::ops::{AddAssign, SubAssign};
 use std::sync::Arc;
@@ -9,19 +9,19 @@ use std::sync::Arc;
 use magpie_codec::Message;
 use magpie_session::{Delivery, copies_bytes};
 
-/// A payload of at least this size is never copied: it is a good part of the buffer that it keeps alive.
+/// A payload of at least this size is never copied, because it is a large part of the buffer that it keeps alive.
 pub const SLICE_BYTES_MIN: usize = 16 * 1024;
 
-/// So many waiting messages may be slices. Those behind them are copied when they come.
+/// The most queued messages that may be slices. Later ones are copied on arrival.
 pub(crate) const SLICES_MAX: usize = 1024;
 
-/// What a message takes beside its bytes: its slot in a list that may be half empty, and the headers of its allocations.
+/// The overhead of a message: its slot in a list that may be half empty, and the headers of its allocations.
 const OVERHEAD_BYTES: usize = 2 * size_of::<Delivery>() + size_of::<Message>() + 32;
 
-/// An amount of waiting messages. One that several clients share counts in full for each.
+/// An amount of queued messages. A message that several clients share counts in full for each.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Weight {
-    /// How many they are, whatever their size.
+    /// The number of messages.
     pub messages: usize,
     /// Topics, payloads and properties, and about 300 bytes for each message.
     pub bytes: usize,

@@ -1,4 +1,4 @@
-//! The state of the control group: members, placement of partitions, cluster settings, the routes of the direct class, and who may do what.
+//! The state machine of the control group: members, replica placement, cluster settings, routes of the direct class, and access control.
 
 mod command;
 mod last_backup;
@@ -27,8 +27,8 @@ use crate::{
     PartitionId, Row, Sinks, StateMachine, Version,
 };
 
-/// How much the table of routes takes: the same on every node, since each decides for itself what is refused. At about 150 bytes a filter
-/// this is some 10 GB, which a node's memory ends before.
+/// The limits of the route table. They must be the same on every node, because each replica applies them itself. At about 150 bytes per filter they
+/// allow some 10 GB, so a node runs out of memory first.
 pub const ROUTE_LIMITS: Limits = Limits {
     filters_max: 1 << 26,
     levels_max: 128,
@@ -46,12 +46,12 @@ pub struct ControlState {
     version: Version,
     raise: Option<Raise>,
     members: BTreeMap<NodeId, Member>,
-    /// Members that were removed or replaced; an identity never comes back.
+    /// Members that were removed or replaced. Their ids can never join again.
     former: BTreeSet<NodeId>,
     zones: Zones,
     /// Replicas of each partition, the preferred leader first.
     placement: BTreeMap<PartitionId, Vec<NodeId>>,
-    /// First placement of each partition that no leader is known to have had yet: who may found its group.
+    /// The initial replicas of each partition that is not known to have had a leader. Only they may bootstrap its Raft group.
     founders: BTreeMap<PartitionId, Vec<NodeId>>,
     routes: RouteTable<NodeId>,
     access: Tables,
@@ -107,7 +107,7 @@ impl ControlState {
         self.cluster
     }
 
-    /// What was fixed when the cluster formed, and the list of direct filters.
+    /// The settings that were fixed when the cluster formed, and the direct filters.
     #[must_use]
     pub const fn settings(&self) -> &Settings {
         &self.settings
@@ -119,7 +119,7 @@ impl ControlState {
         &self.members
     }
 
-    /// Whether an identity was a member once and can never be one again.
+    /// Whether a node was removed or replaced, and so can never join again.
     #[must_use]
     pub fn is_former(&self, node: NodeId) -> bool {
         self.former.contains(&node)
@@ -131,20 +131,20 @@ impl ControlState {
         &self.placement
     }
 
-    /// Who may found the group of a partition, the first one preferably: its first replicas, until it has had a leader. A node that is not
-    /// among them, or that comes back later without data, must never do it.
+    /// The nodes that may bootstrap each partition's Raft group, the preferred one first: its initial replicas, until it has had a leader. No other
+    /// node may do so, nor one that returns later without its data.
     #[must_use]
     pub const fn founders(&self) -> &BTreeMap<PartitionId, Vec<NodeId>> {
         &self.founders
     }
 
-    /// Which nodes have an online subscriber for which filter.
+    /// The nodes that have an online subscriber, by filter.
     #[must_use]
     pub const fn routes(&self) -> &RouteTable<NodeId> {
         &self.routes
     }
 
-    /// Users, rules and bans.
+    /// Users, ACL rules and bans.
     #[must_use]
     pub const fn access(&self) -> &Tables {
         &self.access
@@ -156,8 +156,8 @@ impl ControlState {
         self.uses_topic_memberships
     }
 
-    /// Whether this life of a node is over, as far as this state knows: declared down, followed by another, or no member. A life that
-    /// this state has not heard of yet is not over.
+    /// Whether an incarnation is known to have ended: it was marked down, a newer one has announced itself, or its node was removed. An incarnation
+    /// that this state does not know yet has not ended.
     #[must_use]
     pub fn has_ended(&self, id: NodeIncarnation) -> bool {
         self.members.get(&id.node).map_or_else(
@@ -170,7 +170,7 @@ impl ControlState {
         )
     }
 
-    /// What an announcement of `id`, whose data directory knows `previous` as the life before, would be answered: whether it may go on.
+    /// The answer that announcing `id` would get. `previous` is the preceding incarnation, according to the node's data directory.
     #[must_use]
     pub fn check_announce(&self, id: NodeIncarnation, previous: Incarnation) -> ControlAnswer {
         if self.former.contains(&id.node) {
@@ -192,7 +192,7 @@ impl ControlState {
 
     /// Why `member` must not join in place of `replaces`: the cluster is full, or the member to be replaced is back.
     ///
-    /// The proposer asks this in every version. From version 4 on, applying the command asks again, which closes the race with other commands.
+    /// The proposer checks this in every data format. Since data format 4, `apply` checks it again, which closes the race with other commands.
     #[must_use]
     pub fn join_refusal(&self, member: &Member, replaces: Option<NodeId>) -> Option<String> {
         match replaces.and_then(|old| self.members.get(&old)) {
@@ -301,7 +301,7 @@ impl ControlState {
         version: Version,
     ) -> ControlAnswer {
         if let Some(formed) = self.cluster {
-            // A repeat of the first command, after a lost answer.
+            // A retry after a lost response succeeds.
             return if formed == cluster {
                 ControlAnswer::Done
             } else {
@@ -348,7 +348,7 @@ impl ControlState {
             _ => {}
         }
         if let Some(old) = replaces.filter(|old| self.members.contains_key(old)) {
-            // The newcomer takes the places of the member that it replaces, so that nothing else moves.
+            // The new member inherits the replicas of the one that it replaces, so that no other data moves.
             for replicas in self.placement.values_mut() {
                 replicas
                     .iter_mut()
@@ -365,7 +365,7 @@ impl ControlState {
         ControlAnswer::Done
     }
 
-    /// A member started: its new life and its addresses.
+    /// Records the new incarnation and the addresses of a member that has started.
     fn announce(&mut self, member: Member, previous: Incarnation) -> ControlAnswer {
         let id = NodeIncarnation {
             node: member.id,
@@ -471,7 +471,7 @@ impl ControlState {
         for (ordinal, RouteChange { filter, members }) in (0..).zip(changes) {
             match self.routes.set_members(filter, node, *members) {
                 Ok(_) => drop(self.changed.insert(rows::route_key(filter))),
-                // One that does not fit must not hold up the others.
+                // A route that does not fit must not block the others.
                 Err(_) => refused.push(ordinal),
             }
         }

@@ -1,5 +1,5 @@
 //! History rules: which topics have history, and how much. The control group owns them, and each partition's leader copies them into its
-//! log. Since version 4.
+//! log. Since data format 4.
 
 use bytes::{BufMut, Bytes};
 use magpie_codec::TopicFilter;
@@ -35,7 +35,7 @@ pub struct HistoryRule {
     pub created_ms: u64,
 }
 
-/// A change of the rules. Repeating one does no harm.
+/// A change of the rules. Changes are idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryChange {
     /// Creates the rule for a filter, or changes its limits.

@@ -1,11 +1,11 @@
-//! Identities: who is who in a cluster, and which partition a key belongs to.
+//! Identifiers of nodes, clients, partitions and log positions, and the mapping of keys to partitions.
 
 use std::fmt;
 
 use magpie_codec::{Text, TopicFilter};
 use serde::{Deserialize, Serialize};
 
-/// Random 64-bit number that a node draws once, at its first start, and keeps in its data directory.
+/// A random number that a node generates at its first start, and keeps in its data directory.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -17,7 +17,7 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// Random 128-bit number drawn by the node that forms the cluster. Messages between nodes that name another cluster are refused.
+/// A random number that the node which forms the cluster generates. Nodes reject requests that name another cluster.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -29,17 +29,17 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// One life of a node's process: the start counter of its data directory and a nonce drawn at that start.
+/// One run of a node's process: the start counter of its data directory, and a random nonce.
 ///
-/// Of two incarnations of one node the one with the higher counter is the newer. Equal counters with different nonces mean that the
-/// directory was copied or restored, and one of the two must not serve.
+/// The incarnation with the higher counter is the newer. Equal counters with different nonces mean that the directory was copied or restored, and
+/// that one of the two processes must not serve.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Incarnation {
-    /// Starts of this data directory, counted from 1.
+    /// The number of starts from this data directory, from 1.
     pub counter: u64,
-    /// Random, drawn at each start.
+    /// Generated at each start.
     pub nonce: u64,
 }
 
@@ -49,25 +49,25 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// One life of one node. Attachments, share members and routes belong to a life, and end with it.
+/// A node in one of its incarnations. Attachments, share group members and routes belong to an incarnation, and end with it.
 ///
-/// A life has one exactly-once stream into each partition, so it also names that stream. Fields called `stream` use it in this sense, and may
-/// hold the stand-in for a partition's [outbox](Self::outbox).
+/// An incarnation has one exactly-once stream into each partition, so it also identifies that stream. Fields called `stream` use it in this sense,
+/// and may hold the pseudo-node of a partition's [outbox](Self::outbox).
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct NodeIncarnation {
     /// Stays the same when the node restarts.
     pub node: NodeId,
-    /// Changes at each start. A later life has a new stream, whose sequence starts at 1.
+    /// Changes at each start. Each incarnation has a new stream, whose sequence numbers start at 1.
     pub incarnation: Incarnation,
 }
 
-/// The node ids above this one stand for partitions, as senders of their outboxes. Nodes draw lower ones.
+/// Node ids from here on identify the outboxes of partitions. Real nodes have lower ones.
 const OUTBOX_NODES: u64 = u64::MAX << 16;
 
 impl NodeIncarnation {
-    /// The stand-in that names the stream of a partition's outbox. It never ends, and no fence stops it.
+    /// The pseudo-node that identifies the stream of a partition's outbox. It never ends, and cannot be fenced.
     #[must_use]
     pub const fn outbox(source: PartitionId) -> Self {
         Self {
@@ -79,7 +79,7 @@ impl NodeIncarnation {
         }
     }
 
-    /// Whether this stands for a partition's outbox, and not for a node.
+    /// Whether this identifies a partition's outbox rather than a node.
     #[must_use]
     pub const fn is_outbox(self) -> bool {
         self.node.0 >= OUTBOX_NODES && self.incarnation.counter == 1 && self.incarnation.nonce == 0
@@ -101,7 +101,7 @@ impl fmt::Display for PartitionId {
     }
 }
 
-/// Client Identifier, cluster-wide name of a Session.
+/// A Client Identifier, which names a session across the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub Text);
 
@@ -111,15 +111,15 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// Age of an attachment of a client: where in the log of the client's partition it stands. Of two attachments of one client the one with
-/// the higher epoch is the newer, and only the newest can act.
+/// The fencing token of an attachment: the position of its attach record in the log of the client's partition. Only the client's attachment with the
+/// highest epoch can act.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// Of the record with `ordinal` (below [`RECORDS_PER_BATCH_MAX`](crate::RECORDS_PER_BATCH_MAX)) in the entry at `index` (below 2^48).
+    /// Identifies record `ordinal` (below [`RECORDS_PER_BATCH_MAX`](crate::RECORDS_PER_BATCH_MAX)) of the entry at `index` (below 2^48).
     #[must_use]
     pub const fn at(index: u64, ordinal: u32) -> Self {
         Self(index << 16 | (ordinal & 0xffff) as u64)
@@ -132,7 +132,7 @@ impl Epoch {
     }
 }
 
-/// Place of a message in the log of its partition. The order is that of the log.
+/// The position of a record in the log of its partition. Positions compare in log order.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -142,13 +142,13 @@ impl Position {
     /// Before every message.
     pub const START: Self = Self(0);
 
-    /// Of the record with `ordinal` (below [`RECORDS_PER_BATCH_MAX`](crate::RECORDS_PER_BATCH_MAX)) in the entry at `index` (below 2^48).
+    /// Identifies record `ordinal` (below [`RECORDS_PER_BATCH_MAX`](crate::RECORDS_PER_BATCH_MAX)) of the entry at `index` (below 2^48).
     #[must_use]
     pub const fn at(index: u64, ordinal: u32) -> Self {
         Self(index << 16 | (ordinal & 0xffff) as u64)
     }
 
-    /// The last place of the entry at `index`: everything in it and before is at or below this.
+    /// The last possible position in the entry at `index`.
     #[must_use]
     pub const fn end_of(index: u64) -> Self {
         Self::at(index, 0xffff)
@@ -173,20 +173,20 @@ impl fmt::Display for Position {
     }
 }
 
-/// A share group of a partition, from its first member to its last: where the record stands that founded it. One of the same name that is
-/// founded later is another.
+/// Identifies a share group in one partition by the position of the record that created it. The group ends when its last member leaves. A later group
+/// with the same name has another id.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShareGroupId(pub Position);
 
-/// A membership of a share group in one partition, of a Session for as long as it is subscribed, or of a connection: where the record
-/// stands that began it.
+/// Identifies a member of a share group in one partition by the position of the record by which it joined. The member is a persistent session for as
+/// long as it stays subscribed, or else a connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JoinId(pub Position);
 
-/// The partition that a key (Topic Name or Client Identifier) belongs to, of `partitions` in all.
+/// The partition of a key (a Topic Name or a Client Identifier) in a cluster with `partitions` partitions.
 ///
-/// The function is part of the stored format: it never changes for a cluster's life. FNV-1a of 64 bits, folded, since keys are short
-/// and an adversary gains nothing but an unevenly loaded partition. A [split](crate::partition::Split) relies on the final modulo.
+/// The function is part of the stored format, and must never change. It is folded 64-bit FNV-1a, because keys are short and an attacker can only skew
+/// the load. A [split](crate::partition::Split) relies on the final modulo.
 ///
 /// # Panics
 /// If `partitions` is 0.

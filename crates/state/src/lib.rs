@@ -1,9 +1,8 @@
-//! What the nodes agree on: the commands of the control group and of the partitions, and their deterministic application.
+//! The replicated state machines: the commands of the control group and of the partitions, and their deterministic application.
 //!
-//! This crate is pure. It knows no socket, clock, task, lock or disk, and draws no random number: the same commands in the same
-//! order give the same state on every replica. `cluster` carries the commands through Raft and acts on what `apply` answers; work
-//! that follows from state (closing a superseded connection, declaring a node's streams ended) is derived by leaders, never done
-//! inside `apply`.
+//! This crate is pure. It uses no socket, clock, task, lock, disk or random number, so the same commands in the same order give the same state on
+//! every replica. `cluster` replicates the commands with Raft and acts on the results of `apply`. Side effects, such as closing a superseded
+//! connection or ending a dead node's streams, are derived from the state by leaders, and never happen inside `apply`.
 
 pub mod control;
 mod covering;

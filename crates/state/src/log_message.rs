@@ -1,4 +1,4 @@
-//! A published message as its readers see it: with its place in the log.
+//! A published message with its position, as readers of the log see it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,22 +11,22 @@ use crate::record::Publish;
 /// One message of the log.
 #[derive(Clone)]
 pub struct LogMessage {
-    /// Where it is in the partition's log.
+    /// The position in the partition's log.
     pub position: Position,
-    /// Who published, for No Local.
+    /// The publishing client, for No Local.
     pub publisher: ClientId,
-    /// QoS of the PUBLISH: 0 only if it is read as a retained message.
+    /// The QoS of the PUBLISH. It is 0 only for a retained message.
     pub qos: QoS,
     /// RETAIN flag of the PUBLISH, for Retain As Published.
     pub retain: bool,
-    /// Wall clock time of acceptance, milliseconds since 1970, for the message expiry.
+    /// When the message was accepted, in Unix milliseconds. The message expiry counts from it.
     pub published_ms: u64,
     /// Topic, payload and properties, shared by all receivers.
     pub message: Arc<Message>,
 }
 
 impl LogMessage {
-    /// A message out of a partition's log, or as it is retained there.
+    /// Converts a publish record from a partition's log or from its retained messages.
     #[inline]
     #[must_use]
     pub fn new(partition: PartitionId, position: Position, publish: Publish) -> Self {
@@ -43,7 +43,7 @@ impl LogMessage {
         if owner.is_some() {
             Arc::make_mut(&mut message).sender = owner;
         }
-        // What was delivered the direct way has no id.
+        // A message of the direct class has no message id.
         if qos > QoS::AtMostOnce
             && !retain_only
             && let Some(message) = Arc::get_mut(&mut message)

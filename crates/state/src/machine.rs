@@ -4,12 +4,12 @@ use bytes::Bytes;
 
 use crate::Position;
 
-/// One row of a state: what checkpoints write to the key-value store and snapshots carry. Keys begin with a table's prefix byte.
+/// One row of a state, as checkpoints write it to the store and snapshots transfer it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// Table prefix and key.
+    /// The prefix byte of the table, followed by the key.
     pub key: Vec<u8>,
-    /// `None`: the row is gone.
+    /// `None` deletes the row.
     pub value: Option<RowValue>,
 }
 
@@ -18,10 +18,10 @@ pub struct Row {
 pub enum RowValue {
     /// In the row itself.
     Bytes(Vec<u8>),
-    /// In the log: the record at this position, as [`StateMachine::extract`] cuts it out of its entry. What was copied once stays in the
-    /// store until the row is gone, also when the log is purged; it is not given a second time.
+    /// The record at this position of the log, as [`StateMachine::extract`] returns it. A checkpoint copies it only once; the copy stays in the store
+    /// until the row is deleted, even after the log is purged.
     Logged {
-        /// Place of the record in the log.
+        /// The position of the record.
         position: Position,
     },
 }
@@ -45,44 +45,42 @@ impl From<Vec<u8>> for RowValue {
 
 /// A deterministic state machine, fed with committed commands in log order.
 ///
-/// The driver (in `cluster`) owns it, calls [`apply`](Self::apply) once per committed entry, now and then takes the
-/// [changed rows](Self::take_changed) for a checkpoint, and takes [all rows](Self::rows) for a snapshot. The index of the last applied
-/// entry and the Raft membership are the driver's, and are stored beside the rows in the same batch.
+/// The Raft driver owns it. It calls [`apply`](Self::apply) once per committed entry, takes the [changed rows](Self::take_changed) for a checkpoint,
+/// and [all rows](Self::rows) for a snapshot. The driver itself stores the last applied index and the Raft configuration, in the same batch as the
+/// rows.
 pub trait StateMachine: Default + Send + Sync + 'static {
-    /// What the proposer of a command learns.
+    /// The result that the proposer of a command receives.
     type Answer: Send + 'static;
 
-    /// What a snapshot carries beside the rows of a checkpoint.
+    /// Selects the log records that a snapshot includes in addition to the rows of a checkpoint.
     type LogExcerpt: LogExcerpt + Default;
 
-    /// Applies one command, encoded, that was committed at `index`. Indexes only grow; those of Raft's own entries are skipped.
-    /// When the answer says that the command is [unreadable](Self::unreadable), the state is half of what it should be: it must not be used,
-    /// nor stored.
+    /// Applies the encoded command that was committed at `index`. Indexes only grow, and skip Raft's own entries. If the command is
+    /// [unreadable](Self::unreadable), it may be partly applied, so the state must be neither used nor stored afterwards.
     fn apply(&mut self, index: u64, command: &Bytes) -> Self::Answer;
 
-    /// What this version does not know in a command, if that is the answer. A replica that passed over it would differ from the others, and
-    /// nobody would notice: it has to stop.
+    /// The decoding error, if the answer reports one. The replica must then stop, because skipping the command would make it diverge from the others
+    /// unnoticed.
     #[must_use]
     fn unreadable(answer: &Self::Answer) -> Option<crate::DecodeError> {
         let _ = answer;
         None
     }
 
-    /// Rows changed since the last call, the latest value of each.
+    /// The current value of each row that has changed since the last call.
     fn take_changed(&mut self) -> Vec<Row>;
 
-    /// Every row. All values are `Some`; those of rows that were copied from the log are `Logged`, also if the log does not have them any
-    /// more.
+    /// Every row. All values are `Some`. Rows that were copied from the log are `Logged`, even if the log has been purged since.
     fn rows(&self) -> Vec<Row>;
 
-    /// Takes over one row of a checkpoint or a snapshot, into a fresh state. Rows come in any order.
+    /// Loads one row of a checkpoint or a snapshot into a fresh state. Rows arrive in any order.
     ///
     /// # Errors
     /// A row that this version cannot read.
     fn load(&mut self, row: Row) -> Result<(), crate::DecodeError>;
 
-    /// Index up to which the log is not needed to restore this state, once the rows as they are now are on disk: entries behind it stay in the
-    /// log, whatever else would let them go. Never goes back.
+    /// The index up to which the log may be purged once the current rows are on disk. Later entries must stay in the log, whatever else would allow
+    /// purging them. It never decreases.
     fn purge_bound(&self) -> u64 {
         u64::MAX
     }
@@ -97,12 +95,12 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         false
     }
 
-    /// Whether rows wait to be copied out of the log: a checkpoint is due, so that each has to read back a bounded number of bytes only.
+    /// Whether a checkpoint is due because many rows are pending. This bounds the bytes that one checkpoint reads back from the log.
     fn wants_checkpoint(&self) -> bool {
         false
     }
 
-    /// The bytes of a record of a command: the value of a row that is [`Logged`](RowValue::Logged). `None` if there is no such record.
+    /// Extracts a record from a command, as the value of a [`Logged`](RowValue::Logged) row. Returns `None` if there is no such record.
     #[must_use]
     fn extract(command: &Bytes, ordinal: u32) -> Option<Bytes> {
         let _ = (command, ordinal);
@@ -110,19 +108,19 @@ pub trait StateMachine: Default + Send + Sync + 'static {
     }
 }
 
-/// Finds what a snapshot carries beside the rows of a checkpoint: records of the sender's log that the state needs, as rows. The receiver's log
-/// begins behind the snapshot.
+/// Selects the records of the sender's log that a snapshot must include, as rows, in addition to its checkpoint. The receiver needs them because its
+/// log begins after the snapshot.
 pub trait LogExcerpt: Send + 'static {
-    /// Takes note of a row of the checkpoint. All of them come before anything is asked.
+    /// Inspects a row of the checkpoint. The caller passes all rows before it calls the other methods.
     ///
     /// # Errors
     /// A row that this version cannot read.
     fn observe(&mut self, key: &[u8], value: &Bytes) -> Result<(), crate::DecodeError>;
 
-    /// The first log index of which something is needed; `None`: of none.
+    /// The first log index with records to include; `None` if there are none.
     fn first_index(&self) -> Option<u64>;
 
-    /// The rows of one command, with their values.
+    /// The keys and values of the rows to include for one command.
     fn rows(&self, index: u64, command: &Bytes) -> Vec<(Vec<u8>, Bytes)>;
 }
 

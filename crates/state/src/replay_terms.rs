@@ -7,7 +7,7 @@ use crate::record::read_position;
 use crate::wire::{put_count, read_flags, read_list, read_u64};
 use crate::{DecodeError, Position};
 
-/// The terms of a replay in one partition. The default stands for unknown terms, as version 4 stores none.
+/// The terms of a replay in one partition. The default stands for unknown terms, as data format 4 stores none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplayTerms {
     /// The subscription would have received the messages above this position live, so they need no permission to read history.

@@ -1,5 +1,5 @@
 //! The definitions of sinks, which the control group owns. Each partition's leader copies the [part](SinkRules) that decides what a sink
-//! collects into its log; destinations and their secrets stay here. Since version 4.
+//! collects into its log; destinations and their secrets stay here. Since data format 4.
 
 use std::fmt;
 
@@ -80,7 +80,7 @@ pub enum SinkPause {
     Failed(String),
 }
 
-/// A change of the sinks. Repeating one does no harm.
+/// A change of the sinks. Changes are idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SinkChange {
     /// Creates a sink. Its id and revision are assigned.

@@ -1,7 +1,7 @@
 //! Byte layouts of commands and rows: little-endian integers, lengths before contents, no alignment.
 //!
-//! Written and read by hand, since these bytes are the hot path of every publish: a record is read in place, and its payload is a
-//! slice of the entry.
+//! The encoding is written by hand because it is on the hot path of every publish: a record is decoded in place, and its payload is a slice of the
+//! entry.
 
 use bytes::{Buf, BufMut, Bytes};
 use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
@@ -10,14 +10,13 @@ use serde_json::Value;
 
 use crate::{ClientId, Epoch, Incarnation, NodeId, NodeIncarnation, PartitionId, Position};
 
-/// Bytes that are no command or row of this version. Checksums are verified before anything comes here: a later version has written them, or
-/// a bug has.
+/// The bytes are no command or row that this version can read. Checksums were verified earlier, so the cause is a later version or a bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("cannot read {what}: {why}")]
 pub struct DecodeError {
     /// The field being read.
     pub what: &'static str,
-    /// What is wrong with it.
+    /// The reason why it is invalid.
     pub why: &'static str,
 }
 
@@ -49,7 +48,6 @@ readers! {
     read_u64 -> u64, get_u64_le, 8;
 }
 
-/// So many bytes.
 pub(crate) fn read_array<const N: usize>(
     buf: &mut Bytes,
     what: &'static str,
@@ -61,7 +59,7 @@ pub(crate) fn read_array<const N: usize>(
     Ok(bytes)
 }
 
-/// A byte of flags. One that this version does not know may change what the others mean, or what follows.
+/// Reads a byte of flags. Unknown flags are an error, because they may change the meaning of the other flags or of the following bytes.
 pub(crate) fn read_flags(
     buf: &mut Bytes,
     what: &'static str,
@@ -74,12 +72,11 @@ pub(crate) fn read_flags(
     Ok(flags)
 }
 
-/// A byte that is 0 or 1.
 pub(crate) fn read_bool(buf: &mut Bytes, what: &'static str) -> Result<bool, DecodeError> {
     read_flags(buf, what, 1).map(|flag| flag == 1)
 }
 
-/// Everything has been read: what is left would be of a later version.
+/// Rejects trailing bytes, which could only come from a later version.
 pub(crate) fn finish(rest: &Bytes, what: &'static str) -> Result<(), DecodeError> {
     if rest.is_empty() {
         return Ok(());
@@ -87,7 +84,7 @@ pub(crate) fn finish(rest: &Bytes, what: &'static str) -> Result<(), DecodeError
     Err(DecodeError::new(what, "unexpected trailing bytes"))
 }
 
-/// Plain data out of its JSON form, of which nothing may be left over: serde passes over names that it does not know.
+/// Parses JSON, and rejects unknown fields at any depth, which serde would ignore.
 pub(crate) fn from_json<T: Serialize + DeserializeOwned>(
     json: &[u8],
     what: &'static str,
@@ -95,7 +92,7 @@ pub(crate) fn from_json<T: Serialize + DeserializeOwned>(
     let unknown = |_| DecodeError::new(what, "not valid in this version");
     let value: T = serde_json::from_slice(json).map_err(unknown)?;
     let whole: Value = serde_json::from_slice(json).map_err(unknown)?;
-    // By way of text, since a `Value` takes no numbers of 128 bits.
+    // Convert through text, because a `Value` cannot hold 128-bit integers.
     let read = serde_json::to_vec(&value).map_err(unknown)?;
     let read: Value = serde_json::from_slice(&read).map_err(unknown)?;
     if !covers(&read, &whole) {
@@ -104,11 +101,11 @@ pub(crate) fn from_json<T: Serialize + DeserializeOwned>(
     Ok(value)
 }
 
-/// Whether every name in `whole` is in `read`, too.
+/// Whether `read` has every field of `whole`.
 fn covers(read: &Value, whole: &Value) -> bool {
     match (read, whole) {
         (Value::Object(read), Value::Object(whole)) => whole.iter().all(|(name, value)| {
-            // What is left out when it is empty says nothing.
+            // A null field carries no information, and may be omitted when it is serialized.
             let is_nothing = value.is_null();
             is_nothing || read.get(name).is_some_and(|read| covers(read, value))
         }),
@@ -119,7 +116,7 @@ fn covers(read: &Value, whole: &Value) -> bool {
     }
 }
 
-/// A length of 32 bits and that many bytes, as a slice of `buf`.
+/// Reads a 32-bit length and that many bytes, as a slice of `buf`.
 pub(crate) fn read_bytes(buf: &mut Bytes, what: &'static str) -> Result<Bytes, DecodeError> {
     let len = read_u32(buf, what)? as usize;
     if buf.remaining() < len {
@@ -131,20 +128,18 @@ pub(crate) fn read_bytes(buf: &mut Bytes, what: &'static str) -> Result<Bytes, D
 /// The reverse of [`read_bytes`].
 ///
 /// # Panics
-/// If `bytes` is 4 GiB or longer; every value that comes here is bounded far below.
+/// If `bytes` is 4 GiB or longer. All callers have far lower limits.
 pub(crate) fn put_bytes(out: &mut impl BufMut, bytes: &[u8]) {
     out.put_u32_le(u32::try_from(bytes.len()).expect("bounded far below 4 GiB"));
     out.put_slice(bytes);
 }
 
-/// The 24 bytes that name a life of a node.
 pub(crate) fn put_node(out: &mut impl BufMut, id: NodeIncarnation) {
     out.put_u64_le(id.node.0);
     out.put_u64_le(id.incarnation.counter);
     out.put_u64_le(id.incarnation.nonce);
 }
 
-/// The reverse of [`put_node`].
 pub(crate) fn read_node(
     buf: &mut Bytes,
     what: &'static str,
@@ -167,15 +162,15 @@ pub(crate) fn read_incarnation(
     })
 }
 
-/// How many of something follow: 32 bits.
+/// Writes the length of a list in 32 bits.
 ///
 /// # Panics
-/// If there are 2^32 or more; every list that comes here is bounded far below.
+/// If `count` is 2^32 or more. All callers have far lower limits.
 pub(crate) fn put_count(out: &mut impl BufMut, count: usize) {
     out.put_u32_le(u32::try_from(count).expect("bounded far below 2^32"));
 }
 
-/// A count, and as many things as it says.
+/// Reads a 32-bit count and that many items.
 pub(crate) fn read_list<T>(
     buf: &mut Bytes,
     what: &'static str,
@@ -189,7 +184,7 @@ pub(crate) fn read_list<T>(
     Ok(list)
 }
 
-/// A length of 16 bits and the text: an MQTT string has at most 65,535 bytes.
+/// Writes a 16-bit length and the text. An MQTT string has at most 65,535 bytes.
 pub(crate) fn put_text(out: &mut impl BufMut, text: &str) {
     out.put_u16_le(u16::try_from(text.len()).expect("an MQTT string has at most 65,535 bytes"));
     out.put_slice(text.as_bytes());
@@ -229,13 +224,11 @@ pub(crate) fn read_qos(buf: &mut Bytes, what: &'static str) -> Result<QoS, Decod
     QoS::from_u8(read_u8(buf, what)?).ok_or_else(|| DecodeError::new(what, "QoS 3"))
 }
 
-/// A partition and a position there.
 pub(crate) fn put_place(out: &mut impl BufMut, (partition, position): (PartitionId, Position)) {
     out.put_u16_le(partition.0);
     out.put_u64_le(position.0);
 }
 
-/// The reverse of [`put_place`].
 pub(crate) fn read_place(buf: &mut Bytes) -> Result<(PartitionId, Position), DecodeError> {
     let partition = PartitionId(read_u16(buf, "partition")?);
     Ok((partition, Position(read_u64(buf, "position")?)))

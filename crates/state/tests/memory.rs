@@ -1,4 +1,4 @@
-//! What a Session that sleeps costs in memory: one subscription, no message in flight. There are millions of them.
+//! Measures the memory of an offline session with one subscription and no message in flight. A cluster may have millions.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -13,7 +13,7 @@ use magpie_state::{
     StateMachine as _, StoredSubscription,
 };
 
-/// Counts what is allocated, as an allocator with size classes of 16 bytes and a word of its own for each block would take it.
+/// Counts allocated bytes like an allocator with size classes of 16 bytes and a header of one word per block.
 struct Counting;
 
 static ALLOCATED: AtomicUsize = AtomicUsize::new(0);

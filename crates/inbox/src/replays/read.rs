@@ -1,4 +1,4 @@
-//! One step of a connection's replays: which pages of history to read, and what to store before they are sent.
+//! One step of a connection's replays: the pages of history to read, and the change to store before they are sent.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ pub struct ReplayPage {
     pub next: Option<(TopicName, Position)>,
     /// The end of the log, at a read index that was taken for this page.
     pub upto: Position,
-    /// Tells the client that messages before this page may be missing; from [`ReplayPart::notice`].
+    /// Notifies the client that messages before this page may be missing; from [`ReplayPart::notice`].
     pub notice: Option<LogMessage>,
     /// The messages that history kept during this read, for each of the replay's rules.
     pub kept: Vec<Kept>,

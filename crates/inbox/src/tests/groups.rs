@@ -1,4 +1,4 @@
-//! What share groups deal.
+//! Assignments of share groups.
 
 use super::*;
 

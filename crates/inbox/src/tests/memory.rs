@@ -1,4 +1,4 @@
-//! The limits of a queue, and what its messages keep alive.
+//! The limits of a queue, and the buffers that its messages keep alive.
 
 use magpie_codec::MessageProperties;
 

@@ -1,4 +1,4 @@
-//! Random offers, reads, gaps, acknowledgements and reconnects, against a list of what the client is due.
+//! Random offers, reads, gaps, acknowledgements and reconnects, checked against a list of the messages that the client must receive.
 
 use std::collections::BTreeSet;
 
@@ -17,18 +17,18 @@ enum Step {
     },
     Offer(usize),
     Lose(u64),
-    /// A job is published, and dealt to the client.
+    /// A job is published, and assigned to the client.
     Assign,
     /// The client subscribes to one more topic.
     Subscribe,
-    /// The next question is read, with so many messages at most. Its answer is under way from then on.
+    /// Executes the next read, with at most this many messages. Its result is then in transit.
     Read(usize),
     Answer(Index),
     Take(usize),
     Acknowledge(Index),
     Idle,
     Activate,
-    /// The tail offers so many more while the connection ends.
+    /// The tail offers this many more messages while the connection ends.
     Reconnect(usize),
     Crash,
 }
@@ -56,7 +56,7 @@ struct Run {
     is_persistent: bool,
     under_way: Vec<ReadResult>,
     acknowledged: BTreeSet<u64>,
-    /// Messages to `late` are for the client from behind this one on.
+    /// The client must receive the messages to `late` after this one.
     late_since: Option<u64>,
 }
 
@@ -111,7 +111,7 @@ impl Run {
         assert!(self.world.queue.get_mut().held().messages <= self.world.capacity + 2 * READ_MAX);
     }
 
-    /// On a new connection, no old answer comes, and the group deals again what is not done.
+    /// A new connection receives no old read results, and the group reassigns the messages that are not done.
     fn resume(&mut self) {
         self.under_way.clear();
         for number in self.due() {

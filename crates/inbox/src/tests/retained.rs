@@ -1,11 +1,11 @@
-//! Copies of retained messages.
+//! Delivery of retained messages.
 
 use magpie_codec::RetainHandling;
 use magpie_state::Stage;
 
 use super::*;
 
-/// A client that has just subscribed to so many retained messages in each of these topics.
+/// A client that has just subscribed to `count` retained messages in each of `topics`.
 fn retained(topics: &[&'static str], count: usize) -> World {
     let mut world = World::persistent(100, 1000);
     topics.iter().for_each(|topic| world.publish(topic, count));

@@ -9,9 +9,9 @@ use crate::{Incarnation, NodeId};
 pub struct Member {
     /// Identity, from the data directory.
     pub id: NodeId,
-    /// The life that announced itself last.
+    /// The latest incarnation that has announced itself.
     pub incarnation: Incarnation,
-    /// Name for people.
+    /// The name that operators see.
     pub name: String,
     /// `HOST:PORT` that other nodes dial.
     pub cluster_addr: String,
@@ -19,28 +19,28 @@ pub struct Member {
     pub http_addr: String,
     /// `HOST:PORT` of MQTT over TCP, as the node listens on it.
     pub mqtt_addr: String,
-    /// Whether its present life counts.
+    /// The state of that incarnation.
     pub state: MemberState,
 }
 
-/// Whether a member's present life counts.
+/// Whether the control group regards a member's latest incarnation as alive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// Its life has not been declared over. The node may still be unreachable.
+    /// It has not been marked down. The node may still be unreachable.
     Up,
-    /// The control group has declared it over. The node comes back only with a new life.
+    /// It was marked down. The node can return only as a new incarnation.
     Down,
 }
 
-/// What the nodes agree on when the cluster forms.
+/// The cluster-wide settings that are chosen when the cluster forms.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// Number of partitions, 1 to [`PARTITIONS_MAX`](crate::PARTITIONS_MAX). Only a restore changes it.
     pub partitions: u16,
-    /// Replicas of each partition, where there are that many members.
+    /// The number of replicas of each partition, if there are enough members.
     pub replication_factor: u8,
-    /// Topic filters whose QoS 1 and 2 messages go the direct way.
+    /// Topic filters whose QoS 1 and 2 messages use the direct class.
     pub direct_filters: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Where partitions should be.
+//! Plans the placement of replicas and preferred leaders, one step at a time.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -6,16 +6,15 @@ use std::collections::BTreeMap;
 use super::{ControlState, MemberState};
 use crate::{NodeId, PartitionId};
 
-/// The next step towards a good placement, or `None` when it is good: the partition and its new replicas, preferred leader first.
+/// The next change of the placement: a partition and its new replicas, preferred leader first. Returns `None` if all goals are met.
 ///
 /// The goals, in order of priority:
 /// 1. Every partition has as many replicas as the replication factor and the members allow.
 /// 2. No zone has more replicas of a partition than it must.
 /// 3. Loads differ by at most one, as far as single moves within the second goal can achieve that. So do preferred leaderships.
 ///
-/// A replica on a member that is down stays where it is (the member usually comes back; a wiped one takes its former place when it joins);
-/// it is moved only once that member is removed. One step changes one partition, and by one replica where replicas exist already, so that
-/// data moves one at a time.
+/// A replica on a member that is down moves only once that member is removed, because the member usually returns, and a wiped one inherits its former
+/// replicas when it joins. A step changes one partition, and only one of its existing replicas, so that only one copy is transferred at a time.
 #[must_use]
 pub fn plan(state: &ControlState) -> Option<(PartitionId, Vec<NodeId>)> {
     let planner = Planner::new(state);

@@ -1,16 +1,16 @@
-//! Raising the cluster's version, in two steps.
+//! Raises the cluster's data format in two phases.
 //!
 //! ```text
 //! format 1 ─── PrepareRaise ──► every member writes the new number into its data directory ── CommitRaise ──► format 2
 //!     ▲                                   │
 //!     └────────── CancelRaise ────────────┘
 //! ```
-//! From the first step on, a member's directory refuses older binaries. So nobody who has confirmed the first step can meet what comes after the
-//! second one without knowing it.
+//! From the first phase on, a member's data directory rejects older binaries. So a member that has confirmed the first phase can always read what is
+//! written after the second.
 //!
-//! Release 0.1.0 passes over these commands in silence. They are proposed only while every member is known to be newer; yet one may be started
-//! with the old binary just then, and lack the preparation in its state afterwards. That does no harm: it has not confirmed, the leader
-//! repeats the preparation until all have, and a raise counts only if exactly the members at that moment have confirmed this very attempt.
+//! Release 0.1.0 silently ignores these commands. They are proposed only while every member is known to be newer, but a member may restart with the
+//! old binary just then, and miss the preparation. That is safe: it has not confirmed, the leader repeats the preparation until all members have, and
+//! a raise commits only if exactly the current members have confirmed this attempt.
 
 use std::collections::BTreeSet;
 
@@ -19,17 +19,17 @@ use serde::{Deserialize, Serialize};
 use super::{ControlAnswer, ControlState, refused, rows};
 use crate::{NodeId, Version};
 
-/// A raise that is prepared.
+/// A prepared raise of the data format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Raise {
-    /// The version to come.
+    /// The target data format.
     pub to: Version,
-    /// Drawn for each attempt, so that what was confirmed for one that was taken back does not count for the next.
+    /// A random number, so that the confirmations of a cancelled attempt do not count for the next.
     pub attempt: u64,
 }
 
 impl ControlState {
-    /// What may be written by now.
+    /// The cluster's data format: the newest that nodes may write.
     #[must_use]
     pub const fn version(&self) -> Version {
         self.version

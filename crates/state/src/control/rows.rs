@@ -29,15 +29,15 @@ mod table {
 struct SettingsRow {
     cluster: ClusterId,
     settings: Settings,
-    // 0.1.0 passes over fields that it does not know, and must still be able to read the row while a raise is prepared.
+    // Release 0.1.0 ignores unknown fields, and must still be able to read the row while a raise is prepared.
     #[serde(default, skip_serializing_if = "Version::is_first")]
     version: Version,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     raise: Option<Raise>,
-    /// Since version 4.
+    /// Since data format 4.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     replaced: Vec<ClusterId>,
-    /// Since version 4.
+    /// Since data format 4.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     splits: Vec<(u64, u16)>,
 }
@@ -155,7 +155,7 @@ impl ControlState {
             .chain(self.access.keys().map(|key| access_key(&key)))
     }
 
-    /// The present value of a row; `None` when it is gone.
+    /// The current value of a row; `None` if it was deleted.
     pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         let (table, rest) = key.split_first()?;
         let node = || Some(NodeId(u64::from_le_bytes(rest.try_into().ok()?)));

@@ -44,7 +44,7 @@ fn announce(member: Member) -> ControlCommand {
     ControlCommand::Announce { member, previous }
 }
 
-/// Takes steps until the plan is content, and gives their number.
+/// Applies the planner's steps until there are none, and returns their number.
 fn settle(state: &mut ControlState) -> usize {
     for steps in 0..1000 {
         let Some((partition, replicas)) = plan(state) else {
@@ -391,7 +391,7 @@ fn a_member_marked_down_returns_only_as_a_new_incarnation() {
             incarnation: member(2, 7).incarnation,
         },
     );
-    assert!(!state.has_ended(id(1)), "another life was meant");
+    assert!(!state.has_ended(id(1)), "another incarnation was meant");
     apply(
         &mut state,
         ControlCommand::MarkDown {
@@ -416,7 +416,7 @@ fn a_member_marked_down_returns_only_as_a_new_incarnation() {
 fn a_route_that_does_not_fit_is_refused_alone() {
     let mut state = formed(1);
     let mut too_many: Vec<RouteChange> = Vec::new();
-    // Three `+` at ever other places: shapes beyond those that are always taken.
+    // Three `+` at varying levels make more shapes than the table always accepts.
     'all: for a in 0..14 {
         for b in a + 1..14 {
             for c in b + 1..14 {
@@ -459,7 +459,7 @@ fn routes_end_with_their_incarnation() {
             routes(&mut state, 2, 9, &[route("a", 1)]),
             ControlAnswer::Refused(_)
         ),
-        "another life"
+        "another incarnation"
     );
     routes(&mut state, 2, 1, &[route("chat/#", 0)]);
     assert_eq!(nodes_for(&state, "chat/1"), [1]);
@@ -557,7 +557,7 @@ fn users_rules_and_bans_survive_in_rows() {
     let ControlAnswer::Access(magpie_access::Changed::Rule(id)) = answer else {
         panic!("{answer:?}");
     };
-    // A repeat, because the answer was lost, adds nothing and touches no row.
+    // A retry after a lost response adds nothing and changes no row.
     assert_eq!(state.take_changed().len(), 2);
     assert_eq!(apply(&mut state, add), answer);
     assert!(state.take_changed().is_empty());
@@ -582,7 +582,7 @@ fn users_rules_and_bans_survive_in_rows() {
     assert!(rules.rules().contains_key(&id));
     assert_eq!(rules.ban_count(), 1);
 
-    // What was removed is a row without value.
+    // A removed entry is a row without a value.
     state.take_changed();
     let remove = ControlCommand::Access(Change::RemoveRule { id });
     apply(&mut state, remove);

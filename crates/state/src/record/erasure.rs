@@ -1,4 +1,4 @@
-//! An erasure, and a set of them by which readers filter messages. Since version 4.
+//! An erasure, and a set of them by which readers filter messages. Since data format 4.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a publisher's key becomes in a record.
+//! The stored form of a publisher's idempotency key.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{Message, MessageProperties};
@@ -8,17 +8,17 @@ use super::publish::encode_properties;
 use crate::wire::{read_array, read_u64};
 use crate::{ClientId, DecodeError};
 
-/// A key that a publisher gave a message, so that a repeat is known by it: for each publisher and topic its own.
+/// An idempotency key, by which a retry is recognized. Its scope is one publisher and one topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PublishKey {
     /// Digest of publisher, topic and key.
     pub name: [u8; 16],
-    /// Digest of the message: under the same key, another one is a mistake.
+    /// Digest of the message. Using the same key for a different message is an error.
     pub content: u64,
 }
 
 impl PublishKey {
-    /// Of a message. The digests are part of the stored format.
+    /// Computes the digests, which are part of the stored format.
     #[must_use]
     pub fn new(publisher: &ClientId, key: &str, retain: bool, message: &Message) -> Self {
         let mut name = Sha256::new();

@@ -1,4 +1,4 @@
-//! What a partition of topics tells the partitions of sessions: messages that a limit has removed.
+//! The record by which a partition reports evicted messages to the partitions that store sessions.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::TopicName;
@@ -7,14 +7,14 @@ use super::kind;
 use crate::wire::{put_count, put_text, read_list, read_topic, read_u16, read_u64};
 use crate::{DecodeError, PartitionId, Position};
 
-/// Messages of one topic that a limit removes at once.
+/// The messages of one topic that a limit evicts in one step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LostTopic {
     /// Topic of the messages.
     pub topic: TopicName,
-    /// The oldest of them.
+    /// The position of the oldest.
     pub first: Position,
-    /// The newest. Of those in between some may stay, or have gone before.
+    /// The position of the newest. Some messages in between may remain, or may have been removed earlier.
     pub last: Position,
     /// Number of messages removed.
     pub messages: u64,

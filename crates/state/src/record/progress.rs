@@ -1,4 +1,4 @@
-//! How far a Session has got: cursors into the partitions, and what is in flight.
+//! A session's delivery progress: its cursors, and its messages in flight.
 
 use bytes::{BufMut, Bytes};
 use magpie_codec::{PacketId, QoS};
@@ -10,14 +10,14 @@ use crate::wire::{
 };
 use crate::{ClientId, DecodeError, Epoch, JoinId, PartitionId, Position};
 
-/// How far a Session has got in one partition.
+/// A session's progress in one partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cursor {
-    /// Partition that this is about.
+    /// The partition whose log the positions refer to.
     pub partition: PartitionId,
-    /// Everything of the Session up to and including this is done.
+    /// All messages for the session up to and including this position are done.
     pub floor: Position,
-    /// What is done out of order: ascending, all above `floor`.
+    /// The messages above `floor` that are done, ascending.
     pub done: Vec<Position>,
 }
 
@@ -29,37 +29,37 @@ impl Cursor {
     }
 }
 
-/// What a node hands over of a Session whose connection it ends.
+/// The progress that a node stores for a session when its connection ends.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SessionProgress {
-    /// By partition, ascending; a partition that is missing was not begun.
+    /// Ascending by partition. The session has made no progress in a partition that is missing.
     pub cursors: Vec<Cursor>,
-    /// Sent and not done, in the order of the first sending.
+    /// The messages that were sent and are not done, in the order in which they were first sent.
     pub inflight: Vec<Inflight>,
 }
 
-/// A message under way to its client, which keeps its Packet Identifier until it is done.
+/// A message in flight to the client. It keeps its Packet Identifier until it is done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Inflight {
-    /// Of the PUBLISH.
+    /// The Packet Identifier of the PUBLISH.
     pub packet_id: PacketId,
-    /// Where the message is.
+    /// The partition of the message.
     pub partition: PartitionId,
-    /// Where in that partition's log.
+    /// The position in that partition's log.
     pub position: Position,
     /// QoS of the delivery, 1 or 2.
     pub qos: QoS,
-    /// How far it is.
+    /// The last completed step of the acknowledgement flow.
     pub stage: Stage,
-    /// The membership by which the Session has it, if it is a share group's: then no cursor tells of it. QoS 2 only.
+    /// The share group member that the message is assigned to, if any. No cursor covers such a message. QoS 2 only.
     pub share: Option<JoinId>,
     /// The subscription that this copy of the message is for, as the inbox encodes it; 0 if that is not recorded. A message is done when all
-    /// its copies are. Since version 4.
+    /// its copies are. Since data format 4.
     pub copy: u32,
 }
 
 impl Inflight {
-    /// Which delivery it is, of those of its Session.
+    /// The key that distinguishes this delivery from the session's others.
     #[must_use]
     pub const fn delivery(&self) -> (PartitionId, Position, Option<JoinId>, u32) {
         (self.partition, self.position, self.share, self.copy)
@@ -69,22 +69,22 @@ impl Inflight {
 /// Stage of a delivery that is not done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// PUBLISH sent, not answered.
+    /// The PUBLISH was sent, and is not acknowledged.
     Published,
-    /// PUBREC came: the client has the message, and PUBREL is to be sent until PUBCOMP comes.
+    /// PUBREC was received. PUBREL is resent until PUBCOMP arrives.
     Released,
-    /// PUBCOMP came for a message of a share group, and the group may not know yet. Its Packet Identifier is free.
+    /// PUBCOMP was received, so the Packet Identifier is free. The message's share group may not have recorded that yet.
     Done,
 }
 
-/// Which message a Packet Identifier stands for, in a QoS 2 delivery.
+/// Binds the Packet Identifier of a QoS 2 delivery to its message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Binding {
-    /// Of the PUBLISH.
+    /// The Packet Identifier of the PUBLISH.
     pub packet_id: PacketId,
-    /// Where the message is.
+    /// The partition of the message.
     pub partition: PartitionId,
-    /// Where in that partition's log.
+    /// The position in that partition's log.
     pub position: Position,
     /// As in [`Inflight::share`].
     pub share: Option<JoinId>,
@@ -92,14 +92,14 @@ pub struct Binding {
     pub copy: u32,
 }
 
-/// A Session with cursors of its own, because it is behind its node's others.
+/// A session that has its own cursors, because it lags behind its node's cohort.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Laggard {
     /// Client Identifier of the session.
     pub client: ClientId,
     /// Epoch of its attachment.
     pub epoch: Epoch,
-    /// How far it has got.
+    /// Its cursors.
     pub progress: Vec<Cursor>,
 }
 
@@ -147,7 +147,7 @@ pub(crate) fn read_cursors(buf: &mut Bytes) -> Result<Vec<Cursor>, DecodeError> 
     })
 }
 
-/// Of the byte that holds QoS and stage.
+/// Flags in the byte that also holds the QoS.
 const RELEASED: u8 = 0x80;
 const DONE: u8 = 0x40;
 const SHARED: u8 = 0x20;
@@ -209,7 +209,7 @@ pub(super) fn put_bindings(out: &mut impl BufMut, bindings: &[Binding], with_cop
     for binding in bindings {
         out.put_u16_le(binding.packet_id.number());
         put_place(out, (binding.partition, binding.position));
-        // No membership begins at the start of the log.
+        // 0 means none, because no member joins at the start of the log.
         out.put_u64_le(binding.share.map_or(0, |share| share.0.0));
         if with_copies {
             out.put_u32_le(binding.copy);
@@ -262,7 +262,7 @@ pub(super) fn read_laggards(buf: &mut Bytes) -> Result<Vec<Laggard>, DecodeError
     })
 }
 
-/// A list of positions by partition, `since` or floors.
+/// Writes one position per partition, such as `since` or floors.
 pub(crate) fn put_places(out: &mut impl BufMut, places: &[(PartitionId, Position)]) {
     put_count(out, places.len());
     for place in places {

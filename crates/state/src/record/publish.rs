@@ -16,41 +16,41 @@ use crate::{ClientId, DecodeError, Epoch};
 /// A published message, as it is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publish {
-    /// The publisher, for No Local, fences and QoS 2 repeats.
+    /// The publishing client, for No Local, fencing and QoS 2 deduplication.
     pub client: ClientId,
     /// Epoch of the publishing connection.
     pub epoch: Epoch,
-    /// QoS of the PUBLISH. 0 for some wills and what is only retained.
+    /// The QoS of the PUBLISH. It is 0 for some wills, and for some messages that are only retained.
     pub qos: QoS,
     /// Its RETAIN flag.
     pub retain: bool,
-    /// Kept as the topic's retained message, and delivered to nobody from here: it goes the direct way.
+    /// The record only stores the topic's retained message. Subscribers receive the message through the direct class.
     pub retain_only: bool,
-    /// Wall clock time of acceptance, milliseconds since 1970; stamped once.
+    /// When the message was accepted, in Unix milliseconds. It is set only once.
     pub published_ms: u64,
-    /// What a repeat is known by, for a QoS 2 message of a session that outlives its connection.
+    /// Identifies duplicates of a QoS 2 message from a persistent session.
     pub dedup: Option<Dedup>,
-    /// What a repeat is known by, for a message that its publisher gave a key. Since version 2.
+    /// The publisher's idempotency key. Since data format 2.
     pub key: Option<PublishKey>,
-    /// The publisher's user name, for a retained message of versions 2 and 3. Later messages have a [sender](Message::sender) instead.
+    /// The publisher's user name, for a retained message in data formats 2 and 3. Later messages have a [sender](Message::sender) instead.
     pub owner: Option<Text>,
     /// The Application Message.
     pub message: Arc<Message>,
 }
 
-/// What a repeated QoS 2 PUBLISH is known by, together with its client.
+/// Identifies a QoS 2 PUBLISH among those of its client, so that a redelivery is recognized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Dedup {
-    /// Incarnation of the Session: the epoch of the attach that created it.
+    /// Incarnation of the session: the epoch of the attach that created it.
     pub session: Epoch,
     /// The PUBLISH's Packet Identifier.
     pub packet_id: PacketId,
 }
 
-/// A publish without its message, borrowed: what [`encode_publish`] writes before it. The fields are those of [`Publish`].
+/// The fields of a [`Publish`] other than its message, borrowed for [`encode_publish`].
 #[derive(Debug, Clone, Copy)]
 pub struct PublishHead<'a> {
-    /// The publisher, for No Local, fences and QoS 2 repeats.
+    /// The publishing client, for No Local, fencing and QoS 2 deduplication.
     pub client: &'a ClientId,
     /// Epoch of the publishing connection.
     pub epoch: Epoch,
@@ -58,27 +58,27 @@ pub struct PublishHead<'a> {
     pub qos: QoS,
     /// Its RETAIN flag.
     pub retain: bool,
-    /// Kept as the topic's retained message only.
+    /// See [`Publish::retain_only`].
     pub retain_only: bool,
-    /// Wall clock time of acceptance, milliseconds since 1970.
+    /// See [`Publish::published_ms`].
     pub published_ms: u64,
-    /// What a repeat is known by.
+    /// See [`Publish::dedup`].
     pub dedup: Option<Dedup>,
-    /// The same, by the publisher's key.
+    /// See [`Publish::key`].
     pub key: Option<PublishKey>,
-    /// User name of the publisher.
+    /// See [`Publish::owner`].
     pub owner: Option<&'a Text>,
 }
 
 impl PublishHead<'_> {
-    /// Whether the partition must read the record when it is applied: then the batch is one that
-    /// [has control](crate::partition::Append::has_control).
+    /// Whether the record changes the partition's state, so that `apply` must decode it. Its batch must then set
+    /// [`has_control`](crate::partition::Append::has_control).
     #[must_use]
     pub const fn must_read(&self) -> bool {
         self.retain || self.dedup.is_some() || self.has_more()
     }
 
-    /// Whether there is something in it that 0.1.0 does not know.
+    /// Whether it has a field that release 0.1.0 cannot read.
     pub(super) const fn has_more(&self) -> bool {
         self.key.is_some() || self.owner.is_some()
     }
@@ -89,15 +89,15 @@ pub(super) const RETAIN: u8 = 0b0000_0100;
 pub(super) const PROPERTIES: u8 = 0b0000_1000;
 pub(super) const DEDUP: u8 = 0b0001_0000;
 const RETAIN_ONLY: u8 = 0b0010_0000;
-/// A second byte of flags follows what the others say.
+/// A second byte of flags follows the deduplication fields.
 pub(super) const MORE: u8 = 0b0100_0000;
-/// The sender precedes the topic. Since version 4. It does not affect the state, so it is no reason to [read](PublishHead::must_read) a batch.
+/// The sender precedes the topic. Since data format 4. It does not affect the state, so it is no reason to [read](PublishHead::must_read) a batch.
 pub(super) const SENDER: u8 = 0b1000_0000;
 
 pub(super) const KEY: u8 = 0b0000_0001;
 pub(super) const OWNER: u8 = 0b0000_0010;
 
-/// Where the publish time stands in the record's bytes: behind kind, flags and epoch.
+/// The offset of the publish time in a record: after the kind, the flags and the epoch.
 pub(super) const PUBLISHED_MS_AT: usize = 10;
 
 impl Publish {
@@ -106,7 +106,7 @@ impl Publish {
         encode_publish(&self.head(), &self.message, out);
     }
 
-    /// When the Message Expiry Interval ends, in milliseconds since 1970; `None` if the message has none.
+    /// When the Message Expiry Interval ends, in Unix milliseconds; `None` if the message has none.
     #[must_use]
     pub fn expires_ms(&self) -> Option<u64> {
         let seconds = self.message.properties.as_ref()?.expiry_interval_s?;
@@ -193,7 +193,7 @@ impl Publish {
     }
 }
 
-/// [`Publish::encode`] from borrowed parts: what the publish path calls for every message.
+/// Like [`Publish::encode`], but from borrowed parts. The publish path calls it for every message.
 pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut BytesMut) {
     let PublishHead {
         client,
@@ -244,19 +244,19 @@ pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut Bytes
     put_bytes(out, &message.payload);
 }
 
-/// A publish as far as it is to be found again: without taking its record apart.
+/// The fields of a publish record that indexing needs, read without decoding the record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Skimmed {
-    /// Sessions may wait for it: QoS 1 or 2, and not only retained.
+    /// Sessions may queue it: it has QoS 1 or 2, and is not only retained.
     pub(crate) is_queueable: bool,
     pub(crate) qos: QoS,
-    /// Where the topic's text is in the record.
+    /// The byte range of the topic in the record.
     pub(crate) topic: Range<usize>,
     /// Length of the record.
     pub(crate) bytes: usize,
 }
 
-/// Skims the record that `bytes` begin with. `None` if it is no publish, or has properties or more: then it is to be decoded.
+/// Skims the record at the start of `bytes`. Returns `None` if it is no publish, or has properties or further flags; the caller must then decode it.
 pub(crate) fn skim(bytes: &[u8]) -> Option<Skimmed> {
     let length_16 = |at: usize| {
         let length = bytes.get(at..at + 2)?;
@@ -287,7 +287,7 @@ pub(crate) fn skim(bytes: &[u8]) -> Option<Skimmed> {
     })
 }
 
-/// The publish time of a record, milliseconds since 1970; `None` if it is no publish.
+/// The publish time of a record, in Unix milliseconds; `None` if it is no publish.
 #[must_use]
 pub fn published_ms(record: &[u8]) -> Option<u64> {
     let at = record.get(PUBLISHED_MS_AT..PUBLISHED_MS_AT + 8)?;
@@ -304,7 +304,7 @@ pub(crate) fn is_publish(record: &[u8]) -> bool {
     record.first() == Some(&kind::PUBLISH)
 }
 
-/// Appends the properties that belong to a message.
+/// Appends the properties of a message.
 pub(crate) fn encode_properties(properties: &MessageProperties, out: &mut BytesMut) {
     let MessageProperties {
         payload_format,

@@ -1,4 +1,4 @@
-//! The replays of a persistent session (`$from/` subscriptions), and how far each has got. Since version 4.
+//! The replays of a persistent session (`$from/` subscriptions), and their progress. Since data format 4.
 //!
 //! A connection sends history in steps of a few pages. It commits each step before it sends it, and begins the next one when the client has
 //! acknowledged everything. So the next connection reads the open step again, and skips what the session lists as sent.
@@ -19,7 +19,7 @@ pub const REPLAYED: u16 = 0x4000;
 /// The replays of one session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoredReplays {
-    /// Alternates with each step. A replayed message in flight carries it, which tells the open step from the one before.
+    /// Alternates with each step. Replayed messages in flight carry it, which distinguishes the open step from the previous one.
     pub parity: bool,
     /// At most one for each subscription. A finished replay stays until the client unsubscribes, so that a repeated SUBSCRIBE is recognized.
     pub all: Vec<Replay>,

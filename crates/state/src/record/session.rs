@@ -1,4 +1,4 @@
-//! Bytes of the records about one client's connection and Session.
+//! The encoding of the records about a client's connection and session.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::TopicFilter;
@@ -344,7 +344,7 @@ fn decode_attach(buf: &mut Bytes) -> Result<Record, DecodeError> {
     })
 }
 
-/// Of the flags of a detach.
+/// The bits of a detach's flags that hold the [`CloseKind`].
 const CLOSE_KIND: u8 = 1 | 8;
 
 fn decode_detach(buf: &mut Bytes) -> Result<Record, DecodeError> {

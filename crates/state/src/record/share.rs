@@ -1,4 +1,4 @@
-//! Records about share groups, and their bytes.
+//! The encoding of the records about share groups.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -9,14 +9,14 @@ use crate::wire::{
 };
 use crate::{ClientId, DecodeError, Epoch, JoinId, Position};
 
-/// The Session that takes part in a share group, and the connection by which it does.
+/// The persistent session that is a member of a share group, and its current connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShareSession {
     /// Client Identifier of the session.
     pub client: ClientId,
-    /// Incarnation of the Session: the epoch of the attach that created it.
+    /// Incarnation of the session: the epoch of the attach that created it.
     pub session: Epoch,
-    /// Epoch of the connection: what an older one says of the membership does not count.
+    /// The epoch of the connection. The group ignores the member's records from older connections.
     pub epoch: Epoch,
 }
 

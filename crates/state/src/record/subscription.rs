@@ -1,4 +1,4 @@
-//! A subscription, as it is stored in its Session.
+//! A subscription, as it is stored in its session.
 
 use bytes::{BufMut, Bytes};
 use magpie_codec::{QoS, RetainHandling, SubscriptionOptions, TopicFilter};
@@ -7,22 +7,22 @@ use super::progress::{put_places, read_places};
 use crate::wire::{put_text, read_filter, read_flags, read_qos, read_u8, read_u32};
 use crate::{DecodeError, PartitionId, Position};
 
-/// A subscription, as it is stored in its Session.
+/// A subscription, as it is stored in its session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredSubscription {
-    /// A Session has at most one subscription per filter.
+    /// A session has at most one subscription per filter.
     pub filter: TopicFilter,
-    /// Retain Handling has a meaning of its own here: it says whether retained messages are still to be delivered.
+    /// Retain Handling has a special meaning here: it records whether retained messages are still to be delivered.
     pub options: SubscriptionOptions,
     /// The Subscription Identifier, which is sent with each matching message.
     pub id: Option<u32>,
-    /// Messages above these positions belong to it: of one partition for a filter without wildcard, else of all.
+    /// It receives the messages above these positions. A filter without wildcards lists one partition; any other lists all.
     pub since: Vec<(PartitionId, Position)>,
     /// Whether it ends with a topic membership.
     pub basis: Basis,
 }
 
-/// How a subscription relates to its user's topic memberships. All but `Own` are since version 4.
+/// How a subscription relates to its user's topic memberships. All but `Own` are since data format 4.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Basis {
     /// It does not depend on a membership.
@@ -59,11 +59,11 @@ impl Basis {
     }
 }
 
-/// A subscription rests while its client has no right to it. No message waits for it then, and when it wakes it begins anew: what was
-/// published meanwhile does not belong to it. At rest its QoS is 0, and the QoS that it had stands in Retain Handling, which says nothing
-/// else at QoS 0: so it is stored as any other.
+/// A subscription is suspended while its client lacks permission for it. It queues nothing then, and does not receive the messages of that time when
+/// it resumes. A suspended subscription is stored with QoS 0, and its granted QoS is encoded in Retain Handling, which has no other meaning at QoS 0.
+/// So it needs no format of its own.
 impl StoredSubscription {
-    /// Lays it to rest. One of QoS 0 stays as it is: nothing waits for it anyway.
+    /// Suspends it. A QoS 0 subscription is unchanged, because it queues nothing anyway.
     pub const fn suspend(&mut self) {
         self.options.retain_handling = match self.options.qos {
             QoS::AtMostOnce => return,
@@ -73,7 +73,7 @@ impl StoredSubscription {
         self.options.qos = QoS::AtMostOnce;
     }
 
-    /// The QoS that it will have again, if it rests.
+    /// The QoS with which it will resume; `None` if it is not suspended.
     #[must_use]
     pub const fn suspended_qos(&self) -> Option<QoS> {
         match (self.options.qos, self.options.retain_handling) {
@@ -89,7 +89,7 @@ impl StoredSubscription {
         self.suspended_qos().unwrap_or(self.options.qos)
     }
 
-    /// Ends its rest: messages above these positions belong to it, and what is retained there is to be delivered.
+    /// Resumes it if it is suspended. It receives the messages above `since`, and the retained messages as of those positions.
     pub fn resume(&mut self, since: Vec<(PartitionId, Position)>) {
         if let Some(qos) = self.suspended_qos() {
             self.options.qos = qos;
@@ -156,7 +156,7 @@ pub(crate) fn put_subscription(
         u8::from(no_local)
             | u8::from(retain_as_published) << 1
             | u8::from(id.is_some()) << 2
-            // Since version 3.
+            // Since data format 3.
             | u8::from(in_order) << 3
             | basis.bits() << 4,
     );

@@ -345,7 +345,7 @@ fn a_suspended_subscription_resumes_with_its_qos() {
             };
             assert_eq!(awake.suspended_qos(), None);
             let mut turned = awake.clone();
-            // Once more changes nothing.
+            // Doing it again changes nothing.
             for _ in 0..2 {
                 turned.suspend();
                 assert_eq!(turned.options.qos, QoS::AtMostOnce);

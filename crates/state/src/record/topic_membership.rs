@@ -1,4 +1,4 @@
-//! Topic memberships and their records. Since version 4.
+//! Topic memberships and their records. Since data format 4.
 //!
 //! A topic membership subscribes all sessions of a user to a Topic Filter, and permits them to read it. It is unrelated to the members of a
 //! share group ([`JoinId`](crate::JoinId)) and to the members of the cluster.

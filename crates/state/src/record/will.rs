@@ -12,9 +12,9 @@ use crate::wire::{
 /// A Will Message, as it is stored with its connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredWill {
-    /// What is to be published, and with which delay.
+    /// The message and its Will Delay Interval.
     pub will: Will,
-    /// Wall clock time of the CONNECT, milliseconds since 1970: the message's publish time, until a leader that sends it stamps it anew.
+    /// The time of the CONNECT, in Unix milliseconds. It is the message's publish time until the leader that sends it replaces it.
     pub publish_ms: u64,
 }
 

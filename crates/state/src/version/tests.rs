@@ -1,4 +1,4 @@
-//! What every decoder makes of the last version, and of the next.
+//! Checks that the decoders read the bytes of released versions, and reject those of later ones.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ mod sinks;
 mod third;
 mod topic_memberships;
 
-/// What 0.1.0 writes, as hexadecimal digits, one a line: `record`, `partition` or `control`, and the bytes.
+/// The bytes that release 0.1.0 writes, one item per line: `record`, `partition` or `control`, and the bytes in hexadecimal.
 const FIRST: &str = include_str!("0.1.0.txt");
 
 fn phone() -> ClientId {
@@ -90,7 +90,7 @@ fn publish(qos: QoS, is_rich: bool) -> Record {
     })
 }
 
-/// One of each kind at least, with all that can be in it, and with nothing.
+/// At least one of each kind, with and without its optional fields.
 fn records() -> Vec<Record> {
     let inflight = |stage, share| Inflight {
         packet_id: packet_id(5),
@@ -442,8 +442,8 @@ fn of_record(record: &Record) -> Bytes {
     bytes.freeze()
 }
 
-/// To print the file: `MAGPIE_PRINT=1 cargo test -p magpie-state what_0_1_0`. Its lines stay for ever: what a later version adds comes behind
-/// them, in a file of its own.
+/// To print the file: `MAGPIE_PRINT=1 cargo test -p magpie-state what_0_1_0`. Its lines must never change: each later data format has a file of its
+/// own.
 #[test]
 fn what_0_1_0_writes_is_read_and_written_as_ever() {
     let mut lines = Vec::new();
@@ -470,7 +470,7 @@ fn what_0_1_0_writes_is_read_and_written_as_ever() {
     assert_eq!(lines, FIRST.lines().collect::<Vec<_>>());
 }
 
-/// What a partition says to a command, after another with a stream that goes on.
+/// The answer of an empty partition to a command.
 fn apply(command: &Bytes) -> PartitionAnswer {
     PartitionState::default().apply(1, command)
 }
@@ -538,7 +538,7 @@ fn an_unknown_control_command_stops_the_replica() {
     }
     let answer = state.apply(1, &Bytes::from_static(&[3, 0]));
     assert!(ControlState::unreadable(&answer).is_some());
-    // Deep inside, too.
+    // An unknown field in a nested object is rejected too.
     for command in control_commands() {
         let text = String::from_utf8_lossy(&command.encode()).into_owned();
         if let Some(at) = text.rfind('}').and_then(|end| text[..end].rfind('}')) {
@@ -550,7 +550,7 @@ fn an_unknown_control_command_stops_the_replica() {
 }
 
 proptest! {
-    /// Whatever a later version puts behind what is known, or makes a kind of.
+    /// A later version may add a kind of command, or append bytes to a known one.
     #[test]
     fn commands_of_the_next_version_are_told_from_known_ones(
         kind in prop_oneof![12..=19_u8, 30..=u8::MAX],
@@ -563,7 +563,7 @@ proptest! {
             // A batch that is not read when it is applied ends where its command does.
             let is_read = match &command {
                 PartitionCommand::Append(append) => append.has_control,
-                // Version 2 has put a number behind the others.
+                // Data format 2 appends a fifth limit.
                 PartitionCommand::SetLimits(_) => more.len() != 8,
                 _ => true,
             };

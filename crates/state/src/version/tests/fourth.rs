@@ -1,4 +1,4 @@
-//! What version 4 has added.
+//! The bytes that data format 4 adds.
 
 use super::*;
 use crate::Erasure;
@@ -104,7 +104,7 @@ fn commands() -> Vec<PartitionCommand> {
         .collect()
 }
 
-/// A state with an unreleased QoS 2 message, an attached Session with a changed subscription, and a member that has declined a message.
+/// A state with an unreleased QoS 2 message, an attached session with a changed subscription, and a member that has declined a message.
 fn state() -> PartitionState {
     let mut state = PartitionState::default();
     state.apply(

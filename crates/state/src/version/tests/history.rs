@@ -1,4 +1,4 @@
-//! The bytes of history rules and floors, which version 4 has added, and of the gaps of data format 5.
+//! The bytes of history rules and floors, which data format 4 has added, and of the gaps of data format 5.
 
 use super::*;
 use crate::HistoryChange;

@@ -1,4 +1,4 @@
-//! What version 3 has added for share groups that keep topics in order.
+//! The bytes that data format 3 adds for ordered share groups.
 
 use super::*;
 use crate::partition::{OrderedAssignments, TopicAssignments};

@@ -1,4 +1,4 @@
-//! Pins the bytes of replays and of the start of a membership's subscription, which are part of versions 4 and 5.
+//! Pins the bytes of replays and of the start of a membership's subscription, which are part of data formats 4 and 5.
 
 use bytes::BytesMut;
 use magpie_codec::{Text, TopicFilter, TopicName};

@@ -1,4 +1,4 @@
-//! What version 2 has added.
+//! The bytes that data format 2 adds.
 
 use super::*;
 use crate::PublishKey;

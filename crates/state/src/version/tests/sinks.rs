@@ -1,4 +1,4 @@
-//! The commands and rows of sinks, which version 4 has added.
+//! The commands and rows of sinks, which data format 4 has added.
 
 use super::*;
 use crate::SinkChange;

@@ -1,4 +1,4 @@
-//! What version 3 has added.
+//! The bytes that data format 3 adds.
 
 use super::*;
 

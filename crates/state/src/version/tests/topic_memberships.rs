@@ -1,4 +1,4 @@
-//! The bytes of topic memberships, which version 4 has added.
+//! The bytes of topic memberships, which data format 4 has added.
 
 use super::*;
 use crate::{
