@@ -1,4 +1,4 @@
-//! What proposers learn from a partition.
+//! The results that a partition returns to the proposers of commands, and their wire format.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -8,87 +8,85 @@ use crate::wire::{
 };
 use crate::{DecodeError, Epoch, NodeIncarnation, Position};
 
-/// Answer to any command.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PartitionAnswer {
-    /// To an append.
+    /// The result of an append.
     Append(AppendAnswer),
-    /// The command has no more to say.
+    /// The command was applied, and has no other result.
     Done,
-    /// This version cannot read the command. Nobody is answered so: the replica stops.
+    /// This release cannot decode the command. No proposer receives this answer, because the replica stops.
     Unreadable(DecodeError),
 }
 
-/// What became of a batch.
+/// The result of appending a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AppendAnswer {
-    /// The batch is in the log, by this command.
+    /// This command applied the batch.
     Accepted(Outcome),
-    /// The batch is in the log already, by an earlier command with the same sequence number.
+    /// The batch is a duplicate: an earlier command with the same sequence number applied it.
     Duplicate {
-        /// What that one had.
+        /// The outcome of the original.
         outcome: Outcome,
-        /// Its log index, in a state of version 2.
+        /// The log index of the original. Since data format 2.
         index: Option<u64>,
     },
-    /// A batch before this one is missing. Nothing changed; go on from `last + 1`.
+    /// An earlier batch is missing. Nothing changed, and the sender must resume at `last + 1`.
     Gap {
-        /// Sequence number of the last batch taken.
+        /// The sequence number of the last applied batch.
         last: u64,
     },
-    /// The stream's life has been declared ended, or its node has a newer one. Nothing changed, and nothing will.
+    /// The stream's incarnation was ended, or its node has a newer one. Nothing changed, and a retry cannot succeed.
     Ended,
 }
 
-/// What the records of a batch came to, where there is more to say than that they are in the log.
+/// The results of a batch's records. A record that is not listed was accepted. Ordinals count from 0, and all lists ascend by ordinal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// Ordinals (0-based) of publishes, and of records about a Session, that were refused because their client has a newer connection,
-    /// and of attaches that a [limit](super::PartitionLimits) does not admit, ascending. Other records document what their refusal means.
+    /// Publishes and session records that were rejected because their client has a newer connection, and attaches that exceed a
+    /// [limit](super::PartitionLimits). Other records document what their rejection means.
     pub refused: Vec<u32>,
-    /// Ordinals (0-based) of publishes that were taken before: a success for the publisher, and passed over by readers of the log.
-    /// Ascending.
+    /// Duplicate publishes. The publisher receives a successful acknowledgement, and readers of the log skip them.
     pub duplicates: Vec<u32>,
-    /// Ordinals (0-based) of publishes that were not taken, because they would be retained for one topic more than there may be: nobody gets
-    /// them. Ascending.
+    /// Publishes that were rejected at a [limit](super::PartitionLimits) on retained messages or idempotency keys. They are not delivered.
     pub full: Vec<u32>,
-    /// Ordinals (0-based) of attaches to a Session that belongs to another user, ascending.
+    /// Attaches to a session that belongs to another user.
     pub foreign: Vec<u32>,
-    /// Answers to the batch's attaches, ascending by ordinal.
+    /// The results of the accepted attaches.
     pub attached: Vec<Attached>,
-    /// Where those of the [repeated](Self::duplicates) ones were taken of which it is known: by ordinal, ascending. Since version 2.
+    /// The position of the original of each [duplicate](Self::duplicates), where it is known. Since data format 2.
     pub originals: Vec<(u32, Position)>,
-    /// Ordinals (0-based) of publishes that were not taken, because their publisher has given their key to another message. Ascending. Since
-    /// version 2.
+    /// Publishes that were rejected because their idempotency key belongs to another message. Other records document when they conflict.
+    /// Since data format 2.
     pub conflicting: Vec<u32>,
 }
 
-/// Answer to an attach.
+/// The result of an accepted attach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attached {
-    /// Ordinal (0-based) of the record in its batch.
+    /// The ordinal of the record in its batch, from 0.
     pub ordinal: u32,
-    /// Fence of this attachment.
+    /// The fencing token of this attachment.
     pub epoch: Epoch,
-    /// Whether stored session state is resumed.
+    /// Whether a stored session was resumed.
     pub session_present: bool,
     /// The attachment that this one replaced.
     pub superseded: Option<Superseded>,
-    /// How many Sessions of this partition belong to its user now, if the client had none and gave a user name; 0: it adds none to them.
+    /// The number of sessions that the user now owns in this partition. It is 0 if the client already had a session or gave no user name.
     pub owned: u32,
 }
 
-/// An attachment that was replaced.
+/// An attachment that a takeover replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Superseded {
     /// Always lower than the epoch of the attach that replaced it.
     pub epoch: Epoch,
-    /// The node, in which life, that held it.
+    /// The node incarnation that held the connection.
     pub holder: NodeIncarnation,
 }
 
 impl Outcome {
-    /// Whether there is nothing to say.
+    /// Whether every record was accepted without a result of its own.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.refused.is_empty()
@@ -99,12 +97,12 @@ impl Outcome {
             && !self.has_more()
     }
 
-    /// Whether there is something that 0.1.0 does not know.
+    /// Whether a field is set that release 0.1.0 cannot decode.
     const fn has_more(&self) -> bool {
         !self.originals.is_empty() || !self.conflicting.is_empty()
     }
 
-    /// Ordinals (0-based) of the records that readers of the log pass over, ascending.
+    /// The ordinals of the records that readers of the log must skip, ascending.
     #[must_use]
     pub fn skipped(&self) -> Vec<u32> {
         let mut ordinals = self.refused.clone();
@@ -115,7 +113,7 @@ impl Outcome {
         ordinals
     }
 
-    /// Appends the outcome's bytes, but for [what version 2 has brought](Self::encode_more).
+    /// Encodes the fields of data format 1. [`encode_more`](Self::encode_more) encodes the others.
     pub(super) fn encode(&self, out: &mut impl BufMut) {
         put_ordinals(out, &self.refused);
         put_ordinals(out, &self.duplicates);
@@ -149,7 +147,6 @@ impl Outcome {
         }
     }
 
-    /// The reverse of [`encode`](Self::encode).
     pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
         let refused = read_ordinals(buf)?;
         let duplicates = read_ordinals(buf)?;
@@ -189,7 +186,7 @@ impl Outcome {
         })
     }
 
-    /// Appends what version 2 has brought.
+    /// Encodes the fields that data format 2 added.
     pub(super) fn encode_more(&self, out: &mut impl BufMut) {
         put_count(out, self.originals.len());
         for (ordinal, position) in &self.originals {
@@ -199,7 +196,6 @@ impl Outcome {
         put_ordinals(out, &self.conflicting);
     }
 
-    /// The reverse of [`encode_more`](Self::encode_more).
     pub(super) fn decode_more(&mut self, buf: &mut Bytes) -> Result<(), DecodeError> {
         self.originals = read_list(buf, "original positions", |buf| {
             Ok((read_u32(buf, "ordinal")?, read_position(buf)?))
@@ -219,7 +215,7 @@ const ACCEPTED_MORE: u8 = 7;
 const DUPLICATE_AT: u8 = 8;
 
 impl PartitionAnswer {
-    /// Bytes for the way back to a proposer on another node.
+    /// Encodes the answer for a proposer on another node.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -251,10 +247,10 @@ impl PartitionAnswer {
         out.freeze()
     }
 
-    /// The reverse of [`encode`](Self::encode).
+    /// Decodes the output of [`encode`](Self::encode).
     ///
     /// # Errors
-    /// Bytes that no version up to this one writes.
+    /// The bytes are malformed, or come from a newer release.
     pub fn decode(mut buf: Bytes) -> Result<Self, DecodeError> {
         let buf = &mut buf;
         Ok(match read_u8(buf, "answer kind")? {
@@ -287,7 +283,7 @@ impl PartitionAnswer {
     }
 }
 
-/// Ordinals of records within a batch, counted.
+/// Encodes a count, followed by the ordinals.
 pub(super) fn put_ordinals(out: &mut impl BufMut, ordinals: &[u32]) {
     out.put_u32_le(u32::try_from(ordinals.len()).expect("no more than a batch has records"));
     for ordinal in ordinals {
@@ -295,7 +291,6 @@ pub(super) fn put_ordinals(out: &mut impl BufMut, ordinals: &[u32]) {
     }
 }
 
-/// The reverse of [`put_ordinals`].
 pub(super) fn read_ordinals(buf: &mut Bytes) -> Result<Vec<u32>, DecodeError> {
     let count = read_u32(buf, "ordinals")?;
     (0..count).map(|_| read_u32(buf, "ordinal")).collect()

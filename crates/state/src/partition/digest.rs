@@ -1,33 +1,33 @@
-//! What tells replicas apart that should be equal: a number made of some rows of the state, as they are at one place of the log.
+//! Detects diverged replicas, by a checksum of some rows of the state at one log index.
 
 use super::PartitionState;
 use crate::RowValue;
 
-/// Of the state behind one [`Compare`](super::PartitionCommand::ComputeDigest).
+/// The checksum that a replica computed for one [`ComputeDigest`](super::PartitionCommand::ComputeDigest) command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Digest {
-    /// Where that command is in the log.
+    /// The log index of the command.
     pub index: u64,
-    /// Which part of the rows was looked at.
+    /// The part of the rows that it covers.
     pub part: u32,
-    /// The same on every replica, unless one has gone wrong.
+    /// The checksum, which is equal on all replicas unless one has diverged.
     pub value: u64,
 }
 
 impl PartitionState {
-    /// What the last comparison found here; `None`: there was none since this replica started, or took over a snapshot.
+    /// The result of the last comparison; `None` if there was none since this replica started or installed a snapshot.
     #[must_use]
     pub const fn digest(&self) -> Option<Digest> {
         self.digest
     }
 
-    /// How many rows of the kinds there are of which there can be very many, about: one comparison should not read them all.
+    /// The approximate number of rows in the large tables. It decides into how many parts a comparison is divided.
     #[must_use]
     pub fn row_count(&self) -> usize {
         self.sessions.len() + self.retained.len() + self.keys.len() + self.topic_membership_count()
     }
 
-    /// Of the rows that fall into one of so many parts.
+    /// Divides the rows into `parts` by the hash of their keys, and sums the checksums of those in `part`.
     pub(super) fn digest_of(&self, part: u32, parts: u32) -> u64 {
         let mut sum = 0u64;
         for key in self.replicated_keys() {

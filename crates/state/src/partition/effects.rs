@@ -1,4 +1,4 @@
-//! From what a command came to elsewhere to batches of the outbox.
+//! Turns the effects that a command has on other partitions into outbox batches.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -9,7 +9,7 @@ use crate::wire::read_u16;
 use crate::{DecodeError, LostTopic, PartitionId, Record, partition_of};
 
 impl PartitionState {
-    /// Puts what the command came to into the outbox.
+    /// Moves the current command's effects into the outbox and the pending events, and seals the outbox's batches.
     pub(super) fn send_effects(&mut self) {
         for effect in self.sessions.take_effects() {
             match effect {
@@ -35,9 +35,9 @@ impl PartitionState {
         self.outbox.seal(&mut self.changed);
     }
 
-    /// Tells all partitions what a limit took from the Sessions that are stored there.
+    /// Reports the messages that a limit evicted to all partitions, which count the loss for their sessions.
     pub(super) fn report_lost(&mut self, topics: Vec<LostTopic>) {
-        // A count may be left out; what is in the outbox must be sent.
+        // The report only feeds counters, so it is dropped if the outbox is full. Once in the outbox, a record must be sent.
         let Some((partition, partitions)) = self.configured.filter(|_| !topics.is_empty()) else {
             return;
         };
@@ -49,7 +49,7 @@ impl PartitionState {
         }
     }
 
-    /// Puts a record into the outbox: a publish for the partition of its topic, all else for every partition.
+    /// Puts a record into the outbox. A publish goes to the partition of its topic, and any other record to every partition.
     pub(super) fn send(&mut self, record: &[u8]) {
         let Some((_, partitions)) = self.configured else {
             return self.outbox.put(UNROUTED, record, None, &mut self.changed);
@@ -67,7 +67,7 @@ impl PartitionState {
         }
     }
 
-    /// Learns which partition this is; what waited for that is sent.
+    /// Sets this partition's id and the number of partitions, once. Routes the records that entered the outbox before that.
     pub(super) fn configure(&mut self, partition: PartitionId, partitions: u16) {
         if self.configured.is_some() {
             return;

@@ -1,4 +1,4 @@
-//! The pending erasures of a partition, from their commit until every replica has cleared its disk. ADR 26 has the reasons. Since version 4.
+//! The pending erasures of a partition, from their commit until every replica has cleared its disk. See ADR 26. Since data format 4.
 //!
 //! ```text
 //!   forgotten ≤ released ≤ the newest erasure
@@ -15,7 +15,8 @@ use crate::record::read_position;
 use crate::wire::{finish, read_u64};
 use crate::{DecodeError, Erasure, Erasures, Position, Version};
 
-/// The limit on the [memory](Erasure::bytes) of a partition's pending erasures: about 100,000 of them. Replicas agree on it.
+/// The limit on the [memory](Erasure::bytes) of a partition's pending erasures: about 100,000 of them. All replicas must use the same
+/// value.
 pub const ERASURE_BYTES_MAX: usize = 32 << 20;
 
 /// An erasure that some replica has not completed.
@@ -27,7 +28,7 @@ pub struct PendingErasure {
     pub at_ms: u64,
 }
 
-/// How far the erasures of a partition have got. The positions are those of erasures.
+/// The progress of a partition's erasures. The positions are those of erasures.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ErasureProgress {
     /// Up to here, the log is trimmed and no erased message is kept.
@@ -76,7 +77,7 @@ impl PartitionState {
         range.map(|(at, it)| (at, &it.erasure)).collect()
     }
 
-    /// How far the erasures have got.
+    /// The positions up to which erasures are released and forgotten.
     #[must_use]
     pub const fn erasure_progress(&self) -> ErasureProgress {
         self.erasures.progress
@@ -97,7 +98,7 @@ impl PartitionState {
 
     /// Applies an erasure. Returns false if too many are pending.
     pub(super) fn erase(&mut self, at: Position, erasure: Erasure, at_ms: u64) -> bool {
-        // An operator must be able to force the work while the list is full.
+        // An operator must be able to force a flush while the list is full.
         let factor = if erasure.names_messages() { 1 } else { 2 };
         if self.erasures.bytes + erasure.bytes() > factor * ERASURE_BYTES_MAX {
             return false;
@@ -150,7 +151,7 @@ impl Pending {
         }
     }
 
-    /// The new cluster's replicas do the work of the pending erasures again, and have missed no earlier one.
+    /// Resets the progress, so that the new cluster's replicas repeat the pending erasures and do not count an earlier one as missed.
     pub(super) fn restore(&mut self) {
         self.progress = ErasureProgress::default();
     }

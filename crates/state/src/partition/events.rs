@@ -1,8 +1,8 @@
-//! What is told of Sessions, to backends that want to know who is there: the latest of each, until a leader says that it is time to
-//! [tell](super::PartitionCommand::EmitEvents) it.
+//! The `presence` and `waiting` events for backends. The state holds each session's latest event until the leader
+//! [publishes](super::PartitionCommand::EmitEvents) it.
 //!
-//! What comes between two tellings is not told, and what cannot be told for want of room is told later: nobody waits for it, and no CONNECT is refused.
-//! Messages about the Sessions of one partition all go to one topic, so that they keep their order.
+//! A newer event replaces an unpublished one. While the outbox is short of space, events are delayed: they block nothing, and cause no
+//! CONNECT to be refused. A partition publishes each kind of event to one topic, which keeps them in order.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,47 +16,45 @@ use super::{Changed, PartitionState, QueuedMessage, table};
 use crate::wire::{finish, put_text, read_bool, read_flags, read_text};
 use crate::{ClientId, CloseKind, DecodeError, Epoch, PartitionId, Publish, Record};
 
-/// Bytes of one message, about.
+/// The payload size at which a message of events is complete.
 const MESSAGE_BYTES: usize = 32 << 10;
-/// Sessions of which something is to be told. More than that gather only while nothing can be told for a long time, and are not told of.
+/// The most sessions with a pending event. Only a long stall reaches it; the events of further sessions are then dropped.
 const PENDING_MAX: usize = 1 << 18;
-/// Messages that one command makes.
+/// The most messages of each kind that one command publishes.
 const MESSAGES_MAX: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Events {
     is_on: bool,
     pending: BTreeMap<ClientId, Event>,
-    /// Sessions that a message has begun to wait for, with their users, of which it was not told yet.
+    /// The clients that the next `waiting` event names, with their users.
     waiting: BTreeMap<ClientId, Option<Text>>,
 }
 
-/// The latest that is to be told of a Session.
+/// The latest presence event of a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Event {
-    /// User name that the Session belongs to.
+    /// The user who owns the session.
     pub(super) user: Option<Text>,
     pub(super) what: Happening,
 }
 
-/// What has become of a Session.
+/// The kind of a presence event. The values are part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Happening {
-    /// It has a connection.
     Connected = 0,
-    /// Its client has said goodbye.
+    /// The client sent DISCONNECT.
     Left = 1,
-    /// Its connection is gone without a word.
+    /// The connection closed without a clean DISCONNECT.
     Lost = 2,
-    /// The node that had its connection is gone.
+    /// The node that held the connection failed.
     NodeLost = 3,
-    /// It is over.
+    /// The session ended.
     Ended = 4,
 }
 
 impl Happening {
-    /// Of a connection that is gone.
     pub(super) const fn of(close_kind: CloseKind) -> Self {
         match close_kind {
             CloseKind::Clean => Self::Left,
@@ -75,7 +73,7 @@ impl Happening {
         })
     }
 
-    /// The event, and why.
+    /// The `event` and `reason` fields of the payload.
     const fn words(self) -> (&'static str, Option<&'static str>) {
         match self {
             Self::Connected => ("connected", None),
@@ -110,7 +108,7 @@ impl Events {
         }
         let needs_nobody = matches!(event.what, Happening::Connected | Happening::Ended);
         if needs_nobody && self.waiting.remove(&client).is_some() {
-            // Nobody need be woken any more.
+            // The client no longer needs a wake-up.
             changed.insert(key(table::WAITING, &client));
         }
         if self.pending.len() >= PENDING_MAX && !self.pending.contains_key(&client) {
@@ -132,7 +130,7 @@ impl Events {
         }
     }
 
-    /// The next messages about who is waited for: `{"clients": {"phone": "ann", "tablet": null}}`.
+    /// Removes pending `waiting` events and returns their payloads, such as `{"clients": {"phone": "ann", "tablet": null}}`.
     fn take_waiting(&mut self, changed: &mut Changed) -> Vec<String> {
         let mut payloads = Vec::new();
         while payloads.len() < MESSAGES_MAX && !self.waiting.is_empty() {
@@ -151,7 +149,7 @@ impl Events {
         payloads
     }
 
-    /// The next messages: their payloads.
+    /// Removes pending `presence` events and returns their payloads.
     fn take(&mut self, changed: &mut Changed) -> Vec<String> {
         let mut payloads = Vec::new();
         while payloads.len() < MESSAGES_MAX && !self.pending.is_empty() {
@@ -159,8 +157,8 @@ impl Events {
             while let Some((client, event)) = self.pending.pop_first() {
                 changed.insert(key(table::EVENTS, &client));
                 let (happening, why) = event.what.words();
-                // Field by field, since the order in an object of serde_json depends on how it is built, and replicas must write the same. Writing
-                // to a string cannot fail.
+                // Replicas must write identical bytes, but the key order of serde_json depends on its build features. So the fields are
+                // written one by one. Writing to a string cannot fail.
                 let _ = write!(
                     payload,
                     r#"{{"client":{},"event":"{happening}""#,
@@ -235,13 +233,13 @@ impl Events {
 }
 
 impl PartitionState {
-    /// Whether events are [made](super::PartitionCommand::SetEvents) here.
+    /// Whether events are [enabled](super::PartitionCommand::SetEvents) in this partition.
     #[must_use]
     pub const fn emits_events(&self) -> bool {
         self.events.is_on()
     }
 
-    /// Whether something is to be told, and there is room for it.
+    /// Whether events are pending, and the outbox has space for them.
     #[must_use]
     pub fn has_pending_events(&self) -> bool {
         let has_some = !self.events.pending.is_empty() || !self.events.waiting.is_empty();
@@ -254,8 +252,8 @@ impl PartitionState {
         self.outbox.bytes() < self.limits.outbox_bytes_max / 2
     }
 
-    /// Whether a message in a partition waits for a Session here that nobody was told of. `late`: it has been there for some seconds, so that it
-    /// also waits for clients that are connected and do not acknowledge.
+    /// Whether a message of `partition` is queued for a session here that no `waiting` event has named. A `late` message is some seconds
+    /// old, and also counts for connected clients that have not acknowledged it.
     #[must_use]
     pub fn is_unannounced(
         &self,
@@ -267,7 +265,7 @@ impl PartitionState {
         self.emits_events() && !unannounced.is_empty()
     }
 
-    /// Tells what has happened, if there is room: else later.
+    /// Moves pending events into the outbox. They stay pending if it lacks space.
     pub(super) fn emit_events(&mut self) {
         let Some((partition, _)) = self.configured else {
             return;
@@ -299,7 +297,7 @@ fn message(kind: &str, partition: PartitionId, payload: Bytes) -> Publish {
         qos: QoS::AtLeastOnce,
         retain: false,
         retain_only: false,
-        // The leader that sends it says when.
+        // The leader that sends the outbox sets the time.
         published_ms: 0,
         dedup: None,
         key: None,
@@ -319,7 +317,7 @@ fn read_key(key: Bytes) -> Result<ClientId, DecodeError> {
     client.map_err(|_| DecodeError::new("client id", "not an MQTT string"))
 }
 
-/// The user of an event, which is its end.
+/// Reads the user, which must be the last field of the row.
 fn read_user(value: &mut Bytes) -> Result<Option<Text>, DecodeError> {
     let user = match read_bool(value, "user of an event")? {
         false => None,

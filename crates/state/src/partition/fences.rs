@@ -1,4 +1,4 @@
-//! Fences: which publishes are refused because their client has a newer connection.
+//! Fences, which reject the publishes of a connection that was taken over.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::{Changed, table};
 use crate::wire::{put_node, read_node, read_u64};
 use crate::{ClientId, DecodeError, Epoch, NodeIncarnation};
 
-/// The fences of a partition. Few: only takeovers from a node that did not answer raise one.
+/// The fences of a partition. There are few, because only a takeover from an unresponsive node raises one.
 #[derive(Debug, Default)]
 pub(super) struct Fences {
     by_client: BTreeMap<ClientId, Vec<Fence>>,
@@ -16,9 +16,9 @@ pub(super) struct Fences {
 
 #[derive(Debug)]
 struct Fence {
-    /// Publishes of lower epochs are refused.
+    /// Publishes with a lower epoch are rejected.
     epoch: Epoch,
-    /// The life of the node that may still send such ones.
+    /// The node incarnation that may still send them.
     against: NodeIncarnation,
 }
 
@@ -51,7 +51,7 @@ impl Fences {
         }
     }
 
-    /// `stream` has closed what it held of `client` below `epoch`.
+    /// Removes the fence against `stream`, which has closed its connections of `client` below `epoch`.
     pub(super) fn lower(
         &mut self,
         client: &ClientId,

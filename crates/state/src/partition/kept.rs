@@ -1,4 +1,4 @@
-//! Messages that outlive the log: rows that hold a record's bytes, which the state knows by their positions only.
+//! Queued messages that are kept after the log is trimmed. Each is a row with the record's bytes; the state holds only its position.
 
 use std::collections::BTreeSet;
 
@@ -7,16 +7,16 @@ use bytes::{Buf, Bytes};
 use super::{Changed, PartitionState, table};
 use crate::{DecodeError, Position, RowValue};
 
-/// Which messages are rows here.
+/// The positions of the messages that this replica stores as rows.
 ///
-/// Rows at or below `trimmed` are agreed: every replica has the same. One above came with a snapshot, because this replica's log does not
-/// have the message; other replicas have it in their logs. Nothing that is answered depends on those, and the next trim settles them.
+/// All replicas have the same rows at or below `trimmed`. A row above it arrived in a snapshot: this replica's log lacks the message, while
+/// other replicas have it in theirs. No answer depends on such rows, and the next trim keeps or deletes them.
 #[derive(Debug, Default)]
 pub(super) struct Kept {
     rows: BTreeSet<Position>,
-    /// Index up to which the log is not needed.
+    /// The index up to which the log is no longer needed.
     trimmed: u64,
-    /// Messages are still to be copied out of the log.
+    /// Whether the next checkpoint must copy messages out of the log.
     wants_copies: bool,
 }
 
@@ -29,22 +29,21 @@ impl Kept {
         self.wants_copies
     }
 
-    /// What is to be copied has been told.
+    /// Records that a checkpoint has taken the list of messages to copy.
     pub(super) const fn copied(&mut self) {
         self.wants_copies = false;
     }
 
-    /// The agreed ones.
+    /// The positions that all replicas share, ascending.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = Position> + '_ {
         self.rows.range(..=Position::end_of(self.trimmed)).copied()
     }
 
-    /// Whether a message is a row here.
     pub(super) fn contains(&self, position: Position) -> bool {
         self.rows.contains(&position)
     }
 
-    /// All that are rows here.
+    /// All positions, including those that arrived in a snapshot.
     pub(super) fn held(&self) -> impl DoubleEndedIterator<Item = Position> + '_ {
         self.rows.iter().copied()
     }
@@ -54,7 +53,7 @@ impl Kept {
             return;
         }
         let young = |position: Position| position > Position::end_of(self.trimmed);
-        // Beyond what was trimmed the log may be gone: what was not kept then cannot be now.
+        // The log may be purged up to the previous trim, so a message that was not kept then cannot be kept now.
         let keep: BTreeSet<Position> = keep
             .iter()
             .copied()
@@ -70,7 +69,7 @@ impl Kept {
             self.rows.remove(&position);
             changed.insert(key(position));
         }
-        // The leader waits for a checkpoint after every trim that keeps something, also if those are rows already, as after a restore.
+        // The leader waits for a checkpoint after every trim that keeps messages, even if they are rows already, as after a restore.
         self.wants_copies |= !keep.is_empty();
         for position in keep {
             if self.rows.insert(position) {
@@ -81,7 +80,7 @@ impl Kept {
         changed.insert(trimmed_key());
     }
 
-    /// Everything up to a place goes. A trim, if that is beyond what was trimmed: then the place is the end of an entry.
+    /// Evicts all messages up to `upto`. A position beyond `trimmed` must be the end of an entry, and also trims the log.
     pub(super) fn lose(&mut self, upto: Position, changed: &mut Changed) {
         if upto == Position::end_of(upto.index()) {
             self.trim(upto.index(), &[], changed);
@@ -94,7 +93,7 @@ impl Kept {
 
     pub(super) fn forget(&mut self, positions: &[Position], changed: &mut Changed) {
         for position in positions {
-            // Rows above are this replica's own matter.
+            // Rows above `trimmed` differ between replicas, so this command must not touch them.
             if *position <= Position::end_of(self.trimmed) && self.rows.remove(position) {
                 changed.insert(key(*position));
             }
@@ -120,7 +119,7 @@ impl Kept {
         Some(self.trimmed.to_le_bytes().to_vec())
     }
 
-    /// Takes note of a row; what is in it stays where it is.
+    /// Loads the position of a row. Its value stays in the store.
     pub(super) fn load(&mut self, mut key: Bytes) -> Result<(), DecodeError> {
         let position = key
             .try_get_u64()

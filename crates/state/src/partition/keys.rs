@@ -1,8 +1,7 @@
-//! Keys of publishers: a message that is sent again under its key is known by it for ten minutes, whatever has happened to its publisher and
-//! to the nodes in between.
+//! Idempotency keys. A retry with the same key is recognized for ten minutes, across reconnects and node failures.
 //!
-//! Keys are kept in generations, by the partition's clock. A generation takes keys for ten minutes, and is dropped as a whole ten minutes later: so no
-//! key needs a timer, and none is forgotten early.
+//! Keys are stored in generations, timed by the partition's clock. A generation takes keys for ten minutes, and is dropped as a whole ten
+//! minutes later. So no key needs a timer, and none expires early.
 
 use std::collections::BTreeMap;
 
@@ -13,29 +12,29 @@ use super::{Changed, table};
 use crate::wire::{finish, read_u32, read_u64};
 use crate::{DecodeError, Position, PublishKey};
 
-/// How long a generation takes keys, and how long each is known at least.
+/// The time during which a generation takes keys, which is also the minimum lifetime of a key.
 const GENERATION_MS: u64 = 10 * 60 * 1000;
-/// Keys in one row: only the last row of a generation is written again.
+/// The number of keys per row. An insert rewrites only the last row of its generation.
 const ROW_KEYS: usize = 256;
-/// Of one key in a row.
+/// The encoded size of one key and its position.
 const ENTRY_BYTES: usize = 32;
-/// The generation before the first, which holds the keys from before a [split](super::Split). Since version 4.
+/// The generation before the first, which holds the keys from before a [split](super::Split). Since data format 4.
 const INHERITED: u32 = u32::MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct Keys {
-    /// No more than two of them. The youngest one takes keys.
+    /// At most two generations. New keys go into the youngest.
     generations: BTreeMap<u32, Generation>,
     youngest: u32,
-    /// How long that one has been taking keys.
+    /// The age of the youngest generation.
     age_ms: u64,
 }
 
 #[derive(Debug, Default)]
 struct Generation {
-    /// In rows, in the order in which they came.
+    /// The entries in insertion order, divided into rows.
     rows: Vec<Vec<Entry>>,
-    /// Numbers of entries, counted through all rows.
+    /// A hash index of entry numbers, which count across rows.
     by_name: HashTable<u32>,
 }
 
@@ -45,14 +44,14 @@ struct Entry {
     position: Position,
 }
 
-/// What a key is to a partition.
+/// The result of looking up a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Known {
-    /// Never seen, or forgotten since.
+    /// The key was never seen, or has expired.
     New,
-    /// That of the same message, which was taken there.
+    /// The key belongs to the same message, which is at this position.
     Repeat(Position),
-    /// That of another message.
+    /// The key belongs to another message.
     Conflict,
 }
 
@@ -69,10 +68,10 @@ impl Keys {
         }
     }
 
-    /// Takes a key that is [new](Known::New).
+    /// Inserts a key, which must be [new](Known::New).
     pub(super) fn insert(&mut self, key: PublishKey, position: Position, changed: &mut Changed) {
         if self.is_empty() {
-            // Replicas that were loaded from rows know nothing of earlier generations.
+            // Restart the numbering, because a replica that loaded an empty table knows nothing of earlier generations.
             (self.youngest, self.age_ms) = (0, 0);
             changed.insert(vec![table::KEY_CLOCK]);
         }
@@ -95,7 +94,7 @@ impl Keys {
         self.generations.is_empty()
     }
 
-    /// Ages the keys, so that old ones are forgotten.
+    /// Ages the keys, and drops an expired generation.
     pub(super) fn tick(&mut self, elapsed_ms: u32, changed: &mut Changed) {
         if self.is_empty() {
             return;
@@ -188,7 +187,7 @@ impl Generation {
         &self.rows[number as usize / ROW_KEYS][number as usize % ROW_KEYS]
     }
 
-    /// Gives the row that it came into.
+    /// Appends an entry, and returns the number of its row.
     fn push(&mut self, entry: Entry) -> usize {
         if self.rows.last().is_none_or(|row| row.len() == ROW_KEYS) {
             self.rows.push(Vec::new());
@@ -199,7 +198,7 @@ impl Generation {
         row
     }
 
-    /// Rows come in any order.
+    /// Loads a row. Rows may arrive in any order.
     fn load(&mut self, row: usize, entries: Vec<Entry>) {
         if self.rows.len() <= row {
             self.rows.resize_with(row + 1, Vec::new);
@@ -221,7 +220,7 @@ impl Generation {
     }
 }
 
-/// Names are digests: any part of one is as good as a hash.
+/// A key's name is a digest, so any part of it is a good hash.
 fn hash(key: &PublishKey) -> u64 {
     let [first, ..] = key.name.as_chunks().0 else {
         unreachable!("16 bytes")

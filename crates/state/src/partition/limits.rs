@@ -1,7 +1,7 @@
-//! What this partition takes at most: its share of the cluster's limits.
+//! A partition's share of the cluster's limits.
 //!
-//! Limits stand in the state, so that all replicas refuse the same, and exactly at the edge: two CONNECTs that race for the last place
-//! cannot both get it. Leaders [tell](super::PartitionCommand::SetLimits) them as their configuration has them.
+//! The limits are replicated, so that all replicas reject the same records, exactly at the limit: of two CONNECTs that race for the last
+//! session, only one succeeds. The leader [proposes](super::PartitionCommand::SetLimits) the values from its configuration.
 
 use bytes::{BufMut, Bytes};
 
@@ -9,18 +9,19 @@ use super::{PartitionState, table};
 use crate::DecodeError;
 use crate::wire::read_u64;
 
-/// Limits of one partition; `u64::MAX`: none.
+/// The limits of one partition. `u64::MAX` means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartitionLimits {
-    /// Sessions that outlive their connections.
+    /// The number of persistent sessions.
     pub sessions_max: u64,
-    /// Topics that have a retained message.
+    /// The number of topics with a retained message.
     pub retained_max: u64,
-    /// Bytes of their records.
+    /// The total size of the records of retained messages.
     pub retained_bytes_max: u64,
-    /// Bytes of records that wait in the outbox. Past it, what is due waits in the Sessions, and what cannot wait is refused.
+    /// The total size of the records in the outbox. Beyond it, due wills and session ends are deferred, and attaches that cannot defer them
+    /// are rejected.
     pub outbox_bytes_max: u64,
-    /// [Keys](crate::PublishKey) of publishers that are known at a time. Since version 2.
+    /// The number of stored [idempotency keys](crate::PublishKey). Since data format 2.
     pub keys_max: u64,
 }
 
@@ -62,13 +63,13 @@ impl PartitionLimits {
 }
 
 impl PartitionState {
-    /// The limits that a leader told last.
+    /// The limits that a leader last committed.
     #[must_use]
     pub const fn limits(&self) -> PartitionLimits {
         self.limits
     }
 
-    /// From now on these hold. What is over them already stays.
+    /// Sets the limits. Data that already exceeds them is kept.
     pub(super) fn limit(&mut self, limits: PartitionLimits) {
         self.limits = limits;
         self.changed.insert(vec![table::LIMITS]);

@@ -1,4 +1,4 @@
-//! The outbox: what this partition wants others to do, in batches that leave only after their target has committed them.
+//! The outbox: a replicated queue of records for other partitions. A batch is removed only after its target has committed it.
 
 use std::collections::BTreeMap;
 
@@ -9,29 +9,29 @@ use crate::record::{is_publish, stamp};
 use crate::wire::{read_u16, read_u32, read_u64};
 use crate::{ClientId, DecodeError, PartitionId, Record};
 
-/// A batch has more records or bytes than this only if a single one has.
+/// The limits of a batch. Only a batch with a single record may exceed the size.
 const BATCH_RECORDS: u32 = 4096;
 const BATCH_BYTES: usize = 256 << 10;
 
-/// Stands for targets that are not known, since it is not known how many partitions there are. No partition has this number.
+/// The target of records while the number of partitions is unknown. No partition has this id.
 pub(super) const UNROUTED: PartitionId = PartitionId(u16::MAX);
 
-/// A batch of the outbox, to be appended in `target` as number `seq` of [the outbox's stream](crate::NodeIncarnation::outbox), with
+/// A batch of the outbox. It is appended to `target` as number `seq` of [the outbox's stream](crate::NodeIncarnation::outbox), with
 /// `has_control` set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutboxBatch {
-    /// The partition that is to apply the records.
+    /// The partition that must apply the records.
     pub target: PartitionId,
     /// Sequence number, from 1 for each target, without gaps.
     pub seq: u64,
-    /// How many records there are.
+    /// The number of records.
     pub count: u32,
-    /// The records, one after the other.
+    /// The encoded records, concatenated.
     pub records: Bytes,
 }
 
 impl OutboxBatch {
-    /// The records, with the messages among them published at `now_ms`, unless they were published later.
+    /// Returns the records, with the publish time of each message raised to at least `now_ms`.
     #[must_use]
     pub fn stamped(&self, now_ms: u64) -> Bytes {
         let mut out = BytesMut::from(&self.records[..]);
@@ -50,21 +50,21 @@ impl OutboxBatch {
     }
 }
 
-/// Batches by target. A batch never changes once the command that made it is applied.
+/// The batches for each target. A batch never changes after the command that created it is applied.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     by_target: BTreeMap<PartitionId, Queue>,
-    /// Batches that the present command makes, by target.
+    /// The batches that the current command is filling, by target.
     open: BTreeMap<PartitionId, Open>,
-    /// Whose messages wait: for each target the last batch that has one. Derived from the batches.
+    /// For each client with messages in the outbox, the last batch per target that has one. Derived from the batches.
     publishers: BTreeMap<ClientId, Vec<(PartitionId, u64)>>,
-    /// Of the records of all batches.
+    /// The total size of the records in sealed batches.
     bytes: u64,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// Sequence number of the last batch made; it outlives the batch.
+    /// The sequence number of the newest batch, which is kept after that batch is removed.
     last: u64,
     batches: BTreeMap<u64, Batch>,
 }
@@ -84,7 +84,7 @@ struct Open {
 }
 
 impl Outbox {
-    /// Adds a record to what `target` is to get; of a publish, with the client that it is from.
+    /// Adds a record for `target`. For a publish, `publisher` is its client.
     pub(super) fn put(
         &mut self,
         target: PartitionId,
@@ -106,7 +106,7 @@ impl Outbox {
             .extend(publisher.map(|client| ClientId(client.0.compact())));
     }
 
-    /// The command is applied.
+    /// Closes the open batches, at the end of a command.
     pub(super) fn seal(&mut self, changed: &mut Changed) {
         for (target, open) in std::mem::take(&mut self.open) {
             self.close(target, open, changed);
@@ -140,7 +140,7 @@ impl Outbox {
         queue.batches.insert(seq, batch);
     }
 
-    /// Takes the records that nobody knew a target for.
+    /// Removes and returns the records whose target was unknown.
     pub(super) fn take_unrouted(&mut self, changed: &mut Changed) -> Vec<Bytes> {
         let Some(queue) = self.by_target.remove(&UNROUTED) else {
             return Vec::new();
@@ -183,12 +183,12 @@ impl Outbox {
         }
     }
 
-    /// The number of the last batch made for `target`; 0 before the first.
+    /// The sequence number of the newest batch for `target`; 0 before the first.
     pub(super) fn last(&self, target: PartitionId) -> u64 {
         self.by_target.get(&target).map_or(0, |queue| queue.last)
     }
 
-    /// Drops the batches up to the one that each target has `taken`, and numbers the others from 1. The changed rows are not noted.
+    /// Drops the batches that each target has already `taken`, and numbers the others from 1. It does not record the changed rows.
     pub(super) fn renumber(&mut self, taken: impl Fn(PartitionId) -> u64) {
         for (target, mut queue) in std::mem::take(self).by_target {
             let pending = queue.batches.split_off(&(taken(target) + 1));
@@ -210,7 +210,7 @@ impl Outbox {
         self.bytes + open.sum::<u64>()
     }
 
-    /// All batches, by target and then by number.
+    /// All routed batches, ordered by target and then by sequence number.
     pub(super) fn iter(&self) -> impl Iterator<Item = OutboxBatch> + '_ {
         let routed = self.by_target.range(..UNROUTED);
         routed.flat_map(|(target, queue)| {
@@ -269,19 +269,19 @@ impl Outbox {
 }
 
 impl PartitionState {
-    /// Bytes of the records that wait in the outbox.
+    /// The total size of the records in the outbox.
     #[must_use]
     pub const fn outbox_bytes(&self) -> u64 {
         self.outbox.bytes()
     }
 
-    /// Whether a message is in the outbox.
+    /// Whether the outbox holds a publish record.
     #[must_use]
     pub fn outbox_has_messages(&self) -> bool {
         !self.outbox.publishers.is_empty()
     }
 
-    /// The partitions that messages of `client` in the outbox wait for, each with the last batch that has one.
+    /// The targets for which the outbox holds messages of `client`, each with the last batch that has one.
     #[must_use]
     pub fn outbox_of(&self, client: &ClientId) -> &[(PartitionId, u64)] {
         self.outbox
@@ -290,7 +290,7 @@ impl PartitionState {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// The number of the newest batch for each partition that the outbox has batches for.
+    /// The targets with pending batches, each with the sequence number of the newest.
     #[must_use]
     pub fn outbox_ends(&self) -> Vec<(PartitionId, u64)> {
         let queues = self.outbox.by_target.range(..UNROUTED);
@@ -300,7 +300,7 @@ impl PartitionState {
             .collect()
     }
 
-    /// Whether the outbox still has a batch for `target` that is not younger than number `seq`.
+    /// Whether a batch for `target` with a sequence number up to `seq` is still pending.
     #[must_use]
     pub fn outbox_contains(&self, target: PartitionId, seq: u64) -> bool {
         let queue = self.outbox.by_target.get(&target);
@@ -308,7 +308,7 @@ impl PartitionState {
         first.is_some_and(|first| *first <= seq)
     }
 
-    /// The partitions that batches of the outbox wait for, each with their number.
+    /// The targets with pending batches, each with the count of those.
     #[must_use]
     pub fn outbox_targets(&self) -> Vec<(PartitionId, usize)> {
         let queues = self.outbox.by_target.range(..UNROUTED);
@@ -318,7 +318,7 @@ impl PartitionState {
             .collect()
     }
 
-    /// The first batches for `target` above the number `after`: at most `batches_max`, and no more once they have `bytes_max` bytes.
+    /// Lists up to `batches_max` batches for `target` after the sequence number `after`. Stops after the batch that reaches `bytes_max`.
     #[must_use]
     pub fn outbox_to(
         &self,

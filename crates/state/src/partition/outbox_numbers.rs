@@ -23,10 +23,10 @@ pub struct OutboxNumbers {
 }
 
 impl OutboxNumbers {
-    /// Takes note of a row of `partition`. Rows may come in any order.
+    /// Reads the sequence numbers in a row of `partition`. Rows may arrive in any order.
     ///
     /// # Errors
-    /// The row belongs to an outbox or a stream, and cannot be read.
+    /// The row belongs to an outbox or a stream, and cannot be decoded.
     pub fn see(
         &mut self,
         partition: PartitionId,

@@ -1,4 +1,4 @@
-//! How far a partition has published the push events for its topics.
+//! The cursor up to which a partition has published the push events for its topics.
 //!
 //! The leader composes the events, because they depend on other partitions' sessions and on the ACL. One command moves the cursor and puts
 //! the events into the outbox, so each event is published exactly once, whichever leader continues.

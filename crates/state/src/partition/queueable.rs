@@ -1,4 +1,4 @@
-//! The messages of a batch that Sessions may wait for, and the rows that they become when the log cannot keep them.
+//! Finds the messages of a batch that sessions may queue, and turns them into rows for a snapshot.
 
 use bytes::{BufMut, Bytes};
 use magpie_codec::{QoS, Text, TopicName};
@@ -10,35 +10,35 @@ use crate::record::skim;
 use crate::wire::read_u8;
 use crate::{DecodeError, LogExcerpt, Position, Record};
 
-/// A message in a command, that Sessions may wait for: not refused, not a repeat, not only retained, and of QoS 1 or 2.
+/// A message that sessions may queue: it has QoS 1 or 2, and is not rejected, a duplicate, or only to be retained.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Queueable {
-    /// Ordinal (0-based) of its record.
+    /// The ordinal of its record in the batch, from 0.
     pub ordinal: u32,
-    /// Where the record begins in the command's bytes.
+    /// The offset of the record in the encoded command.
     pub offset: u32,
-    /// How long it is.
+    /// The length of the record.
     pub bytes: u32,
-    /// Of the PUBLISH, 1 or 2.
+    /// The QoS of the PUBLISH, 1 or 2.
     pub qos: QoS,
-    /// Its topic; a slice of the command.
+    /// The topic, as a slice of the command.
     pub topic: TopicName,
 }
 
 impl PartitionState {
-    /// First byte of the keys of rows that are messages. The value is the record's bytes.
+    /// The first byte of the key of a message row. The row's value is the encoded record.
     pub const MESSAGE_ROWS: u8 = table::KEPT;
 
-    /// Key of the row that holds the message at a position, if it is kept.
+    /// The key of the row that holds the message at `position`, if it is kept.
     #[must_use]
     pub fn message_row(position: Position) -> Vec<u8> {
         let mut key = vec![table::KEPT];
-        // Big-endian: the rows stand in the order of the log.
+        // Big-endian, so that the rows sort in log order.
         key.put_u64(position.0);
         key
     }
 
-    /// The position that such a key stands for.
+    /// The position in the key of a message row; `None` for any other key.
     #[must_use]
     pub fn message_of_row(key: &[u8]) -> Option<Position> {
         let (&table::KEPT, position) = key.split_first()? else {
@@ -48,7 +48,7 @@ impl PartitionState {
     }
 }
 
-/// The messages of a command that Sessions may wait for, in order. `skip` is what the state says of its index.
+/// Lists the messages of a command that sessions may queue, in order. `skip` is the state's [`Skip`] for the command's index.
 #[must_use]
 pub fn queueable(command: &Bytes, append: &super::Append, skip: Skip<'_>) -> Vec<Queueable> {
     let skipped = match skip {
@@ -69,7 +69,7 @@ pub fn queueable(command: &Bytes, append: &super::Append, skip: Skip<'_>) -> Vec
         let length = |bytes| u32::try_from(bytes).expect("a command is far below 4 GiB");
         queueable.push(Queueable {
             ordinal,
-            // The records are the end of the command.
+            // The records are the last field of the command.
             offset: length(command.len() - before),
             bytes: length(before - rest.len()),
             qos,
@@ -79,7 +79,7 @@ pub fn queueable(command: &Bytes, append: &super::Append, skip: Skip<'_>) -> Vec
     queueable
 }
 
-/// Takes a record off the front of `rest`; its topic and QoS, if it is a message that Sessions may wait for.
+/// Consumes the next record of `rest`. Returns its topic and QoS if it is a message that sessions may queue.
 fn next_queueable(rest: &mut Bytes) -> Result<Option<(TopicName, QoS)>, DecodeError> {
     if let Some(skimmed) = skim(rest) {
         let record = rest.split_to(skimmed.bytes);
@@ -102,7 +102,7 @@ fn next_queueable(rest: &mut Bytes) -> Result<Option<(TopicName, QoS)>, DecodeEr
     }
 }
 
-/// What a snapshot of a partition carries beside its checkpoint: the messages of the log that nobody has been asked about yet.
+/// Selects the rows that a snapshot carries in addition to its checkpoint: the untrimmed messages of the log that sessions may queue.
 #[derive(Debug, Default)]
 pub struct LogMessages {
     kept: Kept,

@@ -1,9 +1,9 @@
-//! Inbound QoS 2: Packet Identifiers whose message is in the log, and which their publisher has not released yet.
+//! Inbound QoS 2: the Packet Identifiers of committed messages for which the publisher has not yet sent PUBREL.
 //!
-//! Since version 2, each is stored with the position of its message, to answer a duplicate. Since version 4, it also has a digest of topic
-//! and payload. A client that has lost its own state reuses identifiers without releasing them, and its new messages must not be dropped.
+//! Since data format 2, each is stored with the position of its message, to answer a duplicate. Since format 4, it also has a digest of
+//! topic and payload: a client that has lost its state reuses identifiers without releasing them, and its new messages must not be dropped.
 //!
-//! Each layout has a table of its own. A client's row moves to a newer one when an identifier is taken in that version.
+//! Each layout has its own table. A client's row moves to a newer table when an identifier is stored in that format.
 
 use std::collections::HashMap;
 
@@ -19,7 +19,7 @@ pub(super) struct Received {
     by_client: HashMap<ClientId, Identifiers, foldhash::fast::FixedState>,
 }
 
-/// The identifiers of the newest incarnation of the client's Session that was seen here; it ended all older ones.
+/// The identifiers of the client's newest session that this partition has seen. That session ended all older ones.
 #[derive(Debug)]
 struct Identifiers {
     session: Epoch,
@@ -31,9 +31,9 @@ struct Identifiers {
 #[derive(Debug, Clone, Copy)]
 struct Taken {
     number: u16,
-    /// [`Position::START`] if version 1 stored it.
+    /// [`Position::START`] if it was stored in data format 1.
     position: Position,
-    /// [`NO_DIGEST`] if a version before 4 stored it.
+    /// [`NO_DIGEST`] if it was stored before data format 4.
     digest: u64,
 }
 
@@ -45,19 +45,19 @@ enum Layout {
     Digests,
 }
 
-/// What a publish is, by its Packet Identifier.
+/// The result of checking the Packet Identifier of a publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Taking {
-    /// A new one.
     New,
-    /// One that is in the log already: where, if that is known.
+    /// The message is a duplicate. This is the position of the original, if known.
     Repeat(Option<Position>),
-    /// Of a Session that has ended.
+    /// The publisher's session has ended.
     Ended,
 }
 
 impl Received {
-    /// Takes the identifier of the publish at `position`, in a state of `version`.
+    /// Stores the identifier of the publish at `position` in the layout of `version`, unless the publish is a duplicate or its session has
+    /// ended.
     pub(super) fn take(
         &mut self,
         publish: &Publish,
@@ -112,7 +112,7 @@ impl Received {
         Taking::New
     }
 
-    /// The message of an identifier that was just taken is one that was taken before, under its publisher's key.
+    /// Points a newly stored identifier at the original message, after the idempotency key has shown its message to be a duplicate.
     pub(super) fn place(&mut self, client: &ClientId, packet_id: PacketId, position: Position) {
         if let Some(known) = self.by_client.get_mut(client)
             && let Ok(at) = known.find(packet_id.number())
@@ -121,7 +121,7 @@ impl Received {
         }
     }
 
-    /// `packet_id` of a Session's incarnation may be used anew; `None`: that incarnation is over.
+    /// Releases `packet_id` of a session for reuse. `None` means that the session has ended, and releases all its identifiers.
     pub(super) fn release(
         &mut self,
         client: &ClientId,
@@ -162,7 +162,7 @@ impl Received {
         all.map(|(client, known)| known.layout.key(client))
     }
 
-    /// A client has a row in one of the tables at most.
+    /// A client has a row in at most one of the tables.
     pub(super) fn value(&self, table: u8, key: &[u8]) -> Option<Vec<u8>> {
         let client = ClientId(std::str::from_utf8(key).ok()?.try_into().ok()?);
         let known = self.by_client.get(&client)?;

@@ -16,7 +16,7 @@ pub struct Restore {
     /// The index after which the new logs begin. It must be above every index that the old cluster has reached: a new message below a
     /// restored cursor would count as delivered.
     pub index: u64,
-    /// Whether sessions answer Session Present 1 from their first CONNECT on.
+    /// Whether a session's first CONNECT after the restore is answered with Session Present 1.
     pub resume_sessions: bool,
 }
 
@@ -52,7 +52,7 @@ impl Restore {
     /// Makes each stored shared subscription a member of its group in every partition, although those may be older or newer than the session.
     fn match_share_groups(self, states: &mut [PartitionState], partitions: u16) {
         let subscriptions: Vec<_> = states.iter().flat_map(|it| it.sessions.shared()).collect();
-        // A membership is named by a position. These lie between the old log and the new one.
+        // A member is identified by the position of its join. These positions lie between the old log and the new one.
         let mut place = Position::end_of(self.index);
         for (session, subscription) in subscriptions {
             for partition in partitions_of(&subscription.filter, partitions) {
@@ -153,7 +153,7 @@ impl PartitionState {
         } = self;
         *streams = streams::Streams::default();
         sessions.restore(resume_sessions);
-        // A stale Packet Identifier would make a client's new message pass for a duplicate.
+        // A stale Packet Identifier would make a client's new message look like a duplicate.
         *received = received::Received::default();
         *fences = fences::Fences::default();
         erasures.restore();

@@ -1,4 +1,4 @@
-//! Retained messages: the newest of each topic.
+//! The retained message of each topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -12,52 +12,52 @@ use crate::{
     Archived, DecodeError, Erasure, Position, Publish, PublishHead, Record, encode_publish,
 };
 
-/// The most expired messages that one command removes, to keep `apply` short. Replicas agree on it.
+/// The most expired messages that one command removes, to keep `apply` short. All replicas must use the same value.
 const EXPIRED_AT_ONCE_MAX: usize = 4096;
 
 /// The retained message of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retained {
-    /// Equals the topic of the message; lists are ordered by it.
+    /// The message's topic, by which lists are ordered.
     pub topic: TopicName,
-    /// Where it was in the log: an order to compare with a subscription's `since`.
+    /// The message's position in the log, for comparison with a subscription's `since`.
     pub position: Position,
-    /// The message. Whether it has expired is for the reader to judge.
+    /// The message. The reader must check whether it has expired.
     pub publish: Publish,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct RetainedMessages {
-    // [MQTT-3.1.2-7 v3.1.1]: of no session.
+    // [MQTT-3.1.2-7 v3.1.1]: retained messages are not part of any session.
     by_topic: BTreeMap<TopicName, Entry>,
     /// The topics whose message expires, by that time. Derived from `by_topic`.
     by_expiry: BTreeSet<(u64, TopicName)>,
-    /// Of the records.
+    /// The total size of the records.
     bytes: u64,
-    /// Messages that were not kept for want of room. This replica's own count.
+    /// The number of messages that were not retained because of a limit. It is local to this replica.
     not_kept: u64,
 }
 
-/// What became of a publish with the RETAIN flag.
+/// The result of a publish with the RETAIN flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Retaining {
-    /// It is the retained message of its topic, or has cleared it.
+    /// The publish replaced or cleared the retained message of its topic.
     Done,
-    /// It would be one topic more than there may be, or too many bytes.
+    /// Retaining it would exceed the limit on topics or on bytes.
     Full,
 }
 
 #[derive(Debug)]
 struct Entry {
     position: Position,
-    /// Milliseconds since 1970, as in [`Publish::expires_ms`].
+    /// In Unix milliseconds, as in [`Publish::expires_ms`].
     expires_ms: Option<u64>,
-    /// The record's bytes, in an allocation of their own: the log entry they come from is not kept for them.
+    /// A copy of the record's bytes, so that it does not keep the log entry's buffer alive.
     record: Box<[u8]>,
 }
 
 impl RetainedMessages {
-    /// Takes over a publish with the RETAIN flag. The message of a topic that has one can always be replaced by one that takes no more room.
+    /// Applies a publish with the RETAIN flag. Replacing a retained message with one that is no larger always succeeds.
     pub(super) fn publish(
         &mut self,
         position: Position,
@@ -76,7 +76,7 @@ impl RetainedMessages {
         }
         let mut record = BytesMut::new();
         let head = PublishHead {
-            // It is known by it elsewhere.
+            // The table of idempotency keys stores it.
             key: None,
             ..publish.head()
         };
@@ -89,7 +89,7 @@ impl RetainedMessages {
         let bytes = entry.record.len() as u64;
         let known = self.by_topic.get(topic);
         let room_before = known.map_or(0, |known| known.record.len() as u64);
-        // What version 1 has stored knows no owner: its message can be replaced all the same.
+        // A record of data format 1 has no owner. The bytes that the owner adds must not prevent its replacement.
         let of_owner = publish.user().map_or(0, |user| user.len() as u64 + 3);
         let grows_too_much = bytes > room_before + of_owner
             && self.bytes - room_before + bytes > limits.retained_bytes_max;
@@ -203,7 +203,7 @@ impl RetainedMessages {
         }
         let wildcard = text.find(['+', '#']).unwrap_or(text.len());
         let prefix = &text[..wildcard];
-        // `sport/#` matches `sport`, which stands before everything that begins with `sport/`.
+        // `sport/#` also matches `sport`, which sorts before all topics that begin with `sport/`.
         let parent = match &text[wildcard..] {
             "#" => prefix.strip_suffix('/'),
             _ => None,
@@ -222,7 +222,7 @@ impl RetainedMessages {
         parent
             .into_iter()
             .chain(below)
-            // [MQTT-4.7.2-1] is the filter's: a leading wildcard passes over topics that begin with `$`.
+            // [MQTT-4.7.2-1]: `matches` excludes topics that begin with `$` if the filter begins with a wildcard.
             .filter(|(topic, _)| filter.matches(topic))
             .filter_map(|(_, entry)| entry.read())
             .take(limit)

@@ -13,14 +13,14 @@ pub struct SeriesSpec {
     pub id: u64,
     /// The messages of the entries above this log index are needed.
     pub floor: u64,
-    /// A message belongs to it if one of these matches.
+    /// A message belongs to the series if one of these matches.
     pub filters: Vec<TopicFilter>,
-    /// The log indexes whose messages it leaves out.
+    /// The ranges of log indexes that the series leaves out.
     pub gaps: Vec<Range<u64>>,
 }
 
 impl SeriesSpec {
-    /// Whether it takes a message in the log entry `index`.
+    /// Whether the series includes a message to `topic` in the log entry `index`.
     #[must_use]
     pub fn takes(&self, index: u64, topic: &TopicName) -> bool {
         self.filters.iter().any(|filter| filter.matches(topic))

@@ -1,4 +1,4 @@
-//! The Sessions of the clients whose identifier falls into this partition: connections, what is stored beyond them, and when it ends.
+//! The sessions whose client ids hash to this partition: their connections, their stored state and their expiry.
 //!
 //! ```text
 //!             attach                      detach, expiry > 0
@@ -51,8 +51,8 @@ use crate::{
     ClientId, Cursor, DecodeError, Epoch, NodeIncarnation, PartitionId, Position, Stage, Version,
 };
 
-/// All Sessions of a partition. Numbers of Sessions, and what is derived from them, are this replica's own; nothing that is answered or
-/// stored depends on them.
+/// All sessions of a partition. Session numbers, and the indexes built on them, are local to this replica. No answer or row depends on
+/// them.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     table: table::Table,
@@ -60,41 +60,41 @@ pub(super) struct Sessions {
     timers: timers::Timers,
     pub(super) cooldowns: cooldowns::Cooldowns,
     interest: interest::Interest,
-    /// Those with something in flight.
+    /// The numbers of the sessions that have messages in flight.
     inflight: BTreeSet<u32>,
     effects: Vec<Effect>,
-    /// The version of the partition's state when the current command began.
+    /// The partition's data format when the current command began.
     version: Version,
-    /// Whether what happens to them is told.
+    /// Whether events are enabled.
     emits_events: bool,
-    /// Bytes of the outbox that those take, about.
+    /// The approximate number of bytes that `effects` will take in the outbox.
     effect_bytes: u64,
-    /// What there is room for, and how many partitions a release goes to.
+    /// The free bytes of the outbox, and the number of partitions to which a release is sent.
     room: (u64, u64),
-    /// How many of them outlive their connections.
+    /// The number of persistent sessions.
     stored: usize,
     owners: owners::Owners,
-    /// Entries left out of rows. This replica's own count.
+    /// The number of entries dropped from rows at a limit. It is local to this replica.
     entries_cut: u64,
 }
 
-/// What other partitions are to do.
+/// A consequence of a command outside the table of sessions.
 #[derive(Debug)]
 pub(super) enum Effect {
-    /// Take this publish record: a Will Message.
+    /// Publishes a Will Message, given as an encoded record.
     Publish(Box<[u8]>),
-    /// Let go of what this incarnation of a Session, and those before, hold.
+    /// Makes all partitions release the state of this session, and of the client's earlier ones.
     Release { client: ClientId, session: Epoch },
-    /// Nobody waits for it: it is to be told some time.
+    /// Records a presence event, which is published later.
     Happened { client: ClientId, event: Event },
-    /// The same: a message has begun to wait for it.
+    /// Names the client in the next `waiting` event.
     Waits {
         client: ClientId,
         user: Option<Text>,
     },
 }
 
-/// The client has a newer connection.
+/// The error for a record whose client has a newer connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Superseded;
 
@@ -107,7 +107,6 @@ impl Sessions {
         self.stored
     }
 
-    /// How many belong to that user.
     pub(super) fn owned_count(&self, owner: &str) -> u32 {
         self.owners.count(owner)
     }
@@ -131,7 +130,7 @@ impl Sessions {
         self.table.at(self.table.find(&client.0)?).attached()
     }
 
-    /// Lives whose end matters here.
+    /// The node incarnations that have an attachment or a cohort here.
     pub(super) fn holders(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
         self.cohorts.streams()
     }
@@ -140,13 +139,13 @@ impl Sessions {
         !self.timers.is_empty() || !self.cooldowns.is_empty()
     }
 
-    /// What the command came to, in the order in which it did.
+    /// Takes the effects of the current command, in the order in which they occurred.
     pub(super) fn take_effects(&mut self) -> Vec<Effect> {
         self.effect_bytes = 0;
         std::mem::take(&mut self.effects)
     }
 
-    /// A command is to be applied while the outbox has room for so many bytes.
+    /// Sets the context for the next command. `bytes` is the free space of the outbox.
     pub(super) const fn prepare(
         &mut self,
         bytes: u64,
@@ -159,7 +158,7 @@ impl Sessions {
         self.emits_events = emits_events;
     }
 
-    /// The outbox takes no more: what can wait, does.
+    /// Whether the effects so far fill the outbox. Further ones are then deferred where possible.
     const fn is_full(&self) -> bool {
         self.effect_bytes >= self.room.0
     }
@@ -203,8 +202,8 @@ impl Sessions {
         })
     }
 
-    /// Sessions that messages wait for and that have no connection. Of one that has, only its node knows what is on its way to the client.
-    /// At most `limit`, from place `from` on, in no order that another replica would share; and where to go on.
+    /// Lists up to `limit` offline sessions that queue messages, from the session number `from`, and returns where to continue. The order
+    /// differs between replicas. Attached sessions are left out, because only their nodes know which messages are in flight.
     pub(super) fn behind(
         &self,
         from: u32,
@@ -229,7 +228,7 @@ impl Sessions {
 
     pub(super) fn after(&self, after: Option<&ClientId>, limit: usize) -> Vec<SessionSummary> {
         let after = after.map(|after| &*after.0);
-        // The `limit` least ones of those behind, the greatest on top.
+        // A max-heap of the `limit` smallest client ids after `after`.
         let mut found = BinaryHeap::with_capacity(limit.min(self.table.len()));
         for (number, session) in self.table.iter() {
             if Some(&*session.client) <= after {
@@ -285,7 +284,7 @@ impl Sessions {
             let floor = self.floor(session, partition);
             let here = session.inflight().iter().filter(|it| {
                 it.partition == partition
-                    // The group keeps what it has handed out.
+                    // A share group keeps its assigned messages itself.
                     && it.share.is_none()
                     // After PUBREC the client has the message: only the identifier is needed.
                     && it.stage == Stage::Published
@@ -299,7 +298,7 @@ impl Sessions {
         positions
     }
 
-    /// How far a Session has got, its cohort's floors included.
+    /// A session's cursors, merged with the floors of its cohort.
     fn cursors(&self, session: &Session) -> Vec<Cursor> {
         let mut cursors = session.cursors.to_vec();
         if let Some(attachment) = &session.attachment
@@ -320,7 +319,7 @@ impl Sessions {
         }
     }
 
-    /// The Session that a connection acts for.
+    /// The number of the client's session, if the connection with `epoch` is attached to it.
     fn acting(&self, client: &ClientId, epoch: Epoch) -> Result<u32, Superseded> {
         let number = self.table.find(&client.0).ok_or(Superseded)?;
         match self.table.at(number).attached() {
@@ -329,7 +328,7 @@ impl Sessions {
         }
     }
 
-    /// Enters a row into what is derived from the rows.
+    /// Adds a loaded session to the derived indexes and counters.
     fn index(&mut self, number: u32) {
         let session = self.table.at(number);
         self.stored += usize::from(session.is_durable);

@@ -1,18 +1,18 @@
-//! The share groups whose filter can match a topic of this partition: who is in them, how far they have got, and who has which message.
+//! The share groups whose filter can match a topic of this partition: their members, their progress and their assignments.
 //!
 //! ```text
-//!              deal                 done: acknowledged, refused
-//!   in the log ─────► of a member ──────────────────────────────► (forgotten)
-//!       ▲ next           │   ▲   the member's Session ends, QoS 2 ────┘
-//!                        ▼   │ deal
-//!                     returned: the member went away
+//!              assign                done: acknowledged or rejected
+//!   in the log ─────► assigned ─────────────────────────────────► (forgotten)
+//!       ▲ next           │   ▲   the member's session ends, QoS 2 ────┘
+//!                        ▼   │ assign
+//!                     returned: the member left or disconnected
 //! ```
-//! In a group that keeps order, what a member leaves waits in the log again: see [`order`].
+//! In an ordered group, the messages of a departed member go back to the log instead; see [`order`].
 //!
-//! A group begins with its first member and ends with its last. `next` is how far it has got: of the messages behind that, those that are
-//! not done are `open`, and all beyond wait in the log. So a group that nobody serves costs a row, however much waits for it.
+//! A group begins with its first member and ends with its last. Messages up to `next` have been assigned, and are `open` until they are
+//! done. Later messages stay in the log, so a group without a connected member takes the same space however many are queued.
 //!
-//! The partition's leader [deals](super::PartitionCommand::Assign); connections learn of it from this state, on whatever replica it is.
+//! The partition's leader [assigns](super::PartitionCommand::Assign) messages. Nodes read the assignments from the state of any replica.
 
 mod derived;
 mod group;
@@ -36,12 +36,12 @@ use super::{Changed, GroupAssignments, OrderedAssignments};
 use crate::record::ShareSession;
 use crate::{ClientId, DecodeError, Epoch, JoinId, NodeIncarnation, Position, ShareGroupId};
 
-/// A connection of a node, cluster-wide, as a member of share groups.
+/// Identifies a connection in the cluster, for its share groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShareMemberId {
-    /// The node, in which life.
+    /// The node incarnation that holds the connection.
     pub stream: NodeIncarnation,
-    /// Number of the connection there.
+    /// The connection's number on that node.
     pub member: u64,
 }
 
@@ -50,20 +50,19 @@ pub(super) struct Joining {
     pub(super) at: ShareMemberId,
     pub(super) qos: QoS,
     pub(super) session: Option<ShareSession>,
-    /// Whether the group is to keep the messages of each topic in order.
+    /// Whether the member asks for the messages of each topic in order.
     pub(super) in_order: bool,
 }
 
-/// All groups of a partition.
 #[derive(Debug, Default)]
 pub(super) struct ShareGroups {
     groups: BTreeMap<ShareGroupId, ShareGroup>,
     derived: Derived,
-    /// Grows with every change of groups and members, so that those who derive something notice. Not part of the agreed state.
+    /// Increases with every change of groups or members, to invalidate derived data. It is not replicated.
     generation: u64,
 }
 
-/// What of a membership's messages may have been sent at QoS 2.
+/// The messages of a member that may have been sent at QoS 2.
 enum Sent {
     Anything,
     These(HashSet<Position, foldhash::fast::FixedState>),
@@ -135,12 +134,12 @@ impl ShareGroups {
         self.groups.values().flat_map(ShareGroup::all_behind)
     }
 
-    /// Lives whose end matters here.
+    /// The node incarnations that hold a member's connection.
     pub(super) fn holders(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
         self.derived.by_place.keys().map(|at| at.stream)
     }
 
-    /// A connection takes part: as a member of its own, or as the place where its Session's messages go from now on.
+    /// Adds a connection to a group. If its session is a member already, that member moves to this connection.
     pub(super) fn join(
         &mut self,
         place: Position,
@@ -184,7 +183,7 @@ impl ShareGroups {
             && let Some(old) = &known.session
         {
             if (new.session, new.epoch) < (old.session, old.epoch) {
-                // Overtaken by a newer connection, or of a Session that has ended.
+                // The join is from a superseded connection or an ended session.
                 return;
             }
             if new.session > old.session {
@@ -208,7 +207,8 @@ impl ShareGroups {
         }
     }
 
-    /// A member is (still, or again) online. What of QoS 2 it has goes to the new place; of QoS 1, all may have it.
+    /// Updates a member that joins again. If its connection has changed, its QoS 2 messages move with it, and the others return to the
+    /// group.
     fn go_on(
         &mut self,
         id: ShareGroupId,
@@ -243,7 +243,7 @@ impl ShareGroups {
         group.move_assignments(member, was_at, place.index(), &mut self.derived, changed);
     }
 
-    /// A subscription has ended.
+    /// Removes a member whose subscription has ended.
     pub(super) fn leave(
         &mut self,
         filter: &TopicFilter,
@@ -277,7 +277,7 @@ impl ShareGroups {
         }
     }
 
-    /// A connection has ended.
+    /// Handles the end of a connection. Members with a persistent session go offline, and the others are removed.
     pub(super) fn part(
         &mut self,
         at: ShareMemberId,
@@ -293,7 +293,8 @@ impl ShareGroups {
             let group = self.groups.get_mut(group).expect("a member is of a group");
             let known = group.members.get_mut(&member).expect("indexed");
             if known.session.is_none() {
-                // The Session ends with its connection: what it may have got of QoS 2 is nobody else's [MQTT-4.8.2-5].
+                // The session ends with its connection. A QoS 2 message that it may have received must not go to another member
+                // [MQTT-4.8.2-5].
                 self.remove_member(member, changed, |position, qos| match qos {
                     QoS::ExactlyOnce if sent.contains(position) => Fate::Ends,
                     _ => Fate::Returns,
@@ -311,7 +312,7 @@ impl ShareGroups {
                 changed,
                 |position, qos| {
                     match qos {
-                        // [MQTT-4.8.2-4]: its delivery is completed when the client comes back.
+                        // [MQTT-4.8.2-4]: the delivery is completed when the client reconnects.
                         QoS::ExactlyOnce if sent.contains(position) => Fate::Stays,
                         _ => Fate::Returns,
                     }
@@ -320,7 +321,7 @@ impl ShareGroups {
         }
     }
 
-    /// A life of a node is over.
+    /// Disconnects the members of an ended incarnation, and of older ones.
     pub(super) fn end_stream(&mut self, stream: NodeIncarnation, changed: &mut Changed) {
         let is_over = |of: NodeIncarnation| {
             of.node == stream.node && of.incarnation.counter <= stream.incarnation.counter
@@ -332,7 +333,7 @@ impl ShareGroups {
         }
     }
 
-    /// A Session has ended, and those of the client before it.
+    /// Removes the members of an ended session, and of the client's earlier sessions.
     pub(super) fn end_session(&mut self, client: &ClientId, session: Epoch, changed: &mut Changed) {
         let join_ids = self.derived.by_client.get(client).cloned();
         for member in join_ids.unwrap_or_default() {
@@ -345,7 +346,7 @@ impl ShareGroups {
         }
     }
 
-    /// Ends memberships that nobody else will end.
+    /// Removes orphaned members, unless they have joined again since the given epoch.
     pub(super) fn drop_offline(&mut self, join_ids: &[(JoinId, Epoch)], changed: &mut Changed) {
         for (member, epoch) in join_ids {
             let is_as_seen = self.member(*member).is_some_and(|known| {
@@ -358,7 +359,7 @@ impl ShareGroups {
         }
     }
 
-    /// Messages need no more.
+    /// Removes the assignments that a member has finished.
     pub(super) fn done(&mut self, member: JoinId, positions: &[Position], changed: &mut Changed) {
         let Some(group) = self.derived.by_join.get(&member) else {
             return;
@@ -369,7 +370,6 @@ impl ShareGroups {
         }
     }
 
-    /// The leader deals.
     pub(super) fn assign(
         &mut self,
         index: u64,
@@ -381,7 +381,6 @@ impl ShareGroups {
         }
     }
 
-    /// The same for a group that keeps order.
     pub(super) fn assign_in_order(
         &mut self,
         index: u64,
@@ -398,7 +397,7 @@ impl ShareGroups {
         group.members.get(&member)
     }
 
-    /// The Session of a member has ended: its messages of QoS 2 are nobody else's [MQTT-4.8.2-5].
+    /// Removes a member whose session has ended. Its QoS 2 messages must not go to another member [MQTT-4.8.2-5].
     fn end_member(&mut self, member: JoinId, changed: &mut Changed) {
         self.remove_member(member, changed, |_, qos| match qos {
             QoS::ExactlyOnce => Fate::Ends,
@@ -423,7 +422,7 @@ impl ShareGroups {
         self.derived.remove_member(&gone);
         changed.insert(row::member_key(id, member));
         if group.members.is_empty() {
-            // Nobody is left to wait for.
+            // The group ends with its last member.
             changed.insert(row::group_key(id));
             changed.extend(
                 group

@@ -1,5 +1,5 @@
-//! What each sink collects in a partition, and how far it has delivered that. The backlog is a [series](super::SeriesSpec) in each
-//! replica's files. Since version 4.
+//! The filters and the delivery cursor of each sink in a partition. A sink's backlog is a [series](super::SeriesSpec) in each replica's
+//! files. Since data format 4.
 //!
 //! ```text
 //!    history      start       done          window.upto                 applied
@@ -36,15 +36,15 @@ pub struct SinkRules {
 pub struct SinkRule {
     /// See [`Sink::id`](crate::Sink::id).
     pub id: u64,
-    /// They never change.
+    /// The sink's topic filters, which never change.
     pub filters: Vec<TopicFilter>,
-    /// Whether it begins with history.
+    /// Whether the sink delivers history first.
     pub reads_history: bool,
     /// See [`Sink::is_suspended`](crate::Sink::is_suspended).
     pub is_suspended: bool,
 }
 
-/// How far a sink has delivered a partition's messages.
+/// The point up to which a sink has delivered a partition's messages.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SinkCursor {
     /// The messages of the entries up to this log index are done.
@@ -69,9 +69,9 @@ pub struct SinkWindow {
 pub struct SinkProgress {
     /// See [`Sink::id`](crate::Sink::id).
     pub id: u64,
-    /// The backlog begins behind this log index. Earlier messages come from history.
+    /// The backlog begins after this log index. Earlier messages come from history.
     pub start: u64,
-    /// It never goes back.
+    /// The delivery cursor, which never moves back.
     pub cursor: SinkCursor,
     /// The number of messages that the receiver has accepted, without the duplicates after a change of leader.
     pub delivered: u64,
@@ -87,7 +87,7 @@ pub struct SinkProgress {
 /// A change that a partition's leader proposes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SinkCommand {
-    /// Replaces the rules, unless the partition has newer ones. They apply behind this entry.
+    /// Replaces the rules, unless the partition has newer ones. They apply after this entry.
     Rules(SinkRules),
     /// Moves a cursor.
     Step(SinkStep),
@@ -201,7 +201,7 @@ impl Sinks {
         self.revision = 0;
     }
 
-    /// The sinks of a partition that takes over some of this one's topics. Only one such partition keeps the counters, so that the sums stay.
+    /// The sinks for a child of this partition. Only one child keeps the counters, so that their sums do not change.
     pub(super) fn inherit(&self, keeps_counters: bool) -> Self {
         let mut sinks = self.sinks.clone();
         for sink in sinks.iter_mut().filter(|_| !keeps_counters) {
@@ -218,7 +218,7 @@ impl SinkProgress {
         1 << 63 | self.id
     }
 
-    /// The id of the sink whose backlog a series is; `None` for the series of a history rule.
+    /// The id of the sink that a series belongs to; `None` for the series of a history rule.
     #[must_use]
     pub const fn sink_of_series(series: u64) -> Option<u64> {
         series.checked_sub(1 << 63)
@@ -259,7 +259,7 @@ impl SinkProgress {
 }
 
 impl SinkCursor {
-    /// The cursor behind all messages up to a log index.
+    /// The cursor after all messages up to a log index.
     #[must_use]
     pub const fn after(done: u64) -> Self {
         Self { done, window: None }

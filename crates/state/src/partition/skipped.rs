@@ -1,4 +1,4 @@
-//! Log entries, or records of them, that readers of the log pass over: repeats, batches out of turn, refused publishes.
+//! The log entries and records that readers must skip: duplicates, batches out of sequence, and rejected publishes.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use super::{Changed, table};
 use crate::DecodeError;
 use crate::wire::read_u64;
 
-/// What to pass over at a log index.
+/// The records that a reader must skip in a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Skip<'a> {
-    /// Every record of the entry counts.
+    /// No record is skipped.
     Nothing,
     /// The whole entry.
     Whole,
@@ -20,11 +20,12 @@ pub enum Skip<'a> {
     Records(&'a [u32]),
 }
 
-/// By log index; an empty list means the whole entry. Rare: retries across a change of leaders, and fenced publishers.
+/// The skipped ordinals by log index; an empty list means the whole entry. They are rare, and mostly come from retries after a change of
+/// leader and from fenced publishers.
 #[derive(Debug, Default)]
 pub(super) struct Skipped {
     by_index: BTreeMap<u64, Vec<u32>>,
-    /// What is before this index is forgotten.
+    /// The entries below this index are forgotten.
     from: u64,
 }
 

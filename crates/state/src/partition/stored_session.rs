@@ -1,4 +1,4 @@
-//! What the partition of a client tells about its Session.
+//! The views of a session that its partition returns to readers.
 
 use std::collections::HashSet;
 
@@ -15,58 +15,58 @@ use crate::{
     StoredSubscription,
 };
 
-/// A Session as its partition holds it.
+/// A copy of a session's replicated state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredSession {
-    /// Incarnation: the epoch of the attach that created it. A Session with the same client and another incarnation is another one.
+    /// The session's incarnation: the epoch of the attach that created it. It distinguishes the sessions of one client id.
     pub session: Epoch,
-    /// The connection that is attached: its epoch, and the node that holds it.
+    /// The epoch of the attached connection, and the node incarnation that holds it.
     pub attached: Option<(Epoch, NodeIncarnation)>,
-    /// Session Expiry Interval, seconds; `u32::MAX`: never.
+    /// The Session Expiry Interval, in seconds; `u32::MAX` never expires.
     pub session_expiry_s: u32,
-    /// Ordered by filter.
+    /// The subscriptions, ordered by filter.
     pub subscriptions: Vec<StoredSubscription>,
     /// The options that changed subscriptions had before, oldest first for each filter. Here `since` holds the positions *up to* which they
-    /// applied. Since version 4.
+    /// applied. Since data format 4.
     pub earlier: Vec<StoredSubscription>,
-    /// How far it has got, the progress of its node's cohort included. By partition, ascending; a partition that is missing was not begun.
+    /// The session's progress, including the floors of its cohort, ordered by partition. A partition without progress is left out.
     pub cursors: Vec<Cursor>,
-    /// What is on its way and not done, in the order of the first sending.
+    /// The unfinished deliveries, in the order in which they were first sent.
     pub inflight: Vec<Inflight>,
-    /// Messages that limits have taken from it since it began; where that is not known exactly, not less than there were.
+    /// The number of messages that the session has lost to limits. Where the exact number is unknown, it is an upper bound.
     pub lost: u64,
-    /// The Session was [restored](super::Restore), and may lack its client's latest subscriptions. The next accepted CONNECT resumes it, but
-    /// is answered with Session Present 0. Since version 4.
+    /// The session was [restored](super::Restore), and may lack its client's latest subscriptions. The next accepted CONNECT resumes it, but
+    /// is answered with Session Present 0. Since data format 4.
     pub is_restored: bool,
-    /// User name that it belongs to; `None`: anybody may take it.
+    /// The user who owns the session; `None` if any user may attach to it.
     pub owner: Option<Text>,
-    /// When the client was last known to be connected, in Unix milliseconds. Since version 4.
+    /// When the client was last known to be connected, in Unix milliseconds. Since data format 4.
     pub last_seen_ms: Option<u64>,
-    /// Its `$from/` subscriptions. Since version 4.
+    /// Its `$from/` subscriptions. Since data format 4.
     pub replays: StoredReplays,
 }
 
-/// A Session in a list of them.
+/// An entry in a list of sessions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionSummary {
     /// Client Identifier of the session.
     pub client: ClientId,
-    /// The epoch of the attach that began the Session. It tells the client's Sessions apart.
+    /// The session's incarnation: the epoch of the attach that created it. It distinguishes the sessions of one client id.
     pub session: Epoch,
-    /// The connection that is attached: its epoch, and the node that holds it.
+    /// The epoch of the attached connection, and the node incarnation that holds it.
     pub attached: Option<(Epoch, NodeIncarnation)>,
-    /// Session Expiry Interval, seconds; `u32::MAX`: never.
+    /// The Session Expiry Interval, in seconds; `u32::MAX` never expires.
     pub session_expiry_s: u32,
-    /// How many subscriptions it has.
+    /// The number of subscriptions.
     pub subscriptions: usize,
-    /// User name that it belongs to; `None`: anybody may take it.
+    /// The user who owns the session; `None` if any user may attach to it.
     pub owner: Option<Text>,
-    /// When the client was last known to be connected, in Unix milliseconds. Since version 4.
+    /// When the client was last known to be connected, in Unix milliseconds. Since data format 4.
     pub last_seen_ms: Option<u64>,
 }
 
 impl StoredSession {
-    /// The subscriptions for which the Session itself queues messages: the unshared ones that have or [had](Self::earlier) QoS 1 or 2.
+    /// The subscriptions for which the session itself queues messages: the unshared ones that have or [had](Self::earlier) QoS 1 or 2.
     pub fn queueing(&self) -> impl Iterator<Item = &StoredSubscription> {
         let changed: HashSet<_> = self.earlier.iter().map(|it| &it.filter).collect();
         self.subscriptions.iter().filter(move |it| {
@@ -75,7 +75,7 @@ impl StoredSession {
         })
     }
 
-    /// The bytes, for the way to another node.
+    /// Encodes the session for another node.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -112,10 +112,10 @@ impl StoredSession {
         out.freeze()
     }
 
-    /// The reverse of [`encode`](Self::encode); filters are slices of `buf`.
+    /// Decodes the output of [`encode`](Self::encode). Filters are slices of `buf`.
     ///
     /// # Errors
-    /// Bytes that no version up to this one writes.
+    /// The bytes are malformed, or come from a newer release.
     pub fn decode(mut buf: Bytes) -> Result<Self, DecodeError> {
         let buf = &mut buf;
         let (session, session_expiry_s) = (read_epoch(buf)?, read_u32(buf, "session expiry")?);

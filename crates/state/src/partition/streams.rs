@@ -1,4 +1,4 @@
-//! The exactly-once, ordered streams into a partition: one per life of a node.
+//! The ordered, deduplicated streams that write to a partition: one for each node incarnation and for each outbox.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,10 +9,10 @@ use super::{Changed, table};
 use crate::wire::{finish, put_count, read_incarnation, read_list, read_u8, read_u32, read_u64};
 use crate::{DecodeError, Incarnation, NodeId, NodeIncarnation};
 
-/// How many answers to the latest batches a stream keeps for repeats. A sender has fewer batches than this on the way.
+/// The number of recent batches whose answers a stream keeps, to answer retries. A sender must have fewer batches in flight.
 pub const ANSWERS_KEPT: u64 = 32;
 
-/// The newest life of each node that has written here, or was declared ended.
+/// For each node, the stream of the newest incarnation that has written here or was ended.
 #[derive(Debug, Default)]
 pub(super) struct Streams {
     by_node: BTreeMap<NodeId, Stream>,
@@ -21,28 +21,28 @@ pub(super) struct Streams {
 #[derive(Debug)]
 struct Stream {
     incarnation: Incarnation,
-    /// Declared ended: kept, so that late batches of that life are refused for good.
+    /// Whether the incarnation was ended. The entry stays, so that its late batches are always rejected.
     ended: bool,
-    /// Sequence number of the last batch taken; 0 before the first.
+    /// The sequence number of the last applied batch; 0 before the first.
     last: u64,
-    /// Outcomes of the latest batches, oldest first, by sequence number. A plain outcome is not kept.
+    /// The sequence numbers and outcomes of the latest batches, oldest first. [Plain](Outcome::is_empty) outcomes are left out.
     outcomes: VecDeque<(u64, Outcome)>,
-    /// Log indexes of the latest batches, the last one at the end: of those that were taken in a state of version 2.
+    /// The log indexes of the latest batches, oldest first. Since data format 2.
     indexes: VecDeque<u64>,
 }
 
-/// What a batch's sequence number means.
+/// The result of checking a batch's sequence number.
 pub(super) enum Turn {
-    /// The one that is due.
+    /// The batch is the next one of its stream.
     Next,
-    /// Taken before, with this outcome, and there, if that is known.
+    /// The batch was already applied, with this outcome and, if known, at this log index.
     Repeat {
         outcome: Outcome,
         index: Option<u64>,
     },
-    /// Batches before it are missing.
+    /// Earlier batches are missing.
     Gap { last: u64 },
-    /// Of a life that is over.
+    /// The stream's incarnation has ended.
     Ended,
 }
 
@@ -75,12 +75,12 @@ impl Streams {
         }
     }
 
-    /// The sequence number of the last batch taken from an outbox; 0 before the first.
+    /// The sequence number of the last batch applied from an outbox; 0 before the first.
     pub(super) fn last(&self, outbox: NodeIncarnation) -> u64 {
         self.by_node.get(&outbox.node).map_or(0, |it| it.last)
     }
 
-    /// The known life of the stream's node, if it is an older one that was not declared ended.
+    /// The known incarnation of the stream's node, if it is older and has not been ended.
     pub(super) fn older_stream(&self, stream: NodeIncarnation) -> Option<NodeIncarnation> {
         let known = self.by_node.get(&stream.node)?;
         let older = known.incarnation.counter < stream.incarnation.counter && !known.ended;
@@ -90,7 +90,7 @@ impl Streams {
         })
     }
 
-    /// `index`: where, in a state that may say so.
+    /// Records an applied batch. `index` is its log index, if the data format stores that.
     pub(super) fn taken(
         &mut self,
         stream: NodeIncarnation,
@@ -142,7 +142,7 @@ impl Streams {
         changed.insert(key(stream.node));
     }
 
-    /// Whether that life is over: declared so, or followed by another.
+    /// Whether the incarnation was ended, or replaced by a newer one.
     pub(super) fn is_ended(&self, stream: NodeIncarnation) -> bool {
         self.by_node.get(&stream.node).is_some_and(|known| {
             if known.incarnation == stream.incarnation {

@@ -42,7 +42,7 @@ use crate::{
 const A1: NodeIncarnation = stream(1, 1);
 const A2: NodeIncarnation = stream(1, 2);
 const B1: NodeIncarnation = stream(2, 1);
-/// The cluster's partitions; the one under test is the first.
+/// The number of partitions. The first is the one under test.
 const PARTITIONS: u16 = 2;
 const HERE: PartitionId = PartitionId(0);
 const THERE: PartitionId = PartitionId(1);
@@ -137,8 +137,8 @@ fn subscribe(id: &'static str, epoch: Epoch, subscription: StoredSubscription) -
     }
 }
 
-/// A replica, and the index of its next entry. With every command it is checked that the changed rows add up to a complete checkpoint,
-/// and that a replica that was loaded from the rows does the same.
+/// A replica and its log index. After every command, it checks that the changed rows add up to a complete checkpoint, and that a replica
+/// loaded from the rows behaves the same.
 #[derive(Default)]
 struct Replica {
     state: PartitionState,
@@ -148,7 +148,6 @@ struct Replica {
 }
 
 impl Replica {
-    /// One that knows which partition it is.
     fn configured() -> Self {
         let mut replica = Self::default();
         replica.apply(&PartitionCommand::Configure {
@@ -158,7 +157,7 @@ impl Replica {
         replica
     }
 
-    /// One that is configured, and of this version.
+    /// A configured replica in this data format.
     fn of_version(to: Version) -> Self {
         let mut replica = Self::configured();
         replica.apply(&PartitionCommand::RaiseVersion { to });
@@ -181,7 +180,7 @@ impl Replica {
         }
     }
 
-    /// Appends what is next in a stream, which is taken.
+    /// Appends the next batch of a stream, which must be applied.
     fn send(&mut self, stream: NodeIncarnation, records: &[Record]) -> Outcome {
         let seq = self.sent.entry(stream).or_default();
         *seq += 1;
@@ -292,7 +291,7 @@ impl Replica {
         self.apply(&PartitionCommand::Tick { elapsed_ms });
     }
 
-    /// Time passes, as leaders count it.
+    /// Advances the clock with one tick per second, as a leader does.
     fn pass_s(&mut self, seconds: u32) {
         (0..seconds).for_each(|_| self.tick(1000));
     }
@@ -301,7 +300,7 @@ impl Replica {
         self.state.session(&client(id))
     }
 
-    /// What is in the outbox, with its target.
+    /// The records in the outbox, with their targets.
     fn sent_out(&self) -> Vec<(PartitionId, Record)> {
         let batches = self.state.outbox();
         let records = batches.flat_map(|batch| {
@@ -328,7 +327,7 @@ impl Replica {
         publishes.collect()
     }
 
-    /// Sessions that others are told to let go of, with how many are told.
+    /// The sessions that the outbox releases, each with its number of targets.
     fn released(&self) -> BTreeMap<(ClientId, Epoch), usize> {
         let mut released = BTreeMap::new();
         for (_, record) in self.sent_out() {
@@ -344,7 +343,7 @@ impl Replica {
         released
     }
 
-    /// The same state by way of its rows.
+    /// A copy of the state, loaded from its rows.
     fn reloaded(&self) -> PartitionState {
         let mut state = PartitionState::default();
         self.state

@@ -1,4 +1,4 @@
-//! The topic memberships of the users whose names fall into this partition. Since version 4.
+//! The topic memberships of the users whose names hash to this partition. Since data format 4.
 //!
 //! A change takes effect here first, and the outbox carries it to the user's sessions in all partitions. The user stays *unconfirmed* until
 //! the leader has seen those batches committed and every node has updated its connections. A *revision* is the position of a change.
@@ -20,10 +20,10 @@ use crate::{
     NodeIncarnation, Position, Record, TopicMembership, TopicMembershipRecord,
 };
 
-/// The most unconfirmed users. Further changes must be retried. Replicas agree on it.
+/// The most unconfirmed users. Further changes must be retried. All replicas must use the same value.
 const UNCONFIRMED_MAX: usize = 8192;
 /// The most start positions that a user's memberships add to a session, whose row must fit into a message between nodes. A filter with a
-/// wildcard has one per partition. Replicas agree on it.
+/// wildcard has one per partition. All replicas must use the same value.
 const POSITIONS_MAX: u64 = 1_000_000;
 
 /// A user name and a filter, in either order. Each text is allocated once.

@@ -10,18 +10,18 @@ use super::session::{Attachment, Session};
 use super::{Effect, Sessions, cursors, key};
 use crate::{PartitionId, Position, Stage, Version};
 
-/// A message that may wait for somebody.
+/// A committed message that may be queued for sessions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueuedMessage {
-    /// Matched against the subscriptions of the Sessions.
+    /// The topic, which is matched against the sessions' subscriptions.
     pub topic: TopicName,
-    /// Where it is, in the partition of the topic.
+    /// The message's position in the topic's partition.
     pub position: Position,
 }
 
 impl Sessions {
-    /// Those that have a message to get and were not told of. With a connection, only when the message is `late`, since the client may be about to
-    /// acknowledge it, and only one that its node has reported to be behind: else there may just be no report.
+    /// The sessions for which the message is queued, and that no event has named. An attached session may be about to acknowledge it, so it
+    /// counts only if the message is `late` and the session is outside its cohort. In the cohort, it may only lack a progress report.
     pub(in super::super) fn unannounced(
         &self,
         partition: PartitionId,
@@ -51,8 +51,8 @@ impl Sessions {
         found
     }
 
-    /// Whether one more message changes nothing for a session that an event has named. A `late` report repeats an earlier one, so it
-    /// brings no new message.
+    /// Whether an event has named the session, and another message changes nothing. A `late` report repeats an earlier one, so it brings no
+    /// new message.
     fn is_known(&self, session: &Session, late: bool) -> bool {
         let is_covered = || {
             let cooldown = self.cooldowns.get(&session.client);
@@ -61,8 +61,8 @@ impl Sessions {
         session.is_announced && (self.version < Version::FOURTH || is_covered())
     }
 
-    /// A connection is gone: the next message that waits for its client is told of again, and so is what the client was sent and has not
-    /// acknowledged. `may_have_nothing`: the connection's node is lost, or its CONNECT was not accepted. A client that was woken is then woken again.
+    /// Resets the announcement after a disconnect, so that the next queued message names the client again. Names it at once if it has
+    /// unacknowledged messages, or if it was named before and `may_have_nothing`: its node failed, or its CONNECT was not accepted.
     pub(in super::super) fn reannounce(
         &mut self,
         number: u32,
@@ -80,7 +80,7 @@ impl Sessions {
         }
     }
 
-    /// Notes for whom messages wait, to be told.
+    /// Marks the sessions for which `messages` are queued, for the next `waiting` event.
     pub(in super::super) fn announce(
         &mut self,
         partition: PartitionId,

@@ -1,4 +1,4 @@
-//! Cohorts: the Sessions attached to one node that are equally far, whose progress is one row.
+//! Cohorts. The caught-up sessions of one node share their floors, so that their progress takes one row.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +16,11 @@ pub(super) struct Cohorts {
 
 #[derive(Debug, Default)]
 struct Cohort {
-    /// By partition, ascending: all members have everything up to here.
+    /// For each partition, ascending, the position up to which all sessions of the cohort are done.
     floors: Vec<(PartitionId, Position)>,
-    /// Sessions attached to the node in this life, members or not. Follows from the Sessions.
+    /// The number of sessions attached through this incarnation, in the cohort or not. Derived from the sessions.
     attached: usize,
-    /// When the node last reported, in Unix milliseconds; 0 if that is unknown. Since version 4.
+    /// When the node last reported, in Unix milliseconds; 0 if that is unknown. Since data format 4.
     alive_ms: u64,
 }
 
@@ -91,7 +91,7 @@ impl Cohorts {
         }
     }
 
-    /// Lives whose end matters here.
+    /// The node incarnations that have an attachment or floors.
     pub(super) fn streams(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
         self.by_stream.keys().copied()
     }
@@ -100,7 +100,7 @@ impl Cohorts {
         self.by_stream.values().map(|cohort| cohort.attached).sum()
     }
 
-    /// Forgets a life whose Sessions are all detached.
+    /// Removes an incarnation, after all its sessions are detached.
     pub(super) fn end(&mut self, stream: NodeIncarnation, changed: &mut Changed) {
         if self.by_stream.remove(&stream).is_some() {
             changed.insert(key(stream));

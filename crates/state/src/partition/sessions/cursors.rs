@@ -1,12 +1,13 @@
-//! Arithmetic of cursors.
+//! Operations on a session's list of cursors, which is ordered by partition.
 
 use crate::{Cursor, Inflight, PartitionId, Position};
 
-/// The most messages that are done out of order, of one Session in one partition. A node hands out no more above a floor than are in
-/// flight, which is far less; replicas agree on this.
+/// The most messages that a cursor lists as done above its floor. A node delivers no more above a floor than may be in flight, which is far
+/// fewer. All replicas must use the same value.
 pub(super) const DONE_MAX: usize = 65_535;
 
-/// Leaves out what no correct node writes, the highest positions: their messages are delivered again. Returns how many.
+/// Truncates each cursor to [`DONE_MAX`], which no correct node exceeds. Returns the number of dropped positions; they are the highest, and
+/// their messages are redelivered.
 pub(super) fn cut(cursors: &mut [Cursor]) -> u64 {
     let mut left_out = 0;
     for cursor in cursors {
@@ -16,17 +17,15 @@ pub(super) fn cut(cursors: &mut [Cursor]) -> u64 {
     left_out
 }
 
-/// Whether a message is done, by a list that is ordered by partition.
 pub(super) fn is_done(cursors: &[Cursor], partition: PartitionId, position: Position) -> bool {
     find(cursors, partition).is_some_and(|cursor| cursor.is_done(position))
 }
 
-/// Whether a delivery is done. No cursor tells of what a share group has handed out.
+/// Whether a delivery is done. Cursors do not cover the deliveries of share groups.
 pub(super) fn is_over(cursors: &[Cursor], it: &Inflight) -> bool {
     it.share.is_none() && is_done(cursors, it.partition, it.position)
 }
 
-/// The floor in a partition.
 pub(super) fn floor(cursors: &[Cursor], partition: PartitionId) -> Position {
     find(cursors, partition).map_or(Position::START, |cursor| cursor.floor)
 }
@@ -36,7 +35,7 @@ fn find(cursors: &[Cursor], partition: PartitionId) -> Option<&Cursor> {
     Some(&cursors[at.ok()?])
 }
 
-/// Adds what is done according to another list, which need not be ordered.
+/// Merges the progress in `more`, which need not be ordered.
 pub(super) fn merge(cursors: &mut Vec<Cursor>, more: &[Cursor]) {
     for more in more {
         let cursor = raise(cursors, more.partition, more.floor);

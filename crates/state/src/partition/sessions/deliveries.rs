@@ -1,4 +1,4 @@
-//! Outbound QoS 2: which message a Packet Identifier stands for, and whether the client has it.
+//! Outbound QoS 2: the message to which each Packet Identifier is bound, and whether its PUBREC has arrived.
 
 use hashbrown::HashSet;
 use magpie_codec::{PacketId, QoS};
@@ -35,14 +35,14 @@ impl Sessions {
         Ok(())
     }
 
-    /// What the client has, or is about to get, under these identifiers.
+    /// Records deliveries that were sent, or are about to be sent, with these Packet Identifiers.
     pub(super) fn enter_inflight(&mut self, number: u32, new: &[Inflight]) {
         let cursors = self.cursors(self.table.at(number));
         let reused: HashSet<PacketId> = new.iter().map(|it| it.packet_id).collect();
         let bound: HashSet<Delivery> = new.iter().map(Inflight::delivery).collect();
         let session = self.table.at_mut(number);
         let mut inflight = session.inflight().to_vec();
-        // An identifier that is used anew was free: its message is done, and must not be sent again under another one.
+        // A reused identifier was free, so its earlier message is done and must not be redelivered with another one.
         let is_replaced = |it: &Inflight| {
             it.stage != Stage::Done
                 && reused.contains(&it.packet_id)
@@ -57,7 +57,7 @@ impl Sessions {
         let mut done = Vec::new();
         for it in replaced {
             if it.share.is_some() {
-                // Its group may not know yet.
+                // Its share group may not have recorded that yet.
                 it.stage = Stage::Done;
             } else if !has_open_copy.contains(&(it.partition, it.position)) {
                 done.push(Cursor {
@@ -78,7 +78,7 @@ impl Sessions {
                 return true;
             }
             !reused.contains(&it.packet_id)
-                // Bound anew under another identifier: the first one was never sent.
+                // If the message is bound to a new identifier, it was never sent with the old one.
                 && !bound.contains(&it.delivery())
                 && !cursors::is_over(&cursors, it)
         });
@@ -112,7 +112,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Forgets shared deliveries that their groups know to be done.
+    /// Removes the shared deliveries that their groups have recorded as done.
     pub(in super::super) fn settle(
         &mut self,
         client: &ClientId,
@@ -135,7 +135,7 @@ impl Sessions {
         self.note_inflight(number);
     }
 
-    /// What is in flight of a Session may have changed.
+    /// Updates the index of sessions with messages in flight.
     pub(super) fn note_inflight(&mut self, number: u32) {
         if self.table.at(number).inflight().is_empty() {
             self.inflight.remove(&number);

@@ -1,7 +1,7 @@
-//! The options that a subscription had before it was replaced. Since version 4.
+//! The options that a subscription had before it was replaced. Since data format 4.
 //!
-//! A queued message is delivered under the options of its time. Without them, a client that lowers a subscription to QoS 0 or sets No Local
-//! and then disconnects would lose the messages that were still queued.
+//! A queued message is delivered with the options that applied when it was published. Otherwise, a client that lowers a subscription to QoS
+//! 0 or sets No Local, and then disconnects, would lose the messages that were still queued.
 
 use magpie_codec::{RetainHandling, SubscriptionOptions};
 
@@ -9,7 +9,8 @@ use super::session::{Session, Subscription};
 use super::{Sessions, cursors};
 use crate::{Basis, PartitionId, Position, StoredSubscription};
 
-/// The most bytes of earlier options in one Session's row. Further changes apply to queued messages too. Replicas agree on it.
+/// The most bytes of earlier options in a session's row. Further changes also apply to queued messages. All replicas must use the same
+/// value.
 const BYTES_MAX: usize = 1 << 20;
 
 /// The earlier options of one subscription, oldest first. Almost every subscription has none, so this takes a single pointer.
@@ -51,10 +52,10 @@ impl Earlier {
 }
 
 impl Subscription {
-    /// Takes the earlier options for the subscription `new` that replaces this one, with the current ones added if they differ. `room` is what
-    /// the Session has left of [`BYTES_MAX`].
+    /// Takes the earlier options for the replacement `new`, and adds the current ones if they differ. `room` is the part of [`BYTES_MAX`]
+    /// that the session has left.
     pub(super) fn take_earlier(&mut self, new: &StoredSubscription, room: &mut usize) -> Earlier {
-        // Messages queued for a suspended subscription are given up.
+        // The messages queued for a suspended subscription are dropped.
         if !self.holds_messages() || new.suspended_qos().is_some() {
             return Earlier::default();
         }
@@ -107,7 +108,7 @@ impl Session {
 }
 
 impl Sessions {
-    /// Forgets the earlier options that no queued message needs, by the Session's own cursors.
+    /// Forgets the earlier options that no queued message needs, by the session's own cursors.
     pub(super) fn forget_earlier(&mut self, number: u32) {
         let session = self.table.at_mut(number);
         for subscription in &mut session.subscriptions {
@@ -127,7 +128,7 @@ impl Sessions {
     }
 }
 
-/// An upper bound of what a period takes in a row.
+/// An upper bound on a period's size in a row.
 const fn bytes(filter: &str, upto: &[(PartitionId, Position)]) -> usize {
     64 + filter.len() + 10 * upto.len()
 }

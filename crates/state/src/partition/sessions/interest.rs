@@ -1,4 +1,4 @@
-//! Which Sessions messages of a topic wait for.
+//! An index from topic filters to the sessions that queue messages for them.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use magpie_router::{FilterMap, Subscribers};
 #[derive(Debug, Default)]
 pub(in super::super) struct Interest {
     by_filter: FilterMap<Subscribers<u32, ()>>,
-    /// Filters that the index does not take, because they are too deep or too many shapes of them are there: asked one by one.
+    /// The filters that the index rejects, because they are too deep or it has too many wildcard patterns. They are matched one by one.
     beside: BTreeMap<TopicFilter, Vec<u32>>,
 }
 
@@ -29,7 +29,7 @@ impl Interest {
 
     pub(in super::super) fn remove(&mut self, filter: &TopicFilter, number: u32) {
         if filter.is_shared() {
-            // It was never added, and the index would take it for a plain one.
+            // It was never added, and the index would confuse it with the unshared filter.
             return;
         }
         if let Some(subscribers) = self.by_filter.get_mut(filter) {
@@ -38,7 +38,7 @@ impl Interest {
                 self.by_filter.remove(filter);
             }
         }
-        // Also where the index took it meanwhile for another Session.
+        // Check the fallback too: the index may have accepted the filter later, for another session.
         if let Some(numbers) = self.beside.get_mut(filter) {
             numbers.retain(|of| *of != number);
             if numbers.is_empty() {
@@ -47,7 +47,7 @@ impl Interest {
         }
     }
 
-    /// Calls `f` with every filter that matches, and each Session that has it.
+    /// Calls `f` for each filter that matches `topic`, with each session that has the filter.
     pub(in super::super) fn for_each_match(&self, topic: &TopicName, mut f: impl FnMut(&str, u32)) {
         self.by_filter.for_each_match(topic, |id, subscribers| {
             let filter = self.by_filter.filter(id).expect("it just matched");

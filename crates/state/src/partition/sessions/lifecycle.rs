@@ -1,4 +1,4 @@
-//! How Sessions begin, change hands and end, and what becomes of their Will Messages.
+//! The creation, takeover and expiry of sessions, and the publication of their Will Messages.
 
 use bytes::BytesMut;
 use magpie_codec::{Message, Text};
@@ -14,33 +14,32 @@ use crate::{
     StoredWill, Version,
 };
 
-/// The most Sessions that one tick is about: more wait for the next, so that none takes long. Replicas agree on it.
+/// The most due sessions that one tick handles, to keep `apply` short. All replicas must use the same value.
 pub(super) const DUE_PER_TICK_MAX: usize = 4096;
-/// The most connections that one command ends. Replicas agree on it.
+/// The most connections that one command detaches. All replicas must use the same value.
 const ENDED_AT_ONCE_MAX: usize = 4096;
-/// The most messages in flight of one Session.
+/// The most messages that a session has in flight.
 const INFLIGHT_MAX: usize = 65_535;
 
-/// Why a connection is not attached. Nothing has changed.
+/// The reason why an attach was rejected. The state is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum Unattached {
-    /// A limit does not admit one more.
+    /// The limit on sessions is reached, or the outbox is full.
     Full,
-    /// The Session belongs to another user.
+    /// The session belongs to another user.
     Foreign,
 }
 
-/// What became of an attach.
+/// The result of an accepted attach.
 #[derive(Debug)]
 pub(in super::super) struct Attaching {
-    /// A stored Session is resumed.
     pub(in super::super) session_present: bool,
     pub(in super::super) superseded: Option<answer::Superseded>,
-    /// Of a client that had no Session: how many here are its user's now.
+    /// The number of sessions that the user now owns here; 0 if the client already had a session.
     pub(in super::super) owned: u32,
 }
 
-/// A new connection, as its record has it.
+/// The fields of an attach record.
 pub(in super::super) struct NewConnection<'a> {
     pub(in super::super) client: &'a ClientId,
     pub(in super::super) epoch: Epoch,
@@ -49,18 +48,17 @@ pub(in super::super) struct NewConnection<'a> {
     pub(in super::super) session_expiry_s: u32,
     pub(in super::super) will: Option<&'a StoredWill>,
     pub(in super::super) owner: Option<&'a str>,
-    /// The same, if retained messages know whose they are.
+    /// The owner again, if the data format stores it with a Will Message.
     pub(in super::super) will_owner: Option<&'a Text>,
 }
 
-/// How a connection ended.
 pub(in super::super) struct Ending {
     pub(in super::super) close_kind: CloseKind,
     pub(in super::super) session_expiry_s: Option<u32>,
 }
 
 impl Sessions {
-    /// Makes a connection its client's newest.
+    /// Attaches a connection to its client's session, and takes over from any older connection.
     pub(in super::super) fn attach(
         &mut self,
         new: &NewConnection<'_>,
@@ -70,19 +68,19 @@ impl Sessions {
         let known = self.table.find(&new.client.0);
         let owner = known.and_then(|number| self.table.at(number).owner.as_deref());
         if owner.is_some() && owner != new.owner {
-            // Whatever Clean Start says: nobody ends what is another's.
+            // Even with Clean Start, a user must not end another user's session.
             return Err(Unattached::Foreign);
         }
         let superseded = known
             .and_then(|number| self.table.at(number).attached())
             .map(|(epoch, holder)| answer::Superseded { epoch, holder });
-        // [MQTT-3.1.2-5], [MQTT-3.1.2-4 v3.1.1]: a stored Session is resumed. One without expiry ended with the connection that is superseded.
+        // [MQTT-3.1.2-5], [MQTT-3.1.2-4 v3.1.1]: resume a stored session. One with an expiry of 0 ends with the superseded connection.
         let resumed =
             known.filter(|number| !new.clean_start && self.table.at(*number).expiry_s > 0);
         let takes_a_place = resumed.is_none() && new.session_expiry_s > 0;
         let gives_a_place = known.is_some_and(|number| self.table.at(number).is_durable);
         if takes_a_place && !gives_a_place && self.stored as u64 >= limits.sessions_max {
-            // Nothing has changed: an older connection of the client stays.
+            // Nothing has changed, so an older connection of the client stays attached.
             return Err(Unattached::Full);
         }
         if known.is_some_and(|number| self.is_full() && self.would_tell(number, resumed.is_some()))
@@ -119,7 +117,7 @@ impl Sessions {
         session.expiry_s = new
             .session_expiry_s
             .max(previous.map_or(0, |it| it.interval_s));
-        // What nobody owned is the first one's who has a name.
+        // The first client with a user name becomes the owner of an unowned session.
         if session.owner.is_none() {
             let owner = new.owner.filter(|owner| !owner.is_empty());
             session.owner = owner.map(|owner| self.owners.count_in(owner));
@@ -147,7 +145,8 @@ impl Sessions {
         })
     }
 
-    /// An accepted connection sets the Session Expiry Interval of its CONNECT. Its CONNACK has also reported a restore.
+    /// Lowers the Session Expiry Interval to that of an accepted CONNECT. Also clears the mark of a restore, which the CONNACK has
+    /// reported.
     pub(in super::super) fn set_expiry(
         &mut self,
         client: &ClientId,
@@ -163,7 +162,7 @@ impl Sessions {
         }
     }
 
-    /// Whether other partitions must be told at once when a newer connection comes.
+    /// Whether an attach to this session would put a will or the session's end into the outbox at once.
     fn would_tell(&self, number: u32, is_resumed: bool) -> bool {
         let session = self.table.at(number);
         let will = session.attachment.as_ref().and_then(|it| it.will.as_ref());
@@ -174,7 +173,7 @@ impl Sessions {
         is_due || (!is_resumed && (session.is_durable || has_will))
     }
 
-    /// A Session goes to a new connection. Gives the Will Message that is not sent because of it, if there is one.
+    /// Prepares a session for a new connection. Returns the delayed Will Message that this cancels, if any.
     fn take_over(&mut self, number: u32) -> Option<DelayedWill> {
         let left = self.leave(number);
         let session = self.table.at_mut(number);
@@ -187,10 +186,10 @@ impl Sessions {
                 self.cause(Effect::Publish(will.record));
                 None
             }
-            // [MQTT-3.1.3-9]: a Will Message whose delay has not passed is not sent when the Session is resumed.
+            // [MQTT-3.1.3-9]: a Will Message whose delay has not passed is not sent when the session is resumed.
             Some(will) => Some(self.delay(will)),
             None => match delayed {
-                // It was due, and waited for room only.
+                // It was already due, and only deferred because the outbox was full.
                 Some(will) if will.due <= self.timers.now_ms() => {
                     self.cause(Effect::Publish(will.record));
                     None
@@ -207,7 +206,7 @@ impl Sessions {
         }
     }
 
-    /// A connection is gone. Nothing, if the client has a newer one.
+    /// Detaches a connection. It has no effect if the client has a newer one.
     pub(in super::super) fn detach(
         &mut self,
         client: &ClientId,
@@ -242,7 +241,7 @@ impl Sessions {
         self.gone(number, ending.close_kind, happening, changed);
     }
 
-    /// Ends connections that a node held in a life that is over: so many at once. The life is a holder until all are ended.
+    /// Detaches up to [`ENDED_AT_ONCE_MAX`] connections of an ended incarnation and older ones. They remain holders until all are detached.
     pub(in super::super) fn end_stream(&mut self, stream: NodeIncarnation, changed: &mut Changed) {
         let is_over = |of: NodeIncarnation| {
             of.node == stream.node && of.incarnation.counter <= stream.incarnation.counter
@@ -259,7 +258,7 @@ impl Sessions {
         let mut held: Vec<(Epoch, u32)> = held
             .map(|(number, session)| (session.incarnation, number))
             .collect();
-        // Effects come in an order that all replicas share.
+        // All replicas must produce the effects in the same order.
         held.sort_unstable();
         let is_last = held.len() <= ENDED_AT_ONCE_MAX;
         held.truncate(ENDED_AT_ONCE_MAX);
@@ -275,7 +274,7 @@ impl Sessions {
         }
     }
 
-    /// The clock goes on.
+    /// Advances the clock, and handles the cooldowns, wills and session expiries that are due.
     pub(in super::super) fn tick(&mut self, elapsed_ms: u32, changed: &mut Changed) {
         self.timers.advance(elapsed_ms);
         changed.insert(vec![tables::CLOCK]);
@@ -292,7 +291,7 @@ impl Sessions {
             changed.insert(key(&session.client));
             let will = session.take_delayed_will();
             if session.ends_at <= now {
-                // [MQTT-3.1.2-8]: at the latest when the Session ends.
+                // [MQTT-3.1.2-8]: a delayed will is published at the latest when its session ends.
                 let will = will.map(|will| Will {
                     delay_s: 0,
                     record: will.record,
@@ -307,7 +306,7 @@ impl Sessions {
         }
     }
 
-    /// A connection is gone, and none takes its place.
+    /// Handles the end of a connection that no other one replaces: publishes or delays its will, and starts the session's expiry.
     fn gone(
         &mut self,
         number: u32,
@@ -338,7 +337,7 @@ impl Sessions {
                 self.cause(Effect::Publish(will.record));
                 None
             }
-            // It waits in the Session until the outbox has room.
+            // The session holds the will until the outbox has space.
             (_, Some(will)) if will.delay_s == 0 => Some(DelayedWill {
                 due: self.timers.now_ms(),
                 record: will.record,
@@ -359,7 +358,7 @@ impl Sessions {
             if !(says_something && self.is_full()) {
                 return self.end(number, None, changed);
             }
-            // Its end waits, too.
+            // The outbox is full, so a later tick ends the session.
             let now = self.timers.now_ms();
             let session = self.table.at_mut(number);
             session.ends_at = now;
@@ -371,7 +370,7 @@ impl Sessions {
         self.timers.set(session, number);
     }
 
-    /// Takes the attachment from a Session, if it has one: its progress becomes the Session's own. Returns the Will Message.
+    /// Removes a session's attachment, if any, and copies its cohort's floors into its own cursors. Returns the Will Message.
     fn leave(&mut self, number: u32) -> Option<Will> {
         let session = self.table.at(number);
         session.attachment.as_ref()?;
@@ -386,7 +385,7 @@ impl Sessions {
         will
     }
 
-    /// Ends a Session that nothing is attached to. Its Will Message, if one is left, is due [MQTT-3.1.2-8], [MQTT-3.1.2-8 v3.1.1].
+    /// Ends a detached session, and publishes its Will Message if one is left [MQTT-3.1.2-8], [MQTT-3.1.2-8 v3.1.1].
     fn end(&mut self, number: u32, will: Option<Will>, changed: &mut Changed) {
         if self.table.at(number).is_durable {
             self.happened(number, Happening::Ended);
@@ -418,14 +417,14 @@ impl Sessions {
     }
 }
 
-/// Leaves out what no correct node writes: there are no more Packet Identifiers than that.
+/// Truncates the list to the number of Packet Identifiers, which no correct node exceeds. Returns the number of dropped entries.
 fn cut_inflight(inflight: &mut Vec<Inflight>) -> u64 {
     let more = inflight.len().saturating_sub(INFLIGHT_MAX);
     inflight.truncate(INFLIGHT_MAX);
     more as u64
 }
 
-/// The publish that a Will Message becomes.
+/// Encodes a Will Message as a publish record.
 fn last_words(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -> Will {
     let will = &stored.will;
     let sender = new.will_owner.filter(|_| version >= Version::FOURTH);

@@ -1,4 +1,4 @@
-//! What Sessions lose to limits.
+//! Drops and counts the queued messages that sessions lose to limits.
 
 use std::collections::HashMap;
 
@@ -12,22 +12,23 @@ use crate::wire::{
 };
 use crate::{ClientId, Cursor, DecodeError, Epoch, LostTopic, PartitionId, Position};
 
-/// What waits for one Session and is too much: it is lost to that Session, and to no other.
+/// The queued messages that one session loses to its size limit. Other sessions still receive them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loss {
     /// Client Identifier of the session.
     pub client: ClientId,
-    /// Incarnation of the Session.
+    /// The session's incarnation.
     pub session: Epoch,
-    /// The connection that was attached when it was looked at: with another one, or none, it is looked at again.
+    /// The connection that was attached when the queue was measured. If that has changed, the loss is ignored and the queue is measured
+    /// again.
     pub epoch: Option<Epoch>,
-    /// Up to and including these positions nothing waits any more, but for what is in flight.
+    /// The queued messages up to and including these positions are dropped, except those in flight.
     pub upto: Vec<(PartitionId, Position)>,
-    /// How many messages these were then.
+    /// The number of those messages when the queue was measured.
     pub messages: u64,
 }
 
-/// Subscriptions that match a topic, at most, for what is lost of it to be counted for each of their Sessions. Replicas agree on it.
+/// A topic's loss is counted per session only if at most this many subscriptions match. All replicas must use the same value.
 const COUNTED_MAX: usize = 10_000;
 
 impl Loss {
@@ -57,8 +58,8 @@ impl Loss {
 }
 
 impl Sessions {
-    /// A limit has removed messages of a partition. Of a topic that very many subscriptions match it is not counted for each. Otherwise they are counted for each Session that waited for some of them: exactly, if it had not begun
-    /// to read them, else as all of their topic.
+    /// Counts the messages that a limit evicted from `partition`, for each session that had any of them queued. The count is exact if the
+    /// session had not begun to read them; otherwise it includes all those of the topic. See also [`COUNTED_MAX`].
     pub(in super::super) fn lost_elsewhere(
         &mut self,
         partition: PartitionId,
@@ -93,7 +94,7 @@ impl Sessions {
         }
     }
 
-    /// Counts messages that a connection has given up.
+    /// Counts messages that a connection has dropped.
     pub(in super::super) fn count_lost(
         &mut self,
         client: &ClientId,
@@ -107,7 +108,7 @@ impl Sessions {
         }
     }
 
-    /// A Session's oldest messages are too many. A reader that got further meanwhile is not set back.
+    /// Drops a session's oldest queued messages. A cursor that has advanced further meanwhile is not moved back.
     pub(in super::super) fn lose(&mut self, loss: &Loss, changed: &mut Changed) {
         let Some(number) = self.table.find(&loss.client.0) else {
             return;
@@ -122,7 +123,7 @@ impl Sessions {
         let session = self.table.at_mut(number);
         let mut own = session.cursors.to_vec();
         for (partition, upto) in &loss.upto {
-            // What is in flight goes on under its Packet Identifier: the floor stays below it, and the subscriptions begin behind it.
+            // A delivery in flight continues with its Packet Identifier. So the floor stays below it, and the subscriptions start after it.
             for subscription in &mut session.subscriptions {
                 if subscription.holds_messages() {
                     subscription.begin_behind(*partition, *upto);

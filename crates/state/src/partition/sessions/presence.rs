@@ -10,7 +10,7 @@ use super::{Sessions, key};
 use crate::{ClientId, Epoch, NodeIncarnation};
 
 impl Sessions {
-    /// Ignores a client that is not attached through `stream`: its attach was refused, or a newer connection has brought a later time.
+    /// Ignores a client that is not attached through `stream`: its attach was rejected, or a newer connection has reported a later time.
     pub(in super::super) fn seen(
         &mut self,
         stream: NodeIncarnation,
@@ -47,13 +47,13 @@ impl Sessions {
         Some(session.last_seen_ms.max(alive_ms)).filter(|ms| *ms > 0)
     }
 
-    /// Stores that time in a session whose node has died.
+    /// Copies the cohort's time into a session whose node has failed.
     pub(super) fn keep_last_seen(&mut self, number: u32) {
         let last_seen_ms = self.last_seen_ms(self.table.at(number));
         self.table.at_mut(number).last_seen_ms = last_seen_ms.unwrap_or(0);
     }
 
-    /// Replaces the event of the attach at `epoch`, unless that attach was refused.
+    /// Reports the session as ended in place of the event of the attach at `epoch`, unless that attach was rejected.
     pub(in super::super) fn deleted(&mut self, client: &ClientId, epoch: Epoch) {
         if let Ok(number) = self.acting(client, epoch) {
             self.happened(number, Happening::Ended);

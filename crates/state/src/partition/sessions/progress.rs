@@ -1,11 +1,11 @@
-//! Progress of a node's Sessions: floors of the cohort, and those who leave or join it.
+//! Applies a node's progress report: the floors of its cohort, and the sessions that leave or join it.
 
 use super::super::Changed;
 use super::{Sessions, cursors, key};
 use crate::{ClientId, Cursor, Epoch, Laggard, NodeIncarnation, PartitionId, Position};
 
 impl Sessions {
-    /// Takes a report of `stream`. Entries for connections that are not the newest, or of another node, say nothing.
+    /// Applies a report from `stream`. Ignores entries for superseded connections, and for those of another node.
     pub(in super::super) fn progress(
         &mut self,
         stream: NodeIncarnation,
@@ -14,7 +14,7 @@ impl Sessions {
         joined: &[(ClientId, Epoch)],
         changed: &mut Changed,
     ) {
-        // Those who leave were members up to the floors as they were.
+        // Sessions leave first, because only the previous floors apply to them.
         for laggard in laggards {
             self.lag(stream, laggard, changed);
         }

@@ -1,4 +1,4 @@
-//! The replays of stored Sessions. Since version 4.
+//! The replays of stored sessions. Since data format 4.
 
 use super::super::Changed;
 use super::{Sessions, Superseded, key};
@@ -28,7 +28,7 @@ impl Sessions {
     }
 }
 
-/// Whether a partition number has the mark of replayed messages. The highest bit belongs to other marks.
+/// Whether a partition id has the flag of replayed messages. The highest bit belongs to other pseudo partitions.
 pub(super) const fn is_replayed(partition: PartitionId) -> bool {
     partition.0 & (REPLAYED | REPLAYED << 1) == REPLAYED
 }

@@ -1,4 +1,4 @@
-//! The Sessions' part of a [restore](crate::partition::Restore), and of a [`Split`].
+//! The sessions' part of a [restore](crate::partition::Restore), and of a [`Split`].
 
 use magpie_codec::{Text, TopicFilter};
 
@@ -113,7 +113,7 @@ impl Sessions {
         })
     }
 
-    /// All shared subscriptions, each with its Session as of its first connection.
+    /// All shared subscriptions, each with its session and the epoch of that session's first connection.
     pub(in super::super) fn shared(
         &self,
     ) -> impl Iterator<Item = (ShareSession, StoredSubscription)> + '_ {

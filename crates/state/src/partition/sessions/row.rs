@@ -1,4 +1,4 @@
-//! A Session's row of a checkpoint or snapshot.
+//! A session's row of a checkpoint or snapshot.
 
 use bytes::{BufMut, Bytes};
 
@@ -22,16 +22,16 @@ const DISPLACED_WILL: u8 = 32;
 const LOST: u8 = 64;
 const OWNED: u8 = 128;
 
-/// Flags behind the last field, if there are any: since version 2.
+/// The flags of a second byte, which follows the fields of data format 1 unless it is 0. Since data format 2.
 const ANNOUNCED: u8 = 1;
-/// Since version 4. The fields of these follow the flags.
+/// Since data format 4. The fields of these flags follow that byte.
 const PREVIOUS_EXPIRY: u8 = 2;
 const EARLIER_OPTIONS: u8 = 4;
 const REPLAYS: u8 = 8;
 const MEMBERSHIP_REVISION: u8 = 32;
-/// Since version 4. The time is the first field after the flags.
+/// Since data format 4. The time is the first field after the flags.
 const LAST_SEEN: u8 = 64;
-/// Since version 4.
+/// Since data format 4.
 const RESTORED: u8 = 128;
 
 pub(super) fn encode(session: &Session) -> Vec<u8> {
@@ -164,7 +164,7 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
     Ok(session)
 }
 
-/// Reads the fields that versions after the first have added.
+/// Reads the fields that were added after data format 1.
 fn decode_more(session: &mut Session, buf: &mut Bytes) -> Result<(), DecodeError> {
     let known = ANNOUNCED
         | RESTORED

@@ -1,4 +1,4 @@
-//! One client's row: its connection, its stored Session, or both. Small, since there are millions; what few have is boxed.
+//! One client's row: its connection, its stored session, or both. There may be millions, so rarely used fields are boxed.
 
 use std::sync::Arc;
 
@@ -10,69 +10,69 @@ use super::replays::is_replayed;
 use crate::record::{StoredReplays, StoredSubscription};
 use crate::{Basis, ClientId, Cursor, Epoch, Inflight, NodeIncarnation, PartitionId, Position};
 
-/// Time on the partition's clock that never comes.
+/// A time that the partition's clock never reaches.
 pub(super) const NEVER: u64 = u64::MAX;
 
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) client: Box<str>,
-    /// Epoch of the attach that created it.
+    /// The epoch of the attach that created the session.
     pub(super) incarnation: Epoch,
     pub(super) expiry_s: u32,
-    /// It had an expiry once: something may be stored of it, here and in the partitions of topics.
+    /// Whether it was created with an expiry above 0. If so, this partition and those of its topics may store state for it.
     pub(super) is_durable: bool,
-    /// A `waiting` event has named it, and it has neither caught up nor disconnected since. Since version 2.
+    /// A `waiting` event has named it, and it has neither caught up nor disconnected since. Since data format 2.
     pub(super) is_announced: bool,
-    /// No CONNECT was accepted since it was [restored](crate::partition::Restore). Since version 4.
+    /// No CONNECT was accepted since it was [restored](crate::partition::Restore). Since data format 4.
     pub(super) is_restored: bool,
     pub(super) attachment: Option<Box<Attachment>>,
-    /// When it ends, in milliseconds of the partition's clock, while nothing is attached.
+    /// The time at which a detached session expires, in milliseconds of the partition's clock.
     pub(super) ends_at: u64,
-    /// When the client was last seen, in Unix milliseconds; 0 if that is unknown. Since version 4.
+    /// When the client was last seen, in Unix milliseconds; 0 if that is unknown. Since data format 4.
     pub(super) last_seen_ms: u64,
     /// Ordered by filter.
     pub(super) subscriptions: Box<[Subscription]>,
-    /// Of its own, by partition, ascending. A member of a cohort is at the cohort's floors, if they are higher.
+    /// The session's own cursors, ordered by partition. While it is in a cohort, the cohort's floors apply where they are higher.
     pub(super) cursors: Box<[Cursor]>,
     pub(super) rare: Option<Box<Rare>>,
-    /// User name that it belongs to, never empty; counted in [`Owners`](super::owners::Owners).
+    /// The user who owns the session, never empty. It is counted in [`Owners`](super::owners::Owners).
     pub(super) owner: Option<Arc<str>>,
 }
 
-/// The connection that owns a Session now.
+/// The connection that is attached to a session.
 #[derive(Debug)]
 pub(super) struct Attachment {
     pub(super) epoch: Epoch,
     pub(super) holder: NodeIncarnation,
-    /// Member of the holder's cohort.
+    /// Whether the session is in the holder's cohort.
     pub(super) is_joined: bool,
     pub(super) will: Option<Will>,
-    /// The one before, whose delay ran when this connection came. It is due again if nobody ever used this one.
+    /// The previous connection's delayed will, which this attach cancelled. It is reinstated if this attachment is never used.
     pub(super) displaced: Option<DelayedWill>,
-    /// The Session's expiry before this attachment, restored if the CONNECT is refused. Since version 4.
+    /// The session's expiry before this attachment, restored if the CONNECT is refused. Since data format 4.
     pub(super) previous: Option<Expiry>,
-    /// The revision of the newest change of a topic membership that arrived during this attachment. Since version 4.
+    /// The revision of the newest change of a topic membership that arrived during this attachment. Since data format 4.
     pub(super) membership_revision: Position,
 }
 
-/// When a Session ends.
+/// The expiry of a session.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Expiry {
-    /// Session Expiry Interval, seconds. 0 stands for a Session that did not exist.
+    /// The Session Expiry Interval, in seconds; 0 if the session did not exist.
     pub(super) interval_s: u32,
     /// Milliseconds of the partition's clock; [`NEVER`] if the interval was not running.
     pub(super) ends_at: u64,
 }
 
-/// A Will Message of a connection.
+/// The Will Message of an attached connection.
 #[derive(Debug)]
 pub(super) struct Will {
     pub(super) delay_s: u32,
-    /// The publish record that it becomes.
+    /// The encoded publish record.
     pub(super) record: Box<[u8]>,
 }
 
-/// A Will Message whose delay runs.
+/// A Will Message whose Will Delay Interval is running.
 #[derive(Debug)]
 pub(super) struct DelayedWill {
     /// In milliseconds of the partition's clock.
@@ -80,15 +80,15 @@ pub(super) struct DelayedWill {
     pub(super) record: Box<[u8]>,
 }
 
-/// What few Sessions have.
+/// The fields that few sessions use.
 #[derive(Debug, Default)]
 pub(super) struct Rare {
-    /// In the order of the first sending. May hold ones that are done by now: see [`Session::prune`].
+    /// The deliveries in the order in which they were first sent. Some may be done already; see [`Session::prune`].
     pub(super) inflight: Vec<Inflight>,
     pub(super) will: Option<DelayedWill>,
-    /// Messages that limits have taken from it.
+    /// The number of messages lost to limits.
     pub(super) lost: u64,
-    /// Since version 4.
+    /// Since data format 4.
     pub(super) replays: StoredReplays,
 }
 
@@ -135,7 +135,7 @@ impl Session {
         Some((attachment.epoch, attachment.holder))
     }
 
-    /// When the clock next matters to it.
+    /// The time of the session's next timer: its expiry or its delayed will.
     pub(super) fn next_due(&self) -> u64 {
         if self.attachment.is_some() {
             return NEVER;
@@ -185,7 +185,7 @@ impl Session {
             rare.replays
                 .all
                 .retain(|it| self.position_of(it.filter.as_str()).is_ok());
-            // An empty list is not in the row, so it must be as a loaded one.
+            // An empty list is not stored, so reset it to the value that a loaded row has.
             rare.replays.parity &= !rare.replays.all.is_empty();
             self.rare = Some(rare);
             self.drop_rare();
@@ -211,13 +211,13 @@ impl Session {
         Some(&self.subscriptions[at])
     }
 
-    /// Where a filter is among the subscriptions, or would be.
+    /// Searches the subscriptions for a filter. The error is the index at which to insert it.
     pub(super) fn position_of(&self, filter: &str) -> Result<usize, usize> {
         self.subscriptions
             .binary_search_by(|subscription| (*subscription.filter).cmp(filter))
     }
 
-    /// Drops what was in flight and is done, and cursors that say no more than the subscriptions do.
+    /// Drops finished deliveries, and the cursors that add nothing to the start positions of the subscriptions.
     pub(super) fn prune(&mut self) {
         if !self.inflight().is_empty() {
             let mut inflight = self.inflight().to_vec();
@@ -266,17 +266,17 @@ impl Subscription {
         TopicFilter::try_from(&*self.filter).expect("it was a topic filter")
     }
 
-    /// Above which position messages of a partition belong to it; `None`: it has none there.
+    /// The position above which the subscription covers the messages of a partition; `None` if it matches no topic there.
     pub(super) fn since(&self, partition: PartitionId) -> Option<Position> {
         let listed = self.since.iter().find(|(of, _)| *of == partition);
         match listed {
             Some((_, position)) => Some(*position),
-            // A filter with a wildcard concerns every partition.
+            // A filter with a wildcard can match in every partition.
             None => self.filter.contains(['+', '#']).then_some(Position::START),
         }
     }
 
-    /// Messages of a partition up to a place do not belong to it any more.
+    /// Raises the start position in a partition to `upto`.
     pub(super) fn begin_behind(&mut self, partition: PartitionId, upto: Position) {
         if self.since(partition).is_none_or(|since| since >= upto) {
             return;
@@ -290,8 +290,8 @@ impl Subscription {
         self.since = all.into();
     }
 
-    /// Whether messages are queued for it while its client is offline. At QoS 0 they are only under earlier options, and a share group queues
-    /// its own.
+    /// Whether messages are queued for it while its client is offline. At QoS 0 that requires earlier options. A share group has its own
+    /// queue.
     pub(super) fn holds_messages(&self) -> bool {
         let is_queued =
             self.options.qos > magpie_codec::QoS::AtMostOnce || !self.earlier.is_empty();

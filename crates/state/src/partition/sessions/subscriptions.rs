@@ -1,4 +1,4 @@
-//! Subscriptions of stored Sessions.
+//! Adds, replaces and removes the subscriptions of persistent sessions.
 
 use magpie_codec::TopicFilter;
 
@@ -20,7 +20,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Of a Session without a connection.
+    /// Changes the subscriptions of an offline session. Fails if a connection is attached, or the session has another incarnation.
     pub(in super::super) fn subscribe_offline(
         &mut self,
         client: &ClientId,
@@ -84,7 +84,7 @@ impl Sessions {
                     || !new.earlier.is_empty()
                     || new.options.qos == magpie_codec::QoS::AtMostOnce)
             {
-                // [MQTT-3.8.4-4], [MQTT-3.8.4-3 v3.1.1]: nothing is lost by a replacement. At QoS 0 nothing was waiting.
+                // [MQTT-3.8.4-4], [MQTT-3.8.4-3 v3.1.1]: a replacement loses no message. At QoS 0, none was queued.
                 new.since = std::mem::take(&mut all[at].since);
             }
             if new.holds_messages() {

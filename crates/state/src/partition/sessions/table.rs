@@ -1,4 +1,4 @@
-//! The rows by client and by number. A number is valid while its row is there; replicas number differently.
+//! The sessions by client id and by number. A number is valid while its session exists, and differs between replicas.
 
 use std::hash::BuildHasher as _;
 
@@ -38,7 +38,7 @@ impl Table {
             .expect("a number is dropped with its row")
     }
 
-    /// Adds the row of a client that has none.
+    /// Adds the session of a client that has none, and returns its number.
     pub(super) fn insert(&mut self, session: Session) -> u32 {
         let hash = self.hasher.hash_one(&*session.client);
         let number = match self.free.pop() {
@@ -73,7 +73,7 @@ impl Table {
         self.slots.iter_mut().filter_map(Option::as_deref_mut)
     }
 
-    /// As [`iter`](Self::iter), from a number on.
+    /// Like [`iter`](Self::iter), starting at the number `from`.
     pub(super) fn iter_from(&self, from: u32) -> impl Iterator<Item = (u32, &Session)> {
         let slots = self.slots.get(from as usize..).unwrap_or_default();
         (from..)
@@ -81,7 +81,7 @@ impl Table {
             .filter_map(|(number, slot)| Some((number, slot.as_deref()?)))
     }
 
-    /// In no order that another replica would share.
+    /// Iterates in an order that differs between replicas.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &Session)> {
         (0..)
             .zip(&self.slots)

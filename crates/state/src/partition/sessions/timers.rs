@@ -1,20 +1,20 @@
-//! The partition's clock, and what waits for it.
+//! The partition's logical clock, and the sessions' timers.
 //!
-//! The clock is advanced by commands, each by at most what passed since the command before. So it may lag behind, and never runs ahead: what waits for it comes
-//! late, never early.
+//! Each tick advances the clock by at most the real time since the previous one. So the clock may lag but never runs ahead, and a timer may
+//! fire late but never early.
 
 use std::collections::BTreeMap;
 
 use super::session::{NEVER, Session};
 use crate::Epoch;
 
-/// The most that one tick counts.
+/// The most by which one tick advances the clock, in milliseconds.
 pub const TICK_MS_MAX: u32 = 1000;
 
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     now_ms: u64,
-    /// When, and the Session by its incarnation, so that all replicas have the same order; and its number here.
+    /// Session numbers by due time. The session's incarnation breaks ties, so that all replicas have the same order.
     due: BTreeMap<(u64, Epoch), u32>,
 }
 
@@ -31,8 +31,8 @@ impl Timers {
         self.due.is_empty()
     }
 
-    /// The clock's time when `seconds` have certainly passed from now on; `u32::MAX` never have. The next tick may count time
-    /// from before now.
+    /// The clock's time at which at least `seconds` have passed from now; [`NEVER`] for `u32::MAX`. It adds one tick, because the next tick
+    /// may count time from before now.
     pub(super) fn after_s(&self, seconds: u32) -> u64 {
         match seconds {
             u32::MAX => NEVER,
@@ -44,7 +44,7 @@ impl Timers {
         self.now_ms += u64::from(elapsed_ms.min(TICK_MS_MAX));
     }
 
-    /// Session `number` waits.
+    /// Starts the session's timer, if it needs one.
     pub(super) fn set(&mut self, session: &Session, number: u32) {
         let due = session.next_due();
         if due < NEVER {
@@ -52,12 +52,12 @@ impl Timers {
         }
     }
 
-    /// The reverse, before anything changes that it waits for.
+    /// Cancels the session's timer. Call it before changing the session's due time.
     pub(super) fn unset(&mut self, session: &Session) {
         self.due.remove(&(session.next_due(), session.incarnation));
     }
 
-    /// Takes the number of a Session that is due, those that waited longest first.
+    /// Removes the earliest timer if it is due, and returns its session's number.
     pub(super) fn pop(&mut self) -> Option<u32> {
         let entry = self.due.first_entry()?;
         let (due, _) = *entry.key();

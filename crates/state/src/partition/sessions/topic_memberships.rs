@@ -1,4 +1,4 @@
-//! Keeps the subscriptions of persistent sessions in step with their user's topic memberships. Since version 4.
+//! Keeps the subscriptions of persistent sessions in step with their user's topic memberships. Since data format 4.
 //!
 //! A session receives every change that commits after it was created, in order, through the outbox of the user's partition. Its connection
 //! adds the older memberships at CONNECT. Changes that were still in that outbox then are applied on top, and end in the same state.
@@ -62,7 +62,7 @@ impl Sessions {
         }
     }
 
-    /// The session of a connection, unless it has received a change above `revision`.
+    /// The number of a connection's session; `None` if that has received a change above `revision`.
     pub(in super::super) fn synchronizable(
         &self,
         client: &ClientId,
@@ -104,7 +104,7 @@ impl Sessions {
             match (subscription.basis, covered.binary_search(&filter).is_ok()) {
                 (Basis::Membership(_), _) => left.push(filter),
                 (Basis::Own, true) => {
-                    // Its queued messages may be from a time when the user was no member.
+                    // Its queued messages may be from before the user's membership.
                     for (partition, position) in since_of(&filter) {
                         subscription.begin_behind(partition, position);
                     }

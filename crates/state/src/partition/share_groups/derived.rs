@@ -1,4 +1,4 @@
-//! What follows from the share groups, for finding things.
+//! The indexes that are derived from the share groups.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
@@ -9,18 +9,18 @@ use super::{ShareGroup, ShareMember, ShareMemberId};
 use crate::partition::sessions::interest::Interest;
 use crate::{ClientId, JoinId, NodeIncarnation, Position, ShareGroupId};
 
-/// A message of a share group that a connection has.
+/// A message of a share group that is assigned to a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assigned {
-    /// Number of the connection.
+    /// The connection's number on its node.
     pub member: u64,
-    /// By which of its memberships it has the message.
+    /// The join through which the connection receives the message.
     pub join_id: JoinId,
     /// `$share/{name}/{filter}`.
     pub filter: TopicFilter,
-    /// Where the message is in this partition's log.
+    /// The message's position in this partition's log.
     pub position: Position,
-    /// At which QoS it gets it.
+    /// The QoS of the delivery.
     pub qos: QoS,
     /// The index of the log entry that assigned it.
     pub index: u64,
@@ -30,13 +30,13 @@ pub struct Assigned {
 pub(super) struct Derived {
     pub(super) by_filter: BTreeMap<TopicFilter, ShareGroupId>,
     pub(super) by_join: HashMap<JoinId, ShareGroupId, foldhash::fast::FixedState>,
-    /// Memberships of connections.
+    /// The joins of each connection.
     pub(super) by_place: BTreeMap<ShareMemberId, Vec<JoinId>>,
-    /// Memberships of Sessions that outlive connections.
+    /// The joins of each client's persistent session.
     pub(super) by_client: HashMap<ClientId, Vec<JoinId>, foldhash::fast::FixedState>,
-    /// Groups with messages that nobody has.
+    /// The groups that have returned messages, or topics that are behind.
     pub(super) with_returned: BTreeSet<ShareGroupId>,
-    /// What connections have, in the order in which it was dealt to each node.
+    /// The assignments of connected members, by node and then by the log index that made them.
     assigned: BTreeSet<(NodeIncarnation, u64, Position, JoinId)>,
     by_topic: Interest,
     numbers: HashMap<u32, ShareGroupId, foldhash::fast::FixedState>,
@@ -44,7 +44,7 @@ pub(super) struct Derived {
 }
 
 impl Derived {
-    /// Enters a group that has no members yet.
+    /// Adds a group, without its members.
     pub(super) fn add_group(&mut self, group: &mut ShareGroup) {
         self.by_filter.insert(group.filter.clone(), group.id);
         while self.numbers.contains_key(&self.last_number) {
@@ -71,7 +71,7 @@ impl Derived {
         }
     }
 
-    /// Of a member that has no messages any more.
+    /// Removes a member, which must have no assigned messages.
     pub(super) fn remove_member(&mut self, member: &ShareMember) {
         self.by_join.remove(&member.id);
         self.move_member(member.id, member.at, None);
@@ -104,7 +104,7 @@ impl Derived {
         }
     }
 
-    /// A member's connection has a message, by the entry at `assigned`.
+    /// Records that the log entry `assigned` assigned a message to a connection.
     pub(super) fn put(
         &mut self,
         at: ShareMemberId,
@@ -177,5 +177,5 @@ impl Derived {
     }
 }
 
-/// Behind every position.
+/// An upper bound for all positions.
 const LAST: Position = Position(u64::MAX);

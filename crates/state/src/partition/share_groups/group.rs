@@ -1,4 +1,4 @@
-//! One share group.
+//! One share group: its members, and the assignment and return of its messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,16 +17,16 @@ pub struct ShareGroup {
     pub(super) id: ShareGroupId,
     /// `$share/{name}/{filter}`.
     pub(super) filter: TopicFilter,
-    /// Everything of the group up to here was dealt, but for the topics that are [behind](Self::behind).
+    /// All messages up to here were assigned, except in topics that are [behind](Self::behind).
     pub(super) next: Position,
     pub(super) members: BTreeMap<JoinId, ShareMember>,
-    /// What was dealt and is not done.
+    /// The messages that were assigned and are not done.
     pub(super) open: BTreeMap<Position, Open>,
-    /// Those of them that nobody has. Follows from `open`.
+    /// The open messages without an owner. Derived from `open`.
     pub(super) returned: BTreeSet<Position>,
-    /// Of a group that keeps the messages of each topic in order.
+    /// Set if the group keeps the messages of each topic in order.
     pub(super) order: Option<Box<TopicOrder>>,
-    /// This replica's own, for its index of filters.
+    /// The group's number in the index of filters. It is local to this replica.
     pub(super) number: u32,
 }
 
@@ -36,35 +36,35 @@ pub struct ShareMember {
     pub(super) id: JoinId,
     pub(super) qos: QoS,
     pub(super) session: Option<ShareSession>,
-    /// The connection that gets its messages.
+    /// The connection that receives its messages; `None` while it is offline.
     pub(super) at: Option<ShareMemberId>,
-    /// What it has and is not done. Follows from the group's `open`.
+    /// Its open messages. Derived from the group's `open`.
     pub(super) has: BTreeSet<Position>,
-    /// The Maximum Packet Size of its latest connection, once that has declined a message. Since version 4.
+    /// The Maximum Packet Size of its latest connection, once that has declined a message. Since data format 4.
     pub(super) packet_bytes_max: Option<u32>,
-    /// Whether its latest connection is stalled. Since version 4.
+    /// Whether its latest connection is stalled. Since data format 4.
     pub(super) is_paused: bool,
 }
 
-/// A message that was dealt.
+/// A message that was assigned and is not done.
 #[derive(Debug)]
 pub(super) struct Open {
-    /// Who has it; `None`: it was returned.
+    /// The member that has it; `None` if it was returned.
     pub(super) owner: Option<JoinId>,
-    /// QoS of the PUBLISH.
+    /// The QoS of the PUBLISH.
     pub(super) published: QoS,
-    /// At which its owner gets it.
+    /// The QoS of the delivery to its owner.
     pub(super) qos: QoS,
-    /// Index of the entry by which its owner's connection got it.
+    /// The index of the log entry that assigned it to its owner's connection.
     pub(super) assigned: u64,
 }
 
-/// What becomes of a message whose owner goes.
+/// The fate of a message whose owner leaves, disconnects or pauses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// It is still the owner's.
+    /// It stays assigned to its owner.
     Stays,
-    /// Another one is to get it.
+    /// It returns to the group for reassignment.
     Returns,
     /// It is discarded.
     Ends,
@@ -84,7 +84,7 @@ impl ShareGroup {
         }
     }
 
-    /// Differs from the id of an earlier or later group of the same name.
+    /// The group's id, which differs from that of an earlier or later group of the same name.
     #[must_use]
     pub const fn id(&self) -> ShareGroupId {
         self.id
@@ -96,24 +96,24 @@ impl ShareGroup {
         &self.filter
     }
 
-    /// Everything of the group up to here was dealt, but for the topics that are [behind](Self::behind); what is beyond waits in the log.
+    /// The position up to which all messages were assigned, except in topics that are [behind](Self::behind). Later ones are in the log.
     #[must_use]
     pub const fn next(&self) -> Position {
         self.next
     }
 
-    /// In the order in which they joined.
+    /// The members, in the order in which they joined.
     pub fn members(&self) -> impl ExactSizeIterator<Item = &ShareMember> {
         self.members.values()
     }
 
-    /// What was dealt, and returned because its member went away, with the QoS of its PUBLISH. Ascending.
+    /// The messages that members have returned for reassignment, ascending, each with the QoS of its PUBLISH.
     pub fn returned(&self) -> impl Iterator<Item = (Position, QoS)> + '_ {
         let with_qos = |position: &Position| Some((*position, self.open.get(position)?.published));
         self.returned.iter().filter_map(with_qos)
     }
 
-    /// How many messages were dealt and are not done, returned ones included.
+    /// The number of messages that were assigned and are not done, including returned ones.
     #[must_use]
     pub fn open_count(&self) -> usize {
         self.open.len()
@@ -130,14 +130,14 @@ impl ShareGroup {
             let is_new = match self.open.get(&assignment.position) {
                 Some(open) if open.owner.is_some() => continue,
                 Some(_) => false,
-                // A deal that was overtaken by another one tells nothing new.
+                // The assignment is stale: an earlier command has covered this position.
                 None if assignment.position <= self.next => continue,
                 None => true,
             };
             let member = self.members.get_mut(&assignment.member);
             let Some((at, member)) = member.and_then(|member| Some((member.at?, member))) else {
                 if is_new {
-                    // Its member went away meanwhile.
+                    // The member has left or disconnected since the proposal.
                     let open = Open {
                         owner: None,
                         published: assignment.qos,
@@ -156,7 +156,7 @@ impl ShareGroup {
             let open = Open {
                 owner: Some(member.id),
                 published: assignment.qos,
-                // [MQTT-4.8.2-3]: not above what its subscription was granted.
+                // [MQTT-4.8.2-3]: the QoS must not exceed that granted to the member's subscription.
                 qos: assignment.qos.min(member.qos),
                 assigned: index,
             };
@@ -184,7 +184,7 @@ impl ShareGroup {
         let Some(open) = self.open.get(&position) else {
             return;
         };
-        // Who lost it may be done with it all the same; a third one that has it by now gets it again.
+        // A former owner may still finish a returned message. If it was reassigned meanwhile, the new owner receives it again.
         if open.owner.is_some_and(|owner| owner != member) {
             return;
         }
@@ -204,7 +204,8 @@ impl ShareGroup {
         }
     }
 
-    /// A member that was at `at` goes, and what it has with it, or not.
+    /// Takes a member's messages from the connection `at`. Those of an ordered group go back to their topics; `fate` decides for the
+    /// others.
     pub(super) fn let_go(
         &mut self,
         member: JoinId,
@@ -253,7 +254,7 @@ impl ShareGroup {
         self.note_returned(derived);
     }
 
-    /// What a member has goes to where it is now.
+    /// Moves a member's assignments to its current connection.
     pub(super) fn move_assignments(
         &mut self,
         member: JoinId,
@@ -307,25 +308,25 @@ impl ShareMember {
         }
     }
 
-    /// The position of the record that began this membership.
+    /// The position of the record with which this member joined.
     #[must_use]
     pub const fn id(&self) -> JoinId {
         self.id
     }
 
-    /// QoS of its subscription.
+    /// The QoS granted to its subscription.
     #[must_use]
     pub const fn qos(&self) -> QoS {
         self.qos
     }
 
-    /// The Session that it is, if that outlives its connections.
+    /// The member's session, if that is persistent.
     #[must_use]
     pub const fn session(&self) -> Option<&ShareSession> {
         self.session.as_ref()
     }
 
-    /// The connection that gets its messages; `None`: it is away.
+    /// The connection that receives its messages; `None` while it is offline.
     #[must_use]
     pub const fn at(&self) -> Option<ShareMemberId> {
         self.at
@@ -343,7 +344,7 @@ impl ShareMember {
         self.is_paused
     }
 
-    /// How many messages it has that are not done.
+    /// The number of its assigned messages that are not done.
     #[must_use]
     pub fn open_count(&self) -> usize {
         self.has.len()

@@ -1,8 +1,8 @@
-//! What a share group that keeps topics in order knows beside its open messages.
+//! The additional state of a share group that delivers each topic in order.
 //!
-//! All open messages of a topic are of one member, its *holder*, and lie before those of the topic that wait. A topic that is not as far as the
-//! group is *behind*: its holder had no room for more, or went away and left some. Those that a holder leaves are not open any more: the topic
-//! goes back to before the first of them, and its next holder begins there. So there are never more topics behind than messages were open.
+//! All open messages of a topic belong to one member, its *holder*, and precede the topic's unassigned messages. A topic is *behind* if it
+//! lags the group, because its holder had no capacity, or departed with open messages. Those messages are then no longer open: the topic is
+//! rewound to before the first of them, where its next holder begins. So no more topics are behind than messages were open.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -14,30 +14,30 @@ use super::row;
 use crate::partition::{Changed, OrderedAssignments, TopicAssignments};
 use crate::{JoinId, Position};
 
-/// Which member has messages of which topic.
+/// The holder and the progress of each topic.
 #[derive(Debug, Default)]
 pub(super) struct TopicOrder {
-    /// Counts what moves topics: deals, and members that leave something. A deal that was planned before the last one does not count.
+    /// Increases with every assignment, and when a member returns messages. An assignment that was planned in an earlier round is ignored.
     pub(super) round: u64,
-    /// Messages of these topics after this place wait, also those up to the group's `next`.
+    /// For each lagging topic, the position after which its messages are unassigned, even those up to the group's `next`.
     pub(super) behind: BTreeMap<TopicName, Position>,
-    /// Topics of the open messages.
+    /// The topic of each open message.
     pub(super) open: BTreeMap<Position, TopicName>,
-    /// Follows from `open`.
+    /// Derived from `open`.
     holders: HashMap<TopicName, Holder, foldhash::fast::FixedState>,
-    /// The topics that are behind, by who can go on with them: their holder, or anybody. Follows from the others.
+    /// The topics that are behind, by their holder; `None` if any member may take them. Derived from the other fields.
     by_holder: BTreeSet<(Option<JoinId>, Position, TopicName)>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Holder {
     member: JoinId,
-    /// How many messages of the topic it has, more than none.
+    /// The number of its open messages of the topic, at least 1.
     open: usize,
 }
 
 impl TopicOrder {
-    /// A member has a message of the topic.
+    /// Records that a message of `topic` is assigned to `member`.
     pub(super) fn hold(&mut self, position: Position, topic: TopicName, member: JoinId) {
         self.change(&topic, |order| {
             let holder = order.holders.entry(topic.clone());
@@ -46,7 +46,7 @@ impl TopicOrder {
         self.open.insert(position, topic);
     }
 
-    /// A message is not open any more. Gives its topic; `None`: it was dealt before there was an order.
+    /// Removes an open message and returns its topic; `None` if it was assigned before the group became ordered.
     pub(super) fn release(&mut self, position: Position) -> Option<TopicName> {
         let topic = self.open.remove(&position)?;
         self.change(&topic, |order| {
@@ -60,7 +60,7 @@ impl TopicOrder {
         Some(topic)
     }
 
-    /// Where the messages of a topic begin that wait; `None`: behind the group's `next`, as those of most do.
+    /// Sets the position after which a topic's messages are unassigned. `None` stands for the group's `next`, as for most topics.
     pub(super) fn set_behind(&mut self, topic: &TopicName, after: Option<Position>) {
         self.change(topic, |order| match after {
             Some(after) => {
@@ -72,7 +72,7 @@ impl TopicOrder {
         });
     }
 
-    /// A message is to be dealt again, and what comes after it in its topic.
+    /// Rewinds a topic, so that the message at `position` and all later ones are assigned again.
     fn go_back(&mut self, topic: &TopicName, position: Position) {
         let before = Position(position.0.saturating_sub(1));
         let after = self.behind.get(topic).copied();
@@ -103,32 +103,32 @@ impl ShareGroup {
         self.order.is_some()
     }
 
-    /// To be named by what is [planned](crate::partition::OrderedAssignments::round) now.
+    /// The current round, which a [planned assignment](crate::partition::OrderedAssignments::round) must name.
     #[must_use]
     pub fn round(&self) -> u64 {
         self.order.as_ref().map_or(0, |order| order.round)
     }
 
-    /// Who has messages of the topic that are not done: nobody else may get its next one.
+    /// The member that has open messages of the topic. No other member may receive its next one.
     #[must_use]
     pub fn holder(&self, topic: &TopicName) -> Option<JoinId> {
         self.order.as_ref()?.holder(topic)
     }
 
-    /// Whether the topic is not as far as the group, and which of its messages wait: those after this place.
+    /// The position after which the topic's messages are unassigned, if the topic lags behind the group.
     #[must_use]
     pub fn behind(&self, topic: &TopicName) -> Option<Position> {
         self.order.as_ref()?.behind.get(topic).copied()
     }
 
-    /// The topics that are behind and that a member holds, or nobody, from the one on that has waited longest.
+    /// The lagging topics of a holder, or those without one, starting with the topic that is furthest behind.
     pub fn behind_of(
         &self,
         holder: Option<JoinId>,
     ) -> impl Iterator<Item = (Position, &TopicName)> {
         let order = self.order.iter();
         order.flat_map(move |order| {
-            // No message is at the start: the name does not matter.
+            // No message is at `START`, so any topic name works as the lower bound.
             let from = (holder, Position::START, TopicName::from_static("-"));
             let those = order.by_holder.range(from..);
             those
@@ -137,13 +137,13 @@ impl ShareGroup {
         })
     }
 
-    /// All topics that are not as far as the group, with the places after which their messages wait.
+    /// All lagging topics, each with the position after which its messages are unassigned.
     pub(super) fn all_behind(&self) -> impl Iterator<Item = (&TopicName, Position)> {
         let order = self.order.iter();
         order.flat_map(|order| order.behind.iter().map(|(topic, after)| (topic, *after)))
     }
 
-    /// Messages of the topic above this are needed.
+    /// The position above which the group has yet to assign messages of the topic.
     pub(super) fn needs_above(&self, topic: &TopicName) -> Position {
         self.behind(topic).unwrap_or(self.next)
     }
@@ -155,7 +155,7 @@ impl ShareGroup {
         }
     }
 
-    /// What was planned before this does not count.
+    /// Invalidates the assignments that were planned before now.
     pub(super) fn next_round(&mut self, changed: &mut Changed) {
         if let Some(order) = &mut self.order {
             order.round += 1;
@@ -163,7 +163,7 @@ impl ShareGroup {
         }
     }
 
-    /// A member has left this message. Whether that is all: it has gone back to where its topic waits.
+    /// Takes back a member's message, and rewinds its topic. Returns false, without a change, if it was not assigned in order.
     pub(super) fn take_back(&mut self, position: Position, changed: &mut Changed) -> bool {
         let Some(order) = &mut self.order else {
             return false;
@@ -212,7 +212,7 @@ impl ShareGroup {
         let Some(order) = &mut self.order else {
             return;
         };
-        // Not a slice of the command, which it would keep alive.
+        // Copy the name, because a slice would keep the command's buffer alive.
         let topic = assignments.topic.compact();
         if let Some(member) = self.members.get_mut(&assignments.member)
             && let Some(at) = member.at
@@ -224,7 +224,8 @@ impl ShareGroup {
                 let open = Open {
                     owner: Some(member.id),
                     published: *published,
-                    // What may have been sent at QoS 2 is nobody else's [MQTT-4.8.2-5]: the topic would wait for one that has gone, or miss it.
+                    // At most QoS 1: a message sent at QoS 2 must not be reassigned [MQTT-4.8.2-5], so a departed member would block the
+                    // topic or leave a gap.
                     qos: (*published).min(member.qos).min(QoS::AtLeastOnce),
                     assigned: index,
                 };

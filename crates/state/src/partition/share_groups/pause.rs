@@ -1,4 +1,4 @@
-//! Pauses the memberships of a stalled connection, and returns its unsent messages to their groups.
+//! Pauses the share group members of a stalled connection, and returns their unsent messages to the groups.
 //!
 //! The connection's node detects the stall, because only it knows the inflight window, which all partitions and groups share. An assignment that
 //! was proposed before the pause may still be applied after it; the node then repeats the pause.
@@ -12,7 +12,7 @@ use crate::partition::Changed;
 use crate::{JoinId, Position};
 
 impl ShareGroups {
-    /// Pauses a connection, and takes back all its messages except those that it has `sent`. In an ordered group it still holds the topics of those.
+    /// Pauses a connection, and takes back its messages except those that it has `sent`. In an ordered group, it keeps the topics of those.
     pub(in crate::partition) fn pause(
         &mut self,
         at: ShareMemberId,
@@ -36,7 +36,7 @@ impl ShareGroups {
         }
     }
 
-    /// Marks all memberships of a connection as paused or not.
+    /// Marks all members of a connection as paused or resumed.
     pub(in crate::partition) fn set_paused(
         &mut self,
         at: ShareMemberId,

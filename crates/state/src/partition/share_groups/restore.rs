@@ -10,7 +10,7 @@ use crate::{Epoch, NodeIncarnation, PartitionId, Position, ShareSession, StoredS
 impl ShareGroups {
     /// Returns every assigned message to its group, also at QoS 2: its member has forgotten the Packet Identifier.
     ///
-    /// A member may belong to a later Session than the restored one, and would then refuse that Session's joins. So each counts as the oldest
+    /// A member may belong to a later session than the restored one, and would then refuse that session's joins. So each counts as the oldest
     /// until a subscription [claims](Self::restore_member) it.
     pub(in crate::partition) fn restore(&mut self, changed: &mut Changed) {
         for group in self.groups.values_mut() {
@@ -58,8 +58,8 @@ impl ShareGroups {
         keys
     }
 
-    /// Makes a Session an offline member. A membership that the group has for its client, of whichever Session, becomes this Session's;
-    /// otherwise one begins at `place`.
+    /// Makes a session an offline member. If the group has a member for any session of that client, this session takes it over. Otherwise a
+    /// new member joins at `place`.
     pub(in crate::partition) fn restore_member(
         &mut self,
         place: Position,

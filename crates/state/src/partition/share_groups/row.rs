@@ -1,8 +1,7 @@
-//! Rows of share groups in checkpoints and snapshots: one for each group, each member, each message that is dealt and not done, and each topic
-//! that is behind.
+//! The rows of share groups in checkpoints and snapshots: one for each group, member, open message, and topic that is behind.
 //!
-//! Since version 3, of a group that keeps order: its round stands behind its filter, and the topic of an open message behind its owner.
-//! Since version 4, a member's row may end with its Maximum Packet Size (0 if unknown), and then with a flag that it is paused.
+//! Since data format 3, an ordered group's row ends with its round, and the row of each of its open messages with the topic.
+//! Since data format 4, a member's row may end with its Maximum Packet Size (0 if unknown), and then with a flag that it is paused.
 
 use std::collections::BTreeMap;
 
@@ -114,7 +113,7 @@ pub(super) fn value(groups: &Groups, key: &[u8]) -> Option<Vec<u8>> {
             out.put_u8(open.published as u8);
             out.put_u8(open.qos as u8);
             out.put_u64_le(open.assigned);
-            // No membership begins at the start of the log.
+            // 0 stands for no owner, because no join is at the start of the log.
             out.put_u64_le(open.owner.map_or(0, |owner| owner.0.0));
             if let Some(topic) = group.order.as_ref().and_then(|it| it.open.get(&position)) {
                 put_text(&mut out, topic.as_str());
@@ -124,7 +123,7 @@ pub(super) fn value(groups: &Groups, key: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Takes a row, in any order: what is derived of a message follows when both it and its owner are there.
+/// Loads a row. Rows may arrive in any order, so a message is indexed once both it and its owner are loaded.
 pub(super) fn load(
     groups: &mut Groups,
     derived: &mut Derived,
@@ -229,7 +228,7 @@ fn read_name(rest: Bytes) -> Result<TopicName, DecodeError> {
     TopicName::try_from(rest).map_err(|_| DecodeError::new("topic name", "not a topic name"))
 }
 
-/// Until the group's own row comes.
+/// A placeholder until the group's own row is loaded.
 fn nameless() -> TopicFilter {
     TopicFilter::from_static("$share/-/-")
 }

@@ -7,7 +7,7 @@ use super::{ShareGroups, ShareMemberId, row};
 use crate::partition::Changed;
 use crate::{JoinId, Position};
 
-/// An offline member is assigned a declined message only while it has fewer open ones. Replicas agree on it.
+/// An offline member is assigned a declined message only while it has fewer open ones than this. All replicas must use the same value.
 const OFFLINE_OPEN_MAX: usize = 1024;
 
 /// A connection's report that it cannot take a message.
@@ -40,7 +40,7 @@ impl ShareGroups {
         let member = group.members.get_mut(&join_id);
         let Some(member) = member.filter(|it| it.at == Some(at) && it.has.contains(&position))
         else {
-            // The member has moved or lost the message since.
+            // The member has moved to another connection, or no longer has the message.
             return false;
         };
         member.packet_bytes_max = Some(packet_bytes_max);

@@ -1,4 +1,4 @@
-//! The bytes of the sinks' commands and row. Decoding copies names, so that the state does not keep a command's buffer alive.
+//! Encodes the sinks' commands and row. Decoding copies names, so that the state does not keep a command's buffer alive.
 
 use std::sync::Arc;
 

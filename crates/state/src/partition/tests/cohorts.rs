@@ -1,4 +1,4 @@
-//! Coalesced progress: what it says of whom, and that it stays said when a Session leaves.
+//! Cohorts: the sessions to which shared floors apply, and the progress that a session keeps when it leaves.
 
 use super::*;
 
@@ -36,7 +36,7 @@ fn laggard(id: &'static str, epoch: Epoch, floor: Position, done: &[Position]) -
     }
 }
 
-/// A durable session with one subscription that concerns one partition.
+/// Connects a persistent session with one subscription in one partition.
 fn connect(replica: &mut Replica, stream: NodeIncarnation, id: &'static str) -> Epoch {
     let epoch = replica.connect(stream, id, false, 60, None).epoch;
     let subscription = subscription("a", QoS::AtLeastOnce, &[(HERE, Position::at(2, 0))]);
@@ -57,7 +57,7 @@ fn a_floor_is_that_of_members_only() {
     connect(&mut replica, A1, "tablet");
     let elsewhere = connect(&mut replica, B1, "elsewhere");
     replica.send(A1, &[joined("phone", phone)]);
-    // Of another node, and of an attachment that is not the newest.
+    // One session is on another node, and the other has the wrong epoch.
     replica.send(
         A1,
         &[joined("elsewhere", elsewhere), joined("tablet", phone)],

@@ -1,4 +1,4 @@
-//! Outbound QoS 2: bindings survive what happens to nodes, and hold their messages.
+//! Outbound QoS 2: bound Packet Identifiers survive node failures, and keep their messages stored.
 
 use super::*;
 use crate::{Binding, Inflight, SessionProgress, Stage};
@@ -85,7 +85,7 @@ fn identifiers_and_stages_survive_the_node_in_their_order() {
     assert_eq!(inflight(&replica), expected);
     let second = replica.connect(B1, "phone", false, 60, None).epoch;
     assert_eq!(inflight(&replica), expected);
-    // The old connection can do nothing any more.
+    // The superseded connection's records are rejected.
     let late = replica.send(B1, &[bind(epoch, &[(5, 20)]), received(epoch, 3)]);
     assert_eq!(late.refused, [0, 1]);
     assert_eq!(inflight(&replica), expected);
@@ -165,7 +165,7 @@ fn a_delivery_holds_its_message_when_nothing_is_subscribed_any_more() {
     let epoch = connect(&mut replica);
     replica.send(A1, &[bind(epoch, &[(1, 10)])]);
     let filters = vec![filter("a")];
-    // What the client has at QoS 1 is told with it [MQTT-3.10.4-3].
+    // The unsubscribe also records the QoS 1 messages in flight [MQTT-3.10.4-3].
     let at_least_once = Inflight {
         packet_id: packet_id(2),
         partition: HERE,
@@ -211,7 +211,7 @@ fn a_reused_identifier_says_that_its_first_message_is_done() {
     let mut replica = Replica::configured();
     let epoch = connect(&mut replica);
     replica.send(A1, &[bind(epoch, &[(7, 10)]), received(epoch, 7)]);
-    // PUBCOMP came, and before any progress was reported the identifier stands for another message; then the node is gone.
+    // After PUBCOMP, the identifier is bound to another message. The node then fails before it reports any progress.
     replica.send(A1, &[bind(epoch, &[(7, 11)])]);
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     let session = replica.session("phone").unwrap();
@@ -225,10 +225,10 @@ fn a_message_is_bound_to_one_identifier() {
     let mut replica = Replica::configured();
     let epoch = connect(&mut replica);
     replica.send(A1, &[bind(epoch, &[(7, 10)])]);
-    // Never sent under the first one: bound again by whoever resumed the session.
+    // The message was never sent with the first identifier, so the connection that resumes the session binds another.
     replica.send(A1, &[bind(epoch, &[(8, 10)])]);
     assert_eq!(inflight(&replica), [(8, 10, Stage::Published)]);
-    // So the first one may be used anew without ending it.
+    // Reusing the first identifier then does not finish the message.
     replica.send(A1, &[bind(epoch, &[(7, 11)])]);
     let expected = [(8, 10, Stage::Published), (7, 11, Stage::Published)];
     assert_eq!(inflight(&replica), expected);

@@ -1,4 +1,4 @@
-//! What a comparison of replicas covers.
+//! The digests by which replicas are compared.
 
 use super::*;
 

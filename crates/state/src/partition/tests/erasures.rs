@@ -1,4 +1,4 @@
-//! Which messages an erasure hides, and how long the partition knows it.
+//! The messages that an erasure hides, and when the partition forgets it.
 
 use super::*;
 use crate::Erasure;

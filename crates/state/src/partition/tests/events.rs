@@ -1,4 +1,4 @@
-//! What is told of Sessions.
+//! The `presence` and `waiting` events.
 
 use super::*;
 use crate::Version;
@@ -12,14 +12,14 @@ fn replica() -> Replica {
     replica
 }
 
-/// Tells what is to be told, and gives the payloads.
+/// Publishes the pending events, and returns their payloads.
 fn emitted(replica: &mut Replica) -> Vec<String> {
     let before = messages(replica).len();
     replica.apply(&PartitionCommand::EmitEvents);
     messages(replica).split_off(before)
 }
 
-/// Payloads of the messages that were told.
+/// The payloads of all published events.
 fn messages(replica: &Replica) -> Vec<String> {
     let records = replica.sent_out().into_iter();
     let payloads = records.filter_map(|(_, record)| {
@@ -91,7 +91,7 @@ fn who_does_not_want_events_has_none() {
     assert!(!replica.state.has_pending_events());
 }
 
-/// Messages to `chat/42` in the other partition are committed.
+/// Reports a commit to `chat/42` in the other partition, and returns the resulting events.
 fn committed(replica: &mut Replica, position: Position, late: bool) -> Vec<String> {
     let queued = QueuedMessage {
         topic: topic("chat/42"),
@@ -142,7 +142,7 @@ fn who_is_away_is_waited_for_once_until_it_comes_back() {
         committed(&mut replica, Position(12), false).is_empty(),
         "it is known"
     );
-    // Some seconds later, who is connected has not acknowledged it.
+    // Some seconds later, the connected client has still not acknowledged it.
     assert_eq!(
         committed(&mut replica, Position(11), true),
         [r#"{"clients":{"tablet":null}}"#]
@@ -218,15 +218,15 @@ fn who_was_woken_and_has_come_is_not_woken_again() {
     assert_eq!(committed(&mut replica, Position(11), false).len(), 1);
     replica.connect(A1, "phone", false, 60, None);
     emitted(&mut replica);
-    // It is about to get it.
+    // The client is about to receive it.
     assert!(committed(&mut replica, Position(11), true).is_empty());
-    // If its node dies, nobody knows whether it has.
+    // After its node fails, it is unknown whether the client did.
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     assert!(emitted(&mut replica).contains(&r#"{"clients":{"phone":null}}"#.to_owned()));
     let attached = replica.connect(B1, "phone", false, 60, None);
     emitted(&mut replica);
 
-    // It got it, and later it does not answer any more.
+    // The client receives it, and later becomes unresponsive.
     let progress = |laggards, joined| Record::Progress {
         floors: vec![(THERE, Position(11))],
         laggards,
@@ -243,7 +243,7 @@ fn who_was_woken_and_has_come_is_not_woken_again() {
     assert_eq!(committed(&mut replica, Position(12), true).len(), 1);
 }
 
-/// The phone was woken, and the network went before it could acknowledge.
+/// The phone was woken, and lost its connection before it could acknowledge.
 #[test]
 fn what_was_sent_and_not_acknowledged_waits_anew() {
     let mut replica = replica();

@@ -1,4 +1,4 @@
-//! Messages that outlive the log.
+//! Messages that are kept after the log is trimmed.
 
 use super::*;
 
@@ -57,7 +57,7 @@ fn what_is_needed_is_copied_and_forgotten_in_the_end() {
         "others stay as they are"
     );
     assert_eq!(kept(&state), [10, 30, 60]);
-    // What was let go is gone, also if somebody who did not know it asks.
+    // A trimmed message stays deleted, even if a stale command asks to keep it.
     state.apply(103, &trim(95, &[20, 70, 91, 99]).encode());
     assert_eq!(kept(&state), [10, 30, 60, 91]);
     state.apply(104, &trim(80, &[70]).encode());
@@ -68,7 +68,7 @@ fn what_is_needed_is_copied_and_forgotten_in_the_end() {
 fn rows_of_young_messages_are_a_replicas_own_until_they_are_trimmed() {
     let mut log = PartitionState::default();
     log.apply(100, &trim(50, &[10]).encode());
-    // Another replica has what is above from a snapshot, not from its log.
+    // Another replica has the untrimmed messages from a snapshot, not in its log.
     let mut rows_of_snapshot = log.rows();
     for index in [60u64, 70, 80] {
         let mut key = vec![table::KEPT];

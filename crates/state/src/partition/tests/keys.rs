@@ -1,4 +1,4 @@
-//! What version 2 has brought: repeats are told the place of the first, also by a key of the publisher.
+//! Idempotency keys, and the original's position in the answer to a duplicate. Both came with data format 2.
 
 use super::*;
 use crate::{PublishKey, Version};
@@ -13,7 +13,7 @@ fn replica() -> Replica {
     replica
 }
 
-/// Of `phone`.
+/// A publish of `phone` with an idempotency key.
 fn keyed(key: &str, payload: &'static [u8]) -> Publish {
     let mut publish = message("a", "phone", Epoch(5));
     publish.message = Arc::new(Message {
@@ -40,7 +40,7 @@ fn a_message_that_comes_again_under_its_key_is_taken_once() {
     let outcome = replica.send(A1, &[record(&keyed("0", b"hello")), hello.clone()]);
     assert!(outcome.is_empty());
     let first = Position::at(replica.index, 1);
-    // By another node, after the first one has died.
+    // The retry arrives through another node, after the first has failed.
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     let other = record(&keyed("1", b"other"));
     let outcome = replica.send(B1, &[publish("phone", Epoch(9)), hello, other]);
@@ -193,7 +193,7 @@ fn a_repeat_at_qos_2_is_told_where_the_first_is() {
     };
     replica.send(A1, &[with_id(1, &publish)]);
     let first = Position::at(replica.index, 0);
-    // By its packet id, by its key under another one, and then by that.
+    // The duplicate is detected by its packet id, then by its key under a new packet id, and then by that new id.
     for number in [1, 2, 2] {
         let outcome = replica.send(B1, &[with_id(number, &publish)]);
         assert_eq!(outcome.duplicates, [0]);
@@ -218,7 +218,7 @@ fn a_batch_that_comes_again_is_told_where_it_is() {
     assert_eq!(again(&mut replica, 8), None, "no correct node asks");
 }
 
-/// What was taken in the first version has no place, and is known all the same.
+/// A message stored in data format 1 has no position, but its duplicates are still detected.
 #[test]
 fn rows_of_both_versions_stand_side_by_side() {
     let mut replica = Replica::configured();

@@ -1,4 +1,4 @@
-//! When Sessions begin and end, and what is told about it.
+//! The creation, resumption and expiry of sessions, and the records that their end sends.
 
 use super::*;
 
@@ -75,7 +75,7 @@ fn a_session_never_ends_early_and_does_end() {
         let mut replica = Replica::configured();
         let attached = replica.connect(A1, "phone", true, 3, None);
         assert!(!replica.state.has_timers(), "an attached one does not end");
-        // The leader's tick counts time from before the connection was gone.
+        // The leader's next tick includes time from before the detach.
         replica.send(A1, &[detach("phone", attached.epoch, false)]);
         assert!(replica.state.has_timers());
         let mut since_gone = 0;
@@ -123,7 +123,7 @@ fn a_disconnect_changes_the_expiry_and_never_is_never() {
     assert!(attached.session_present);
     replica.send(A1, &[longer(attached.epoch, 0)]);
     assert!(replica.session("phone").is_none());
-    // That a client may not do this is its connection's to say; here a session without expiry stays one.
+    // The connection reports this protocol error. The state only keeps the expiry at 0.
     let attached = replica.connect(A1, "phone", true, 0, None);
     replica.send(A1, &[longer(attached.epoch, 60)]);
     assert!(replica.session("phone").is_none());
@@ -234,14 +234,14 @@ fn a_stored_session_survives_the_way_to_another_node() {
     assert_eq!(StoredSession::decode(session.encode()), Ok(session));
 }
 
-/// A Session is its owner's: another user's attach changes nothing, Clean Start or not.
+/// Another user's attach to an owned session changes nothing, with or without Clean Start.
 #[test]
 fn a_session_belongs_to_the_user_that_began_it() {
     let mut replica = Replica::default();
     let as_user = |replica: &mut Replica, clean_start, owner| {
         replica.try_connect_as(A1, "phone", clean_start, 60, None, owner)
     };
-    // Nobody's is anybody's, and then theirs.
+    // Any user may attach to an unowned session, and then owns it.
     assert!(as_user(&mut replica, false, None).is_some());
     let first = as_user(&mut replica, false, Some("ann")).unwrap();
     assert!(first.session_present);
@@ -255,7 +255,7 @@ fn a_session_belongs_to_the_user_that_began_it() {
     assert_eq!(stored.owner.as_deref(), Some("ann"));
     let again = as_user(&mut replica, true, Some("ann")).unwrap();
     assert!(!again.session_present);
-    // It is free when it is over.
+    // The client id is free once the session has expired.
     replica.send(A1, &[detach("phone", again.epoch, true)]);
     replica.pass_s(61);
     assert_eq!(replica.session("phone"), None);

@@ -1,4 +1,4 @@
-//! What the partition refuses at its limits, and what it keeps all the same.
+//! The records that a partition rejects at its limits, and those that it still accepts.
 
 use super::*;
 use crate::{Inflight, SessionProgress, Stage};
@@ -39,7 +39,7 @@ fn one_session_too_many_is_refused_and_those_that_are_there_go_on() {
     assert_eq!(replica.state.stored_session_count(), 2);
     assert!(replica.session("c").is_none());
 
-    // One that ends with its connection takes no place; those that are there are resumed, or begun anew.
+    // A non-persistent session does not count. Existing sessions can be resumed or replaced.
     let outcome = replica.send(
         B1,
         &[
@@ -51,12 +51,12 @@ fn one_session_too_many_is_refused_and_those_that_are_there_go_on() {
     assert_eq!((outcome.refused.len(), outcome.attached.len()), (0, 3));
     assert!(outcome.attached[1].session_present);
 
-    // A connection without a session does not become one that lasts, and stays as it was.
+    // A non-persistent session cannot become persistent, and its connection stays attached.
     let outcome = replica.send(B1, &[attach("c", false, 60)]);
     assert_eq!(outcome.refused, [0]);
     assert!(replica.session("c").unwrap().attached.is_some());
 
-    // A place that is given back can be taken.
+    // Ending a session frees capacity for another.
     replica.send(B1, &[attach("a", true, 0)]);
     assert_eq!(replica.state.stored_session_count(), 1);
     assert!(
@@ -90,10 +90,10 @@ fn sessions_are_counted_for_their_users_and_told_with_a_new_one() {
     );
     assert_eq!(owned("c", true, 60, Some("bob")), (1, 2));
     assert_eq!(owned("d", true, 60, None), (0, 2));
-    // Who resumes or replaces a session adds none.
+    // Resuming or replacing a session adds none.
     assert_eq!(owned("a", false, 60, Some("ann")), (0, 2));
     assert_eq!(owned("a", true, 60, Some("ann")), (0, 2));
-    // What nobody owned is counted for who takes it, and nobody is refused for that.
+    // An unowned session counts for the user who claims it, and that attach is never rejected.
     assert_eq!(owned("d", false, 60, Some("ann")), (0, 3));
 
     let mut loaded = PartitionState::default();
@@ -212,7 +212,7 @@ fn what_waits_too_much_is_lost_to_that_session_alone_and_what_is_in_flight_goes_
             losses: vec![loss.clone()],
         });
     };
-    // Of another connection, or another session of that client: it is looked at anew.
+    // A loss that names another connection or another session of the client is ignored.
     lose(
         &mut replica,
         &Loss {
@@ -245,7 +245,7 @@ fn what_waits_too_much_is_lost_to_that_session_alone_and_what_is_in_flight_goes_
         "by the other"
     );
 
-    // Nothing is set back, and the count adds up.
+    // No position moves back, and the counts add up.
     lose(
         &mut replica,
         &Loss {
@@ -331,13 +331,13 @@ fn what_a_limit_removes_is_told_to_all_partitions_and_counted_for_those_who_wait
         .filter(|(to, _)| *to == THERE)
         .map(|(_, it)| it)
         .collect();
-    // From a node it would be a lie.
+    // The record is only valid from an outbox, not from a node.
     sessions.send(A1, &records);
     assert_eq!(sessions.session("early").unwrap().lost, 0);
     sessions.send(NodeIncarnation::outbox(HERE), &records);
     let count = |id| sessions.session(id).unwrap().lost;
     let counts = ["early", "both", "between", "late", "other"].map(count);
-    // The third waited for one of the two, which is not known that exactly.
+    // The third session had only one of the two messages queued, so its count is an upper bound.
     assert_eq!(counts, [2, 3, 2, 0, 0]);
 }
 
@@ -376,7 +376,7 @@ fn one_retained_topic_too_many_is_refused_and_those_that_are_there_are_replaced(
         Skip::Records(&[2]),
         "nobody gets it"
     );
-    // Of QoS 0, and from an outbox, it is delivered and not kept.
+    // At QoS 0, or from an outbox, the message is delivered but not retained.
     let index = replica.index + 1;
     replica.send(A1, &[retain("c", QoS::AtMostOnce, b"1".to_vec(), None)]);
     replica.send(NodeIncarnation::outbox(THERE), &[at_1("c", b"1")]);
@@ -391,7 +391,7 @@ fn one_retained_topic_too_many_is_refused_and_those_that_are_there_are_replaced(
         ),
         (2, 3)
     );
-    // Its packet id is free, and a place that is cleared can be taken.
+    // A rejected message frees its packet id, and clearing a topic frees capacity.
     let dedup = Some(Dedup {
         session: Epoch(1),
         packet_id: packet_id(7),
@@ -402,7 +402,7 @@ fn one_retained_topic_too_many_is_refused_and_those_that_are_there_are_replaced(
     let taken = replica.send(A1, &[at_2()]);
     assert!(taken.full.is_empty() && taken.duplicates.is_empty());
     assert_eq!(replica.send(A1, &[at_2()]).duplicates, [0]);
-    // Bytes.
+    // The limit on bytes applies too.
     replica.send(A1, &[at_1("c", b"")]);
     assert_eq!(replica.send(A1, &[at_1("d", &[0; 1000])]).full, [0]);
     assert_eq!(replica.send(A1, &[at_1("a", &[0; 1000])]).full, [0]);
@@ -423,7 +423,7 @@ fn what_is_due_waits_while_the_outbox_is_full_and_nothing_is_lost() {
             replica.connect(A1, id, true, expiry_s, Some(will)).epoch,
         ));
     }
-    // The first fills it; all others wait, whether their node tells of their end or is gone.
+    // The first will fills the outbox. The others are deferred, whether their node detaches them or fails.
     let (id, epoch) = attached[0];
     replica.send(A1, &[detach(id, epoch, false)]);
     assert_eq!(replica.wills(), ["a"]);
@@ -433,7 +433,7 @@ fn what_is_due_waits_while_the_outbox_is_full_and_nothing_is_lost() {
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     replica.pass_s(2);
     assert_eq!(replica.wills(), ["a"]);
-    // A client whose end or will would have to be told is asked to come again.
+    // An attach that would send a session's end or a will is rejected.
     assert!(replica.try_connect(B1, "e", true, 60, None).is_none());
     assert!(replica.try_connect(B1, "e", false, 60, None).is_none());
     assert!(replica.try_connect(B1, "f", true, 60, None).is_some());
@@ -451,7 +451,7 @@ fn what_is_due_waits_while_the_outbox_is_full_and_nothing_is_lost() {
     }
     came.sort();
     assert_eq!(came, ["a", "b", "c", "d", "e"]);
-    // Those without expiry are gone, and `e` waits for its client.
+    // The non-persistent sessions have ended, and `e` can be resumed.
     assert_eq!(replica.state.session_count(), 2);
     assert!(
         replica

@@ -1,6 +1,6 @@
-//! Random commands against a naive model, which does at once and for each Session what the state does by rows of many.
+//! Runs random commands against a naive model, which updates every session at once where the state shares rows and defers work.
 //!
-//! The harness reloads the state before every command and compares, so that determinism and complete checkpoints are checked on the way.
+//! The harness reloads the state before every command and compares, which also checks determinism and complete checkpoints.
 
 mod away;
 mod compare;
@@ -24,7 +24,7 @@ const FILTERS: [(&str, &[PartitionId]); 3] =
 const OWNERS: [&str; 2] = ["ann", "bob"];
 const POSITIONS: u64 = 12;
 
-/// Both, side by side.
+/// The real state and its model.
 #[derive(Default)]
 struct Pair {
     real: Replica,
@@ -100,7 +100,7 @@ impl Pair {
                 is_stale,
             } => {
                 let (partition, position) = place(to);
-                // Nobody sends what is done.
+                // No node sends a message that is done.
                 let known = self.model.sessions.get(CLIENTS[client]);
                 if known.is_some_and(|known| known.is_done(place(to))) {
                     return;
@@ -120,7 +120,7 @@ impl Pair {
                     && session.is_durable
                 {
                     let place = (partition, position);
-                    // An identifier that is used anew was free: what it stood for is done.
+                    // A reused identifier was free, so its earlier message is done.
                     let done = session.inflight.iter();
                     let done = done.filter(|(of, at, _)| *of == number && *at != place);
                     session.done.extend(done.map(|(_, at, _)| *at));
@@ -315,7 +315,7 @@ impl Pair {
         session.will = will_delay_s.map(|delay_s| (delay_s, payload));
     }
 
-    /// Sends a record of a connection, by the node that holds it. Returns the session unless the record has to be refused.
+    /// Sends a connection's record from the node that holds it. Returns the session, unless the record must be rejected.
     fn act(
         &mut self,
         client: &'static str,
@@ -412,7 +412,7 @@ impl Pair {
         session.subscribe(filter, qos, since);
     }
 
-    /// As nodes do it: never below what is done.
+    /// Chooses a subscription's start positions as nodes do: never below a message that is done.
     fn begins(
         &self,
         client: &str,

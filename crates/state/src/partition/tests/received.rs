@@ -1,4 +1,4 @@
-//! Inbound QoS 2: a message is taken once, whichever nodes its publisher sends it by.
+//! Inbound QoS 2: a message is accepted once, through whichever nodes its publisher sends it.
 
 use super::*;
 
@@ -44,7 +44,7 @@ fn a_repeat_by_another_node_is_answered_and_passed_over() {
     assert_eq!(again.duplicates, [1]);
     assert!(again.refused.is_empty());
     assert_eq!(replica.state.skip(replica.index), Skip::Records(&[1]));
-    // The answer was lost, and the node asks again.
+    // The answer was lost, and the node retries.
     let (seq, records) = (1, [exactly_once(Epoch(9), SESSION, 1)]);
     match replica.append(B1, seq, &records) {
         AppendAnswer::Duplicate { outcome, .. } => assert_eq!(outcome.duplicates, [1]),
@@ -61,7 +61,7 @@ fn a_released_identifier_is_a_new_message() {
     assert!(replica.send(A1, &[publish]).is_empty());
     let second = replica.send(A1, &[exactly_once(Epoch(5), SESSION, 2)]);
     assert_eq!(second.duplicates, [0]);
-    // What is released of another incarnation is not released of this one.
+    // A release for another session of the client does not affect this one.
     replica.send(A1, &[release(Epoch(4), Some(2)), release(Epoch(4), None)]);
     let second = replica.send(A1, &[exactly_once(Epoch(5), SESSION, 2)]);
     assert_eq!(second.duplicates, [0]);

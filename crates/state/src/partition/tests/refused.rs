@@ -13,7 +13,7 @@ pub(super) fn unused(epoch: Epoch) -> Record {
     }
 }
 
-/// Has an offline Session with an expiry of 10 s.
+/// Has an offline session with an expiry of 10 s.
 fn replica(version: Version) -> Replica {
     let mut replica = Replica::of_version(version);
     let attached = replica.connect(A1, "phone", false, 10, None);

@@ -208,7 +208,7 @@ fn share_groups_follow_the_restored_sessions_and_get_their_messages_back() {
     let session = old[0].connect(A1, "worker", true, 60, None).epoch;
     let shared = subscription(SHARED, QoS::ExactlyOnce, &[]);
     old[0].send(A1, &[subscribe("worker", session, shared)]);
-    // One partition has not seen the join yet. The other is newer, and knows a later session of the client.
+    // One partition has not seen the join yet. The other is newer, and has a later session of the client.
     let later = Epoch::at(99, 0);
     old[1].send(A1, &[join(later, later)]);
     let (member, position) = (members(&old[1])[0].0, Position::at(50, 0));

@@ -1,4 +1,4 @@
-//! Share groups: who gets what, and what becomes of it when members come and go.
+//! Share groups: the assignment of messages, and their reassignment when members leave.
 
 mod in_order;
 mod model;
@@ -30,7 +30,7 @@ fn session(id: &'static str, session: u64, epoch: u64) -> ShareSession {
     }
 }
 
-/// What may have been sent.
+/// The messages that may have been sent.
 type Sent<'a> = Option<&'a [(JoinId, Position)]>;
 
 fn leave(member: u64, session: Option<ShareSession>, sent: Sent<'_>) -> Record {
@@ -94,7 +94,7 @@ impl Replica {
         });
     }
 
-    /// What connections of a node have, from the beginning: by connection and position. Every replica tells the same.
+    /// All assignments to a node, as connection number and position. Also checks that a reloaded replica agrees.
     fn assigned(&self, stream: NodeIncarnation) -> Vec<(u64, Position)> {
         let (assigned, _, has_more) = self.state.assigned_to(stream, 0, usize::MAX);
         assert!(!has_more);
@@ -111,7 +111,7 @@ impl Replica {
 /// A node that only publishes.
 const A2B: NodeIncarnation = stream(3, 1);
 
-/// A peer may write what reads like two share names.
+/// A peer may send a filter that looks like two share names.
 #[test]
 fn a_filter_behind_a_share_name_is_no_share_name_again() {
     for odd in ["$share/g/$share/x", "$share/g/$share/x/#"] {
@@ -142,7 +142,7 @@ fn a_message_is_of_one_member_until_it_is_done() {
     let to = topic("chat/7");
     assert_eq!(replica.state.share_groups_need_above(&to), Some(a.0));
     replica.assign(&[(m, a, QoS::AtLeastOnce)]);
-    // Overtaken: dealt already. A message of before the group is not its own.
+    // Stale assignments are ignored: one message is already assigned, and the other is older than the group.
     replica.assign(&[(m, b, QoS::AtLeastOnce), (a.0, b, QoS::AtLeastOnce)]);
     replica.assign(&[(n, b, QoS::AtLeastOnce)]);
     assert_eq!(replica.assigned(A1), [(1, m)]);
@@ -182,7 +182,7 @@ fn what_a_member_leaves_goes_to_another_but_for_what_it_may_have_at_qos_2() {
     // [MQTT-4.8.2-5]
     assert_eq!(replica.returned(), [m, o]);
     assert_eq!(replica.state.share_groups_with_returned().count(), 1);
-    // Dealt to one that has gone: it stays returned.
+    // A message that is assigned to a departed member stays returned.
     replica.assign(&[(m, a, QoS::AtLeastOnce)]);
     replica.assign(&[(m, b, QoS::AtLeastOnce), (o, b, QoS::AtLeastOnce)]);
     assert_eq!(replica.assigned(A1), [(2, m), (2, o)]);
@@ -214,7 +214,7 @@ fn a_session_keeps_its_membership_and_what_it_has_at_qos_2() {
         (replica.assigned(A1), replica.returned()),
         (vec![], vec![m])
     );
-    // [MQTT-4.8.2-4]: on another node.
+    // [MQTT-4.8.2-4]: the client reconnects on another node.
     let before = replica.index;
     replica.send(B1, &[join(9, QoS::ExactlyOnce, phone(8))]);
     assert_eq!(replica.join_id(0), join_id);
@@ -224,7 +224,7 @@ fn a_session_keeps_its_membership_and_what_it_has_at_qos_2() {
         1,
         "it is new there"
     );
-    // What an older connection says does not count any more.
+    // The records of a superseded connection are ignored.
     replica.send(
         A2,
         &[
@@ -234,7 +234,7 @@ fn a_session_keeps_its_membership_and_what_it_has_at_qos_2() {
         ],
     );
     assert_eq!(replica.assigned(B1), [(9, n)]);
-    // Another place without a word from the one before.
+    // The session moves again, before the previous connection reports its end.
     replica.assign(&[(m, join_id, QoS::AtLeastOnce)]);
     replica.send(A2, &[join(5, QoS::ExactlyOnce, phone(10))]);
     replica.send(B1, &[part(9, Some(&[]))]);
@@ -243,7 +243,7 @@ fn a_session_keeps_its_membership_and_what_it_has_at_qos_2() {
         (vec![(5, n)], vec![])
     );
     assert_eq!(replica.returned(), [m]);
-    // The Session ends [MQTT-4.8.2-5], and with it the group.
+    // The session ends [MQTT-4.8.2-5], and the group with it.
     let release = |session| Record::Release {
         client: client("phone"),
         session: Epoch(session),
@@ -351,7 +351,7 @@ fn a_shared_delivery_is_bound_until_it_is_settled() {
         [at(10)],
         "by the plain one only"
     );
-    // No cursor tells of them.
+    // Cursors do not cover them.
     let laggard = Laggard {
         client: client("phone"),
         epoch,
@@ -368,7 +368,7 @@ fn a_shared_delivery_is_bound_until_it_is_settled() {
     };
     replica.send(A1, &[progress]);
     assert_eq!(held(&replica), [(2, Published), (3, Published)]);
-    // The identifier is used anew before the group is known to know.
+    // The identifier is reused before the delivery is settled with the group.
     let next = Record::Bind {
         client: client("phone"),
         epoch,

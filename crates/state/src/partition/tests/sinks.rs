@@ -1,4 +1,4 @@
-//! What sinks collect, and their cursors.
+//! The backlogs and cursors of sinks.
 
 use super::*;
 
@@ -78,7 +78,7 @@ fn a_suspended_sink_counts_exactly_the_messages_that_it_does_not_collect() {
         replica.send(A1, &batch);
         sent_at.push(replica.index);
     }
-    // The stream repeats its last batch.
+    // The stream retries its last batch.
     replica.append(A1, 5, &batch);
     let missed: Vec<_> = replica.state.sinks().iter().map(|it| it.missed).collect();
     assert_eq!(missed, [6, 0]);

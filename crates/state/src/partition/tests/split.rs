@@ -95,7 +95,7 @@ impl Old {
     }
 }
 
-/// The new partitions of which `holds` is true.
+/// The new partitions for which `holds` is true.
 fn those(new: &[Replica], holds: impl Fn(&Replica) -> bool) -> Vec<usize> {
     (0..new.len()).filter(|it| holds(&new[*it])).collect()
 }

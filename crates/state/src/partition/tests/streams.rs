@@ -1,4 +1,4 @@
-//! The streams themselves, attachments, fences and share groups.
+//! Streams, attachments and fences.
 
 use std::collections::HashSet;
 

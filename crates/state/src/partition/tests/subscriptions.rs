@@ -1,4 +1,4 @@
-//! Subscriptions of Sessions, and which messages they hold.
+//! The subscriptions of sessions, and the messages that they queue.
 
 use super::*;
 
@@ -51,7 +51,7 @@ fn an_unsubscribe_never_comes_back() {
     assert!(replica.send(A1, &[unsubscribe(first)]).is_empty());
     let second = replica.connect(B1, "phone", false, 60, None);
     assert!(second.session_present);
-    // What the old connection still had on its way.
+    // The superseded connection's last records arrive late.
     let late = subscription("a", QoS::AtLeastOnce, &[(HERE, AT_5)]);
     let refused = replica.send(
         A1,
@@ -189,7 +189,7 @@ fn a_session_without_a_connection_is_subscribed_for() {
     replica.send(A1, &[detach("phone", epoch, true)]);
     assert!(replica.send(B1, &[both]).is_empty());
     assert_eq!(replica.state.needed_above(HERE, &topic("a")), Some(AT_5));
-    // Once more, later: it begins where it began.
+    // Subscribing again later keeps the start position.
     let late = subscription("a", QoS::AtLeastOnce, &[(HERE, AT_9)]);
     replica.send(B1, &[away(epoch, &[late], &["b", "unknown"])]);
     assert_eq!(filters(&replica), [("a".to_owned(), AT_5)]);

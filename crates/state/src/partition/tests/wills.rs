@@ -1,4 +1,4 @@
-//! A Will Message is sent once or discarded, whatever happens in which order.
+//! A Will Message is published once or discarded, in any order of events.
 
 use super::*;
 
@@ -131,7 +131,7 @@ fn a_takeover_sends_that_of_the_old_connection_unless_it_has_a_delay_and_the_ses
         let expected: &[&str] = if is_sent { &["old"] } else { &[] };
         let case = (delay_s, clean_start, expiry_s);
         assert_eq!(fired(&replica), expected, "{case:?}");
-        // Late news of the old connection.
+        // The old connection's detach arrives late.
         replica.send(A1, &[detach("phone", first.epoch, false)]);
         replica.apply(&PartitionCommand::EndStream { stream: A1 });
         replica.pass_s(10);
@@ -221,7 +221,7 @@ fn an_attach_that_nobody_used_gives_back_the_delay_that_it_interrupted() {
         if is_detached_before {
             replica.send(A1, &[detach("phone", first.epoch, false)]);
         }
-        // A CONNECT that was given up commits late, and is taken back.
+        // The attach of an abandoned CONNECT commits late, and is undone.
         let late = replica.connect(B1, "phone", false, 60, Some(will(b"new", 0)));
         replica.send(B1, &[unused(late.epoch)]);
         assert!(fired(&replica).is_empty());
@@ -239,7 +239,7 @@ fn it_is_known_whose_wills_are_on_their_way() {
         replica.connect(A1, id, true, 60, Some(will(b"w", 0)));
         assert!(replica.state.outbox_of(&client(id)).is_empty());
     }
-    // Taken over, and gone for good.
+    // The phone is taken over, and the node of the tablet fails.
     let attached = replica.connect(B1, "phone", false, 60, Some(will(b"w", 0)));
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     let target = crate::partition_of("gone", PARTITIONS);

@@ -1,8 +1,8 @@
-//! What is done to sessions that have no connection.
+//! Changes to the subscriptions of offline sessions.
 
 use super::*;
 
-/// A node that holds none of them.
+/// A node that holds no connection.
 const OTHER: NodeIncarnation = stream(9, 1);
 
 impl Pair {

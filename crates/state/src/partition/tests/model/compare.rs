@@ -1,4 +1,4 @@
-//! What must be the same in the state and in its model.
+//! Compares the state with its model.
 
 use super::*;
 
@@ -108,7 +108,7 @@ fn compare_session(client: &str, real: &StoredSession, model: &Model) {
         .iter()
         .map(|it| (it.packet_id.number(), (it.partition, it.position), it.stage))
         .collect();
-    // Only what is bound to something that is not done.
+    // Only the bindings of unfinished messages are in flight.
     let expected = model
         .inflight
         .iter()

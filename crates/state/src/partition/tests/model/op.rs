@@ -1,4 +1,4 @@
-//! The commands.
+//! The random operations.
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A Session as one would write it down without thinking of cost.
+/// A session, represented without regard to cost.
 #[derive(Debug, Clone)]
 pub(super) struct Model {
     pub(super) incarnation: Epoch,
@@ -14,7 +14,7 @@ pub(super) struct Model {
     pub(super) will: Option<(u32, Bytes)>,
     pub(super) delayed: Option<(u64, Bytes)>,
     pub(super) ends_at: Option<u64>,
-    /// By filter: its QoS and since when.
+    /// The QoS and start positions of each filter.
     pub(super) subscriptions: BTreeMap<&'static str, (QoS, BTreeMap<PartitionId, Position>)>,
     pub(super) done: BTreeSet<(PartitionId, Position)>,
     pub(super) floors: BTreeMap<PartitionId, Position>,
@@ -30,7 +30,7 @@ pub(super) struct World {
     pub(super) now: u64,
     pub(super) wills: Vec<Bytes>,
     pub(super) released: BTreeMap<(ClientId, Epoch), usize>,
-    /// By client: incarnation and identifiers.
+    /// Each client's session incarnation and inbound QoS 2 identifiers.
     pub(super) received: BTreeMap<&'static str, (Epoch, BTreeSet<u16>)>,
     pub(super) retained: Option<Bytes>,
     pub(super) sessions_max: Option<u64>,
@@ -61,7 +61,7 @@ impl Model {
         }
     }
 
-    /// What waits for it, of everything that could.
+    /// Whether the message at this position is queued for the session.
     pub(super) fn belongs(&self, place: (PartitionId, Position)) -> bool {
         !self.is_done(place)
             && self.subscriptions.values().any(|(qos, since)| {
@@ -128,7 +128,7 @@ impl World {
             .extend(STREAMS.into_iter().filter(|of| is_over(*of)));
     }
 
-    /// What the first batch of a stream does to the life before.
+    /// The first batch of a stream ends its node's previous incarnation.
     pub(super) fn hear(&mut self, stream: NodeIncarnation) {
         if stream == A2 && !self.over.contains(&A1) {
             self.end_stream(A1);

@@ -1,4 +1,4 @@
-//! Groups that keep the messages of each topic in order: what counts of a deal, and where a topic goes back to.
+//! Ordered share groups: stale assignments, and the rewinding of topics.
 
 use super::*;
 
@@ -66,7 +66,7 @@ fn what_a_holder_leaves_is_dealt_again_from_the_first_on() {
     let messages: Vec<_> = (0..4).map(|_| replica.publish()).collect();
     let [m, n, o, p] = messages[..] else { panic!() };
     let to = topic("chat/42");
-    // There was no room for the last one.
+    // The member had no capacity for the last message.
     replica.of_topic(0, p, "chat/42", a, &[m, n, o], Some(o));
     assert_eq!(replica.assigned(A1), [(1, m), (1, n), (1, o)]);
     assert_eq!(replica.group().holder(&to), Some(a));
@@ -75,7 +75,7 @@ fn what_a_holder_leaves_is_dealt_again_from_the_first_on() {
     let other = topic("chat/7");
     assert_eq!(replica.state.share_groups_need_above(&other), Some(p));
     replica.send(A1, &[done(a, &[m])]);
-    // Whatever was sent at QoS 2 in another group.
+    // The member's messages all go back, including those that an unordered group would have sent at QoS 2.
     let round = replica.group().round();
     replica.send(A1, &[part(1, None)]);
     assert_eq!((replica.assigned(A1), replica.returned()), (vec![], vec![]));
@@ -84,7 +84,7 @@ fn what_a_holder_leaves_is_dealt_again_from_the_first_on() {
     let behind: Vec<_> = replica.group().behind_of(None).collect();
     assert_eq!(behind, [(before(n), &to)]);
     assert_eq!(replica.state.share_groups_with_returned().count(), 1);
-    // Planned before it left.
+    // This assignment was planned before the member left.
     replica.of_topic(round, p, "chat/42", b, &[p], None);
     assert_eq!(replica.assigned(A1), []);
     let round = replica.group().round();
@@ -94,7 +94,7 @@ fn what_a_holder_leaves_is_dealt_again_from_the_first_on() {
     assert_eq!(replica.assigned(A1), [(2, n), (2, o), (2, p)]);
     assert_eq!(replica.behind(), None);
     assert_eq!(replica.state.share_groups_with_returned().count(), 0);
-    // Of a plan that was made before, as by a leader that does not know yet that it is none.
+    // This assignment is from an earlier round, as from a deposed leader.
     replica.of_topic(round, p, "chat/42", b, &[n, o, p], None);
     replica.send(A1, &[done(b, &[n, o, p])]);
     assert_eq!(replica.group().holder(&to), None);

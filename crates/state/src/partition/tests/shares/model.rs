@@ -4,20 +4,20 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What happens to a group, at random.
+/// A random operation on a group.
 #[derive(Debug, Clone)]
 enum Step {
     Publish,
-    /// Client, node. A connection of its own each time.
+    /// A client joins through a node, with a new connection each time.
     Join(usize, usize),
-    /// Whether it says what was sent.
+    /// The flag says whether the node reports the sent messages.
     Leave(usize, bool),
     Part(usize, bool),
     EndSession(usize),
     EndStream(usize),
-    /// How many messages, to members from this one on; some of those that were returned before them.
+    /// Assigns this many messages, some returned ones first, to the members from the given one on.
     Assign(usize, usize),
-    /// The nth message of the client's.
+    /// A client finishes its nth message.
     Done(usize, usize),
 }
 
@@ -35,16 +35,16 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The naive model: each message with what became of it; each client with its connection.
+/// The naive model: the state of each message, and the connection of each client.
 #[derive(Default)]
 struct Model {
     replica: Replica,
-    /// Life of each node.
+    /// The incarnation of each node.
     streams: [u64; 2],
     numbers: u64,
     epochs: u64,
     clients: [Naive; 4],
-    /// Of the group as it is now, those published since it began.
+    /// The messages published since the current group began.
     messages: BTreeMap<Position, Fate>,
 }
 
@@ -58,7 +58,7 @@ struct Naive {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Waits,
-    /// Of a client, and whether at QoS 2.
+    /// The message is assigned to this client; the flag is set for QoS 2.
     Of(usize, bool),
     Returned,
     Over,
@@ -67,7 +67,7 @@ enum Fate {
 const CLIENTS: [&str; 4] = ["a", "b", "c", "d"];
 
 impl Model {
-    /// The last two outlive their connections.
+    /// The last two clients have persistent sessions.
     fn is_durable(client: usize) -> bool {
         client >= 2
     }
@@ -82,7 +82,7 @@ impl Model {
         Self::is_durable(client).then(|| self::session(CLIENTS[client], session, self.epochs))
     }
 
-    /// `tells`: of QoS 2, it says that what is at an odd index was not sent.
+    /// With `tells`, the node reports the QoS 2 messages at odd indexes as unsent.
     fn let_go(&mut self, client: usize, keeps: bool, tells: bool) {
         for (position, fate) in &mut self.messages {
             let is_unsent = tells && position.index() % 2 == 1;
@@ -95,7 +95,7 @@ impl Model {
         }
     }
 
-    /// What the nodes would say of what was sent.
+    /// The messages that a node would report as sent.
     fn sent_of(&self, client: usize) -> Vec<(JoinId, Position)> {
         let Some(join_id) = self.clients[client].join_id else {
             return Vec::new();

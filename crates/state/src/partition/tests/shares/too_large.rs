@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Has members with these connection numbers, from 0, on one node. The first has the one message.
+/// Creates members on one node, with connection numbers from 0. The only message is assigned to the first.
 fn group_of(joins: &[Record]) -> (Replica, Position) {
     let mut replica = Replica::of_version(Version::FOURTH);
     replica.send(A1, joins);
