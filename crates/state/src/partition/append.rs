@@ -9,12 +9,12 @@ use magpie_codec::QoS;
 
 use super::PartitionState;
 use super::answer::{AppendAnswer, Attached, Outcome};
-use super::keys::Known;
-use super::received::Taking;
-use super::retained::Retaining;
-use super::sessions::{Ending, NewConnection, Superseded, Unattached};
+use super::keys::KeyLookup;
+use super::received::PacketIdCheck;
+use super::retained::RetainOutcome;
+use super::sessions::{AttachError, Ending, NewConnection, Superseded};
 use super::share_groups::{Joining, ShareMemberId, TooLarge};
-use super::streams::Turn;
+use super::streams::Sequence;
 
 use crate::record::skim;
 use crate::wire::{finish, put_node, read_bool, read_node, read_u32, read_u64};
@@ -113,11 +113,11 @@ impl PartitionState {
         index: u64,
         append: &Append,
     ) -> Result<AppendAnswer, DecodeError> {
-        let answer = match self.streams.turn(append.stream, append.seq) {
-            Turn::Next => return self.apply_batch(index, append).map(AppendAnswer::Accepted),
-            Turn::Repeat { outcome, index } => AppendAnswer::Duplicate { outcome, index },
-            Turn::Gap { last } => AppendAnswer::Gap { last },
-            Turn::Ended => AppendAnswer::Ended,
+        let answer = match self.streams.check_sequence(append.stream, append.seq) {
+            Sequence::Next => return self.apply_batch(index, append).map(AppendAnswer::Accepted),
+            Sequence::Repeat { outcome, index } => AppendAnswer::Duplicate { outcome, index },
+            Sequence::Gap { last } => AppendAnswer::Gap { last },
+            Sequence::Ended => AppendAnswer::Ended,
         };
         self.skipped.whole(index, &mut self.changed);
         Ok(answer)
@@ -201,8 +201,8 @@ impl PartitionState {
                         owned: attaching.owned,
                     }),
                     // The missing entry in `attached` lets the sender distinguish a full partition from a takeover.
-                    Err(Unattached::Full) => outcome.refused.push(ordinal),
-                    Err(Unattached::Foreign) => outcome.foreign.push(ordinal),
+                    Err(AttachError::Full) => outcome.refused.push(ordinal),
+                    Err(AttachError::Foreign) => outcome.foreign.push(ordinal),
                 }
             }
             Record::Detach {
@@ -427,14 +427,14 @@ impl PartitionState {
                 .received
                 .take(publish, dedup, position, self.version, changed)
             {
-                Taking::New => {}
-                Taking::Repeat(first) => {
+                PacketIdCheck::New => {}
+                PacketIdCheck::Repeat(first) => {
                     outcome
                         .originals
                         .extend(first.map(|first| (ordinal, first)));
                     return outcome.duplicates.push(ordinal);
                 }
-                Taking::Ended => return outcome.refused.push(ordinal),
+                PacketIdCheck::Ended => return outcome.refused.push(ordinal),
             }
         }
         let stored_key = match self.version >= Version::FOURTH {
@@ -443,19 +443,19 @@ impl PartitionState {
         };
         if let (Some(sent), Some(stored)) = (&publish.key, &stored_key) {
             match self.keys.find(sent, stored) {
-                Known::New if self.keys.own_len() as u64 >= self.limits.keys_max => {
+                KeyLookup::New if self.keys.own_len() as u64 >= self.limits.keys_max => {
                     self.forget_packet_id(publish);
                     return outcome.full.push(ordinal);
                 }
-                Known::New => {}
-                Known::Repeat(first) => {
+                KeyLookup::New => {}
+                KeyLookup::Repeat(first) => {
                     if let Some(Dedup { packet_id, .. }) = publish.dedup {
                         self.received.place(&publish.client, packet_id, first);
                     }
                     outcome.originals.push((ordinal, first));
                     return outcome.duplicates.push(ordinal);
                 }
-                Known::Conflict => {
+                KeyLookup::Conflict => {
                     self.forget_packet_id(publish);
                     return outcome.conflicting.push(ordinal);
                 }
@@ -468,7 +468,7 @@ impl PartitionState {
             let kept = self.retained.publish(position, publish, limits, changed);
             // If a retained message limit is reached, reject a message whose publisher waits for an acknowledgement. Any other message is
             // delivered without being retained, because there is no way to report the rejection.
-            if kept == Retaining::Full && publish.qos > QoS::AtMostOnce && !stream.is_outbox() {
+            if kept == RetainOutcome::Full && publish.qos > QoS::AtMostOnce && !stream.is_outbox() {
                 self.forget_packet_id(publish);
                 return outcome.full.push(ordinal);
             }

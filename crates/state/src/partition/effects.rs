@@ -24,7 +24,7 @@ impl PartitionState {
                     release.encode(&mut record);
                     self.send(&record);
                 }
-                Effect::Happened { client, event } => {
+                Effect::Presence { client, event } => {
                     self.events.note(client, event, &mut self.changed);
                 }
                 Effect::Waits { client, user } => {

@@ -36,13 +36,13 @@ pub(super) struct Events {
 pub(super) struct Event {
     /// The user who owns the session.
     pub(super) user: Option<Text>,
-    pub(super) what: Happening,
+    pub(super) kind: EventKind,
 }
 
 /// The kind of a presence event. The values are part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Happening {
+pub(super) enum EventKind {
     Connected = 0,
     /// The client sent DISCONNECT.
     Left = 1,
@@ -54,7 +54,7 @@ pub(super) enum Happening {
     Ended = 4,
 }
 
-impl Happening {
+impl EventKind {
     pub(super) const fn of(close_kind: CloseKind) -> Self {
         match close_kind {
             CloseKind::Clean => Self::Left,
@@ -74,7 +74,7 @@ impl Happening {
     }
 
     /// The `event` and `reason` fields of the payload.
-    const fn words(self) -> (&'static str, Option<&'static str>) {
+    const fn fields(self) -> (&'static str, Option<&'static str>) {
         match self {
             Self::Connected => ("connected", None),
             Self::Left => ("disconnected", Some("by client")),
@@ -106,8 +106,8 @@ impl Events {
         if !self.is_on {
             return;
         }
-        let needs_nobody = matches!(event.what, Happening::Connected | Happening::Ended);
-        if needs_nobody && self.waiting.remove(&client).is_some() {
+        let cancels_wake_up = matches!(event.kind, EventKind::Connected | EventKind::Ended);
+        if cancels_wake_up && self.waiting.remove(&client).is_some() {
             // The client no longer needs a wake-up.
             changed.insert(key(table::WAITING, &client));
         }
@@ -156,12 +156,12 @@ impl Events {
             let mut payload = String::from(r#"{"events":["#);
             while let Some((client, event)) = self.pending.pop_first() {
                 changed.insert(key(table::EVENTS, &client));
-                let (happening, why) = event.what.words();
+                let (name, why) = event.kind.fields();
                 // Replicas must write identical bytes, but the key order of serde_json depends on its build features. So the fields are
                 // written one by one. Writing to a string cannot fail.
                 let _ = write!(
                     payload,
-                    r#"{{"client":{},"event":"{happening}""#,
+                    r#"{{"client":{},"event":"{name}""#,
                     json!(&*client.0)
                 );
                 if let Some(why) = why {
@@ -195,7 +195,7 @@ impl Events {
         }
         let client = ClientId(std::str::from_utf8(key).ok()?.try_into().ok()?);
         let event = self.pending.get(&client)?;
-        let mut out = vec![event.what as u8, u8::from(event.user.is_some())];
+        let mut out = vec![event.kind as u8, u8::from(event.user.is_some())];
         if let Some(user) = &event.user {
             put_text(&mut out, user);
         }
@@ -224,10 +224,10 @@ impl Events {
             return finish(&value, "events");
         }
         let client = read_key(key)?;
-        let what = read_flags(&mut value, "event", 0b0000_0111)?;
-        let what = Happening::from_u8(what).ok_or(DecodeError::new("event", "unknown"))?;
+        let kind = read_flags(&mut value, "event", 0b0000_0111)?;
+        let kind = EventKind::from_u8(kind).ok_or(DecodeError::new("event", "unknown"))?;
         let user = read_user(&mut value)?;
-        self.pending.insert(client, Event { user, what });
+        self.pending.insert(client, Event { user, kind });
         Ok(())
     }
 }

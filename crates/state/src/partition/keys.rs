@@ -46,7 +46,7 @@ struct Entry {
 
 /// The result of looking up a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Known {
+pub(super) enum KeyLookup {
     /// The key was never seen, or has expired.
     New,
     /// The key belongs to the same message, which is at this position.
@@ -57,18 +57,18 @@ pub(super) enum Known {
 
 impl Keys {
     /// `sent` is the key as its record has it, and `stored` as it would be stored now. A key from before format 4 was stored as sent.
-    pub(super) fn find(&self, sent: &PublishKey, stored: &PublishKey) -> Known {
+    pub(super) fn find(&self, sent: &PublishKey, stored: &PublishKey) -> KeyLookup {
         let found = self.generations.values().find_map(|it| it.find(sent));
         match found {
-            None => Known::New,
+            None => KeyLookup::New,
             Some(entry) if entry.key == *stored || entry.key == *sent => {
-                Known::Repeat(entry.position)
+                KeyLookup::Repeat(entry.position)
             }
-            Some(_) => Known::Conflict,
+            Some(_) => KeyLookup::Conflict,
         }
     }
 
-    /// Inserts a key, which must be [new](Known::New).
+    /// Inserts a key, which must be [new](KeyLookup::New).
     pub(super) fn insert(&mut self, key: PublishKey, position: Position, changed: &mut Changed) {
         if self.is_empty() {
             // Restart the numbering, because a replica that loaded an empty table knows nothing of earlier generations.

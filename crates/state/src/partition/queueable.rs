@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_wait_are_found_with_their_bytes() {
+    fn queueable_messages_are_found_with_their_byte_ranges() {
         let dedup = Dedup {
             session: Epoch(3),
             packet_id: PacketId::new(7).expect("not zero"),
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_is_not_skimmed() {
+    fn a_truncated_record_is_not_skimmed() {
         let mut bytes = BytesMut::new();
         let sender = Some(Text::from_static("ann"));
         publish("a/b", |it| Arc::make_mut(&mut it.message).sender = sender).encode(&mut bytes);

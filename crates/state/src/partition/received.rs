@@ -47,7 +47,7 @@ enum Layout {
 
 /// The result of checking the Packet Identifier of a publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Taking {
+pub(super) enum PacketIdCheck {
     New,
     /// The message is a duplicate. This is the position of the original, if known.
     Repeat(Option<Position>),
@@ -65,7 +65,7 @@ impl Received {
         position: Position,
         version: Version,
         changed: &mut Changed,
-    ) -> Taking {
+    ) -> PacketIdCheck {
         let (client, layout) = (&publish.client, Layout::of_version(version));
         let Dedup { session, packet_id } = dedup;
         let new = Taken {
@@ -87,10 +87,10 @@ impl Received {
             };
             self.by_client.insert(ClientId(client.0.compact()), known);
             changed.insert(layout.key(client));
-            return Taking::New;
+            return PacketIdCheck::New;
         };
         if known.session > session {
-            return Taking::Ended;
+            return PacketIdCheck::Ended;
         }
         if known.session < session {
             (known.session, known.taken) = (session, Vec::new());
@@ -98,7 +98,9 @@ impl Received {
         match known.find(new.number).map(|at| &mut known.taken[at]) {
             // [MQTT-4.3.3-10]
             Ok(first) if first.digest == NO_DIGEST || first.digest == new.digest => {
-                return Taking::Repeat(Some(first.position).filter(|it| *it > Position::START));
+                return PacketIdCheck::Repeat(
+                    Some(first.position).filter(|it| *it > Position::START),
+                );
             }
             // The standard counts this as a duplicate too, but then an acknowledged message would be lost.
             Ok(abandoned) => *abandoned = new,
@@ -109,7 +111,7 @@ impl Received {
             known.layout = layout;
             changed.insert(layout.key(client));
         }
-        Taking::New
+        PacketIdCheck::New
     }
 
     /// Points a newly stored identifier at the original message, after the idempotency key has shown its message to be a duplicate.

@@ -40,10 +40,10 @@ pub(super) struct RetainedMessages {
 
 /// The result of a publish with the RETAIN flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Retaining {
+pub(super) enum RetainOutcome {
     /// The publish replaced or cleared the retained message of its topic.
     Done,
-    /// Retaining it would exceed the limit on topics or on bytes.
+    /// RetainOutcome it would exceed the limit on topics or on bytes.
     Full,
 }
 
@@ -64,7 +64,7 @@ impl RetainedMessages {
         publish: &Publish,
         limits: &PartitionLimits,
         changed: &mut Changed,
-    ) -> Retaining {
+    ) -> RetainOutcome {
         let topic = publish.message.topic.as_str();
         // [MQTT-3.3.1-6], [MQTT-3.3.1-7], [MQTT-3.3.1-10 v3.1.1], [MQTT-3.3.1-11 v3.1.1]: an empty payload removes the
         // retained message.
@@ -72,7 +72,7 @@ impl RetainedMessages {
             if self.remove(topic) {
                 changed.insert(key(topic));
             }
-            return Retaining::Done;
+            return RetainOutcome::Done;
         }
         let mut record = BytesMut::new();
         let head = PublishHead {
@@ -96,12 +96,12 @@ impl RetainedMessages {
         let is_one_too_many = known.is_none() && self.by_topic.len() as u64 >= limits.retained_max;
         if grows_too_much || is_one_too_many {
             self.not_kept += 1;
-            return Retaining::Full;
+            return RetainOutcome::Full;
         }
         // [MQTT-3.3.1-5], [MQTT-3.3.1-5 v3.1.1], [MQTT-3.3.1-7 v3.1.1]
         self.insert(&publish.message.topic, entry);
         changed.insert(key(topic));
-        Retaining::Done
+        RetainOutcome::Done
     }
 
     /// Removes the message of a topic if `owner` published it. Returns whether it did.

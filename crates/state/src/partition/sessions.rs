@@ -37,13 +37,13 @@ use bytes::{BufMut, Bytes};
 use magpie_codec::{Text, TopicName};
 
 pub use announced::QueuedMessage;
-pub(super) use lifecycle::{Ending, NewConnection, Unattached};
+pub(super) use lifecycle::{AttachError, Ending, NewConnection};
 pub use losses::Loss;
 pub use recipients::{NewestMessage, Recipient};
 pub use timers::TICK_MS_MAX;
 
 use self::session::Session;
-use super::events::{Event, Happening};
+use super::events::{Event, EventKind};
 use super::stored_session::{SessionSummary, StoredSession};
 use super::table as tables;
 use crate::wire::read_u64;
@@ -86,7 +86,7 @@ pub(super) enum Effect {
     /// Makes all partitions release the state of this session, and of the client's earlier ones.
     Release { client: ClientId, session: Epoch },
     /// Records a presence event, which is published later.
-    Happened { client: ClientId, event: Event },
+    Presence { client: ClientId, event: Event },
     /// Names the client in the next `waiting` event.
     Waits {
         client: ClientId,
@@ -163,20 +163,20 @@ impl Sessions {
         self.effect_bytes >= self.room.0
     }
 
-    fn happened(&mut self, number: u32, what: Happening) {
+    fn record_event(&mut self, number: u32, kind: EventKind) {
         if self.emits_events {
             let session = self.table.at(number);
             let (client, user) = (session.client_id(), session.owner());
-            let event = Event { user, what };
-            self.cause(Effect::Happened { client, event });
+            let event = Event { user, kind };
+            self.push_effect(Effect::Presence { client, event });
         }
     }
 
-    fn cause(&mut self, effect: Effect) {
+    fn push_effect(&mut self, effect: Effect) {
         self.effect_bytes += match &effect {
             Effect::Publish(record) => record.len() as u64,
             Effect::Release { client, .. } => (client.0.len() as u64 + 32) * self.room.1,
-            Effect::Happened { .. } | Effect::Waits { .. } => 0,
+            Effect::Presence { .. } | Effect::Waits { .. } => 0,
         };
         self.effects.push(effect);
     }
@@ -320,7 +320,7 @@ impl Sessions {
     }
 
     /// The number of the client's session, if the connection with `epoch` is attached to it.
-    fn acting(&self, client: &ClientId, epoch: Epoch) -> Result<u32, Superseded> {
+    fn attached_session(&self, client: &ClientId, epoch: Epoch) -> Result<u32, Superseded> {
         let number = self.table.find(&client.0).ok_or(Superseded)?;
         match self.table.at(number).attached() {
             Some((attached, _)) if attached == epoch => Ok(number),
@@ -331,7 +331,7 @@ impl Sessions {
     /// Adds a loaded session to the derived indexes and counters.
     fn index(&mut self, number: u32) {
         let session = self.table.at(number);
-        self.stored += usize::from(session.is_durable);
+        self.stored += usize::from(session.is_persistent);
         self.owners.link(session, number);
         for subscription in &session.subscriptions {
             if subscription.holds_messages() {

@@ -136,7 +136,7 @@ impl ShareGroups {
 
     /// The node incarnations that hold a member's connection.
     pub(super) fn holders(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
-        self.derived.by_place.keys().map(|at| at.stream)
+        self.derived.by_connection.keys().map(|at| at.stream)
     }
 
     /// Adds a connection to a group. If its session is a member already, that member moves to this connection.
@@ -193,7 +193,7 @@ impl ShareGroups {
             }
         }
         match known.map(|known| known.id) {
-            Some(member) => self.go_on(id, member, joining, place, changed),
+            Some(member) => self.rejoin(id, member, joining, place, changed),
             None => {
                 let Joining {
                     at, qos, session, ..
@@ -209,7 +209,7 @@ impl ShareGroups {
 
     /// Updates a member that joins again. If its connection has changed, its QoS 2 messages move with it, and the others return to the
     /// group.
-    fn go_on(
+    fn rejoin(
         &mut self,
         id: ShareGroupId,
         member: JoinId,
@@ -230,7 +230,7 @@ impl ShareGroups {
         known.packet_bytes_max = None;
         known.is_paused = false;
         let was_at = known.at.replace(joining.at);
-        group.let_go(
+        group.take_messages(
             member,
             was_at,
             &mut self.derived,
@@ -284,7 +284,12 @@ impl ShareGroups {
         sent: Option<&[(JoinId, Position)]>,
         changed: &mut Changed,
     ) {
-        let parting = self.derived.by_place.get(&at).cloned().unwrap_or_default();
+        let parting = self
+            .derived
+            .by_connection
+            .get(&at)
+            .cloned()
+            .unwrap_or_default();
         for member in parting {
             let sent = Sent::of(member, sent);
             let Some(group) = self.derived.by_join.get(&member) else {
@@ -305,7 +310,7 @@ impl ShareGroups {
             changed.insert(row::member_key(group.id, member));
             known.at = None;
             self.derived.move_member(member, Some(at), None);
-            group.let_go(
+            group.take_messages(
                 member,
                 Some(at),
                 &mut self.derived,
@@ -326,7 +331,7 @@ impl ShareGroups {
         let is_over = |of: NodeIncarnation| {
             of.node == stream.node && of.incarnation.counter <= stream.incarnation.counter
         };
-        let places = self.derived.by_place.keys().copied();
+        let places = self.derived.by_connection.keys().copied();
         let over: Vec<ShareMemberId> = places.filter(|at| is_over(at.stream)).collect();
         for at in over {
             self.part(at, None, changed);
@@ -417,7 +422,7 @@ impl ShareGroups {
         self.generation += 1;
         let group = self.groups.get_mut(&id).expect("a member is of a group");
         let at = group.members[&member].at;
-        group.let_go(member, at, &mut self.derived, changed, fate);
+        group.take_messages(member, at, &mut self.derived, changed, fate);
         let gone = group.members.remove(&member).expect("indexed");
         self.derived.remove_member(&gone);
         changed.insert(row::member_key(id, member));

@@ -32,7 +32,7 @@ struct Stream {
 }
 
 /// The result of checking a batch's sequence number.
-pub(super) enum Turn {
+pub(super) enum Sequence {
     /// The batch is the next one of its stream.
     Next,
     /// The batch was already applied, with this outcome and, if known, at this log index.
@@ -47,16 +47,16 @@ pub(super) enum Turn {
 }
 
 impl Streams {
-    pub(super) fn turn(&self, stream: NodeIncarnation, seq: u64) -> Turn {
+    pub(super) fn check_sequence(&self, stream: NodeIncarnation, seq: u64) -> Sequence {
         let last = match self.by_node.get(&stream.node) {
             Some(known) if known.incarnation == stream.incarnation => {
                 if known.ended {
-                    return Turn::Ended;
+                    return Sequence::Ended;
                 }
                 if seq <= known.last {
                     let outcome = known.outcomes.iter().find(|(of, _)| *of == seq);
                     let outcome = outcome.map(|(_, outcome)| outcome.clone());
-                    return Turn::Repeat {
+                    return Sequence::Repeat {
                         outcome: outcome.unwrap_or_default(),
                         index: known.index_of(seq),
                     };
@@ -64,14 +64,14 @@ impl Streams {
                 known.last
             }
             Some(known) if known.incarnation.counter >= stream.incarnation.counter => {
-                return Turn::Ended;
+                return Sequence::Ended;
             }
             _ => 0,
         };
         if seq == last + 1 {
-            Turn::Next
+            Sequence::Next
         } else {
-            Turn::Gap { last }
+            Sequence::Gap { last }
         }
     }
 

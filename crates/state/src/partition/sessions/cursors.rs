@@ -8,7 +8,7 @@ pub(super) const DONE_MAX: usize = 65_535;
 
 /// Truncates each cursor to [`DONE_MAX`], which no correct node exceeds. Returns the number of dropped positions; they are the highest, and
 /// their messages are redelivered.
-pub(super) fn cut(cursors: &mut [Cursor]) -> u64 {
+pub(super) fn truncate(cursors: &mut [Cursor]) -> u64 {
     let mut left_out = 0;
     for cursor in cursors {
         left_out += cursor.done.len().saturating_sub(DONE_MAX) as u64;
@@ -40,7 +40,7 @@ pub(super) fn merge(cursors: &mut Vec<Cursor>, more: &[Cursor]) {
     for more in more {
         let cursor = raise(cursors, more.partition, more.floor);
         cursor.done.extend(&more.done);
-        tidy(cursor);
+        normalize(cursor);
     }
     cursors.retain(|cursor| cursor.floor > Position::START || !cursor.done.is_empty());
 }
@@ -48,7 +48,7 @@ pub(super) fn merge(cursors: &mut Vec<Cursor>, more: &[Cursor]) {
 /// Raises each partition's cursor to its floor in `floors`.
 pub(super) fn merge_floors(cursors: &mut Vec<Cursor>, floors: &[(PartitionId, Position)]) {
     for (partition, floor) in floors {
-        tidy(raise(cursors, *partition, *floor));
+        normalize(raise(cursors, *partition, *floor));
     }
 }
 
@@ -69,7 +69,7 @@ fn raise(cursors: &mut Vec<Cursor>, partition: PartitionId, floor: Position) -> 
     cursor
 }
 
-fn tidy(cursor: &mut Cursor) {
+fn normalize(cursor: &mut Cursor) {
     cursor.done.retain(|position| *position > cursor.floor);
     cursor.done.sort_unstable();
     cursor.done.dedup();

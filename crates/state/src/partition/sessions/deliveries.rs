@@ -17,8 +17,8 @@ impl Sessions {
         bindings: &[Binding],
         changed: &mut Changed,
     ) -> Result<(), Superseded> {
-        let number = self.acting(client, epoch)?;
-        if !self.table.at(number).is_durable || bindings.is_empty() {
+        let number = self.attached_session(client, epoch)?;
+        if !self.table.at(number).is_persistent || bindings.is_empty() {
             return Ok(());
         }
         changed.insert(key(&client.0));
@@ -70,7 +70,7 @@ impl Sessions {
         if !done.is_empty() {
             let mut own = session.cursors.to_vec();
             cursors::merge(&mut own, &done);
-            self.entries_cut += cursors::cut(&mut own);
+            self.entries_cut += cursors::truncate(&mut own);
             session.cursors = own.into();
         }
         inflight.retain(|it| {
@@ -94,7 +94,7 @@ impl Sessions {
         packet_ids: &[PacketId],
         changed: &mut Changed,
     ) -> Result<(), Superseded> {
-        let number = self.acting(client, epoch)?;
+        let number = self.attached_session(client, epoch)?;
         let session = self.table.at_mut(number);
         let Some(rare) = &mut session.rare else {
             return Ok(());
@@ -120,7 +120,7 @@ impl Sessions {
         deliveries: &[(PartitionId, JoinId, Position)],
         changed: &mut Changed,
     ) {
-        let Ok(number) = self.acting(client, epoch) else {
+        let Ok(number) = self.attached_session(client, epoch) else {
             return;
         };
         changed.insert(key(&client.0));

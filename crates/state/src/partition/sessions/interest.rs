@@ -9,7 +9,7 @@ use magpie_router::{FilterMap, Subscribers};
 pub(in super::super) struct Interest {
     by_filter: FilterMap<Subscribers<u32, ()>>,
     /// The filters that the index rejects, because they are too deep or it has too many wildcard patterns. They are matched one by one.
-    beside: BTreeMap<TopicFilter, Vec<u32>>,
+    unindexed: BTreeMap<TopicFilter, Vec<u32>>,
 }
 
 impl Interest {
@@ -19,7 +19,7 @@ impl Interest {
                 subscribers.insert(number, ());
             }
             Err(_) => {
-                let numbers = self.beside.entry(filter.compact()).or_default();
+                let numbers = self.unindexed.entry(filter.compact()).or_default();
                 if !numbers.contains(&number) {
                     numbers.push(number);
                 }
@@ -39,10 +39,10 @@ impl Interest {
             }
         }
         // Check the fallback too: the index may have accepted the filter later, for another session.
-        if let Some(numbers) = self.beside.get_mut(filter) {
+        if let Some(numbers) = self.unindexed.get_mut(filter) {
             numbers.retain(|of| *of != number);
             if numbers.is_empty() {
-                self.beside.remove(filter);
+                self.unindexed.remove(filter);
             }
         }
     }
@@ -55,7 +55,7 @@ impl Interest {
                 f(filter, *number);
             }
         });
-        for (filter, numbers) in &self.beside {
+        for (filter, numbers) in &self.unindexed {
             if filter.matches(topic) {
                 numbers
                     .iter()

@@ -8,7 +8,7 @@ use super::super::Changed;
 use super::super::{PartitionLimits, answer};
 use super::session::{Attachment, DelayedWill, Expiry, NEVER, Session, Will};
 use super::{Effect, Sessions, cursors, key, tables};
-use crate::partition::events::Happening;
+use crate::partition::events::EventKind;
 use crate::{
     ClientId, CloseKind, Epoch, Inflight, NodeIncarnation, Position, Publish, SessionProgress,
     StoredWill, Version,
@@ -23,7 +23,7 @@ const INFLIGHT_MAX: usize = 65_535;
 
 /// The reason why an attach was rejected. The state is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) enum Unattached {
+pub(in super::super) enum AttachError {
     /// The limit on sessions is reached, or the outbox is full.
     Full,
     /// The session belongs to another user.
@@ -32,7 +32,7 @@ pub(in super::super) enum Unattached {
 
 /// The result of an accepted attach.
 #[derive(Debug)]
-pub(in super::super) struct Attaching {
+pub(in super::super) struct AttachOutcome {
     pub(in super::super) session_present: bool,
     pub(in super::super) superseded: Option<answer::Superseded>,
     /// The number of sessions that the user now owns here; 0 if the client already had a session.
@@ -64,12 +64,12 @@ impl Sessions {
         new: &NewConnection<'_>,
         limits: &PartitionLimits,
         changed: &mut Changed,
-    ) -> Result<Attaching, Unattached> {
+    ) -> Result<AttachOutcome, AttachError> {
         let known = self.table.find(&new.client.0);
         let owner = known.and_then(|number| self.table.at(number).owner.as_deref());
         if owner.is_some() && owner != new.owner {
             // Even with Clean Start, a user must not end another user's session.
-            return Err(Unattached::Foreign);
+            return Err(AttachError::Foreign);
         }
         let superseded = known
             .and_then(|number| self.table.at(number).attached())
@@ -77,15 +77,16 @@ impl Sessions {
         // [MQTT-3.1.2-5], [MQTT-3.1.2-4 v3.1.1]: resume a stored session. One with an expiry of 0 ends with the superseded connection.
         let resumed =
             known.filter(|number| !new.clean_start && self.table.at(*number).expiry_s > 0);
-        let takes_a_place = resumed.is_none() && new.session_expiry_s > 0;
-        let gives_a_place = known.is_some_and(|number| self.table.at(number).is_durable);
-        if takes_a_place && !gives_a_place && self.stored as u64 >= limits.sessions_max {
+        let needs_slot = resumed.is_none() && new.session_expiry_s > 0;
+        let frees_slot = known.is_some_and(|number| self.table.at(number).is_persistent);
+        if needs_slot && !frees_slot && self.stored as u64 >= limits.sessions_max {
             // Nothing has changed, so an older connection of the client stays attached.
-            return Err(Unattached::Full);
+            return Err(AttachError::Full);
         }
-        if known.is_some_and(|number| self.is_full() && self.would_tell(number, resumed.is_some()))
+        if known
+            .is_some_and(|number| self.is_full() && self.needs_outbox(number, resumed.is_some()))
         {
-            return Err(Unattached::Full);
+            return Err(AttachError::Full);
         }
         changed.insert(key(&new.client.0));
         let previous = resumed.map(|number| self.table.at(number));
@@ -103,11 +104,11 @@ impl Sessions {
             (None, known) => {
                 if let Some(number) = known {
                     // [MQTT-3.1.2-4], [MQTT-3.1.2-6 v3.1.1]
-                    let will = self.leave(number);
+                    let will = self.take_attachment(number);
                     self.end(number, will, changed);
                 }
                 let session = Session::new(new.client, new.epoch, new.session_expiry_s);
-                self.stored += usize::from(session.is_durable);
+                self.stored += usize::from(session.is_persistent);
                 self.table.insert(session)
             }
         };
@@ -131,14 +132,14 @@ impl Sessions {
             epoch: new.epoch,
             holder: new.holder,
             is_joined: false,
-            will: new.will.map(|will| last_words(new, will, self.version)),
+            will: new.will.map(|will| encode_will(new, will, self.version)),
             displaced,
             previous,
             membership_revision: Position::START,
         }));
         self.cohorts.count_in(new.holder);
-        self.happened(number, Happening::Connected);
-        Ok(Attaching {
+        self.record_event(number, EventKind::Connected);
+        Ok(AttachOutcome {
             session_present: resumed.is_some(),
             superseded,
             owned,
@@ -154,7 +155,7 @@ impl Sessions {
         expiry_s: u32,
         changed: &mut Changed,
     ) {
-        if let Ok(number) = self.acting(client, epoch) {
+        if let Ok(number) = self.attached_session(client, epoch) {
             let session = self.table.at_mut(number);
             session.expiry_s = session.expiry_s.min(expiry_s);
             session.is_restored = false;
@@ -163,19 +164,19 @@ impl Sessions {
     }
 
     /// Whether an attach to this session would put a will or the session's end into the outbox at once.
-    fn would_tell(&self, number: u32, is_resumed: bool) -> bool {
+    fn needs_outbox(&self, number: u32, is_resumed: bool) -> bool {
         let session = self.table.at(number);
         let will = session.attachment.as_ref().and_then(|it| it.will.as_ref());
         let delayed = session.rare.as_ref().and_then(|rare| rare.will.as_ref());
         let is_due = will.is_some_and(|will| will.delay_s == 0)
             || delayed.is_some_and(|will| will.due <= self.timers.now_ms());
         let has_will = will.is_some() || delayed.is_some();
-        is_due || (!is_resumed && (session.is_durable || has_will))
+        is_due || (!is_resumed && (session.is_persistent || has_will))
     }
 
     /// Prepares a session for a new connection. Returns the delayed Will Message that this cancels, if any.
     fn take_over(&mut self, number: u32) -> Option<DelayedWill> {
-        let left = self.leave(number);
+        let left = self.take_attachment(number);
         let session = self.table.at_mut(number);
         self.timers.unset(session);
         let delayed = session.take_delayed_will();
@@ -183,7 +184,7 @@ impl Sessions {
         session.ends_at = NEVER;
         match left {
             Some(will) if will.delay_s == 0 => {
-                self.cause(Effect::Publish(will.record));
+                self.push_effect(Effect::Publish(will.record));
                 None
             }
             // [MQTT-3.1.3-9]: a Will Message whose delay has not passed is not sent when the session is resumed.
@@ -191,7 +192,7 @@ impl Sessions {
             None => match delayed {
                 // It was already due, and only deferred because the outbox was full.
                 Some(will) if will.due <= self.timers.now_ms() => {
-                    self.cause(Effect::Publish(will.record));
+                    self.push_effect(Effect::Publish(will.record));
                     None
                 }
                 delayed => delayed,
@@ -215,7 +216,7 @@ impl Sessions {
         last: Option<&SessionProgress>,
         changed: &mut Changed,
     ) {
-        let Ok(number) = self.acting(client, epoch) else {
+        let Ok(number) = self.attached_session(client, epoch) else {
             return;
         };
         changed.insert(key(&client.0));
@@ -228,17 +229,17 @@ impl Sessions {
             session.expiry_s = expiry_s;
         }
         if let Some(last) = last
-            && session.is_durable
+            && session.is_persistent
         {
             let mut cursors = session.cursors.to_vec();
             cursors::merge(&mut cursors, &last.cursors);
             let mut inflight = last.inflight.clone();
-            self.entries_cut += cursors::cut(&mut cursors) + cut_inflight(&mut inflight);
+            self.entries_cut += cursors::truncate(&mut cursors) + truncate_inflight(&mut inflight);
             session.cursors = cursors.into();
             session.set_inflight(inflight);
         }
-        let happening = Happening::of(ending.close_kind);
-        self.gone(number, ending.close_kind, happening, changed);
+        let kind = EventKind::of(ending.close_kind);
+        self.disconnect(number, ending.close_kind, kind, changed);
     }
 
     /// Detaches up to [`ENDED_AT_ONCE_MAX`] connections of an ended incarnation and older ones. They remain holders until all are detached.
@@ -265,7 +266,7 @@ impl Sessions {
         for (_, number) in held {
             changed.insert(key(&self.table.at(number).client));
             self.keep_last_seen(number);
-            self.gone(number, CloseKind::Unclean, Happening::NodeLost, changed);
+            self.disconnect(number, CloseKind::Unclean, EventKind::NodeLost, changed);
         }
         if is_last {
             for stream in over {
@@ -300,21 +301,21 @@ impl Sessions {
                 continue;
             }
             if let Some(will) = will {
-                self.cause(Effect::Publish(will.record));
+                self.push_effect(Effect::Publish(will.record));
             }
             self.timers.set(self.table.at(number), number);
         }
     }
 
     /// Handles the end of a connection that no other one replaces: publishes or delays its will, and starts the session's expiry.
-    fn gone(
+    fn disconnect(
         &mut self,
         number: u32,
         close_kind: CloseKind,
-        happening: Happening,
+        kind: EventKind,
         changed: &mut Changed,
     ) {
-        self.happened(number, happening);
+        self.record_event(number, kind);
         let session = self.table.at_mut(number);
         let attachment = session.attachment.as_mut();
         let (displaced, previous) =
@@ -324,17 +325,17 @@ impl Sessions {
             session.expiry_s = restored.interval_s;
             if restored.interval_s == 0 {
                 // The attach has ended any earlier session, and no connection has used the new one.
-                self.happened(number, Happening::Ended);
+                self.record_event(number, EventKind::Ended);
             }
         }
         // [MQTT-3.1.2-10]: DISCONNECT with reason code 0x00 removes the Will Message.
         let will = self
-            .leave(number)
+            .take_attachment(number)
             .filter(|_| close_kind == CloseKind::Unclean);
         let delayed = match (close_kind, will) {
             (CloseKind::Unused, _) => displaced,
             (_, Some(will)) if will.delay_s == 0 && !self.is_full() => {
-                self.cause(Effect::Publish(will.record));
+                self.push_effect(Effect::Publish(will.record));
                 None
             }
             // The session holds the will until the outbox has space.
@@ -346,7 +347,7 @@ impl Sessions {
         };
         self.reannounce(
             number,
-            happening == Happening::NodeLost || restored.is_some(),
+            kind == EventKind::NodeLost || restored.is_some(),
             changed,
         );
         let session = self.table.at_mut(number);
@@ -354,8 +355,8 @@ impl Sessions {
             session.rare.get_or_insert_default().will = Some(delayed);
         }
         if session.expiry_s == 0 {
-            let says_something = session.is_durable || session.rare.is_some();
-            if !(says_something && self.is_full()) {
+            let needs_outbox = session.is_persistent || session.rare.is_some();
+            if !(needs_outbox && self.is_full()) {
                 return self.end(number, None, changed);
             }
             // The outbox is full, so a later tick ends the session.
@@ -371,7 +372,7 @@ impl Sessions {
     }
 
     /// Removes a session's attachment, if any, and copies its cohort's floors into its own cursors. Returns the Will Message.
-    fn leave(&mut self, number: u32) -> Option<Will> {
+    fn take_attachment(&mut self, number: u32) -> Option<Will> {
         let session = self.table.at(number);
         session.attachment.as_ref()?;
         let cursors = self.cursors(session);
@@ -387,8 +388,8 @@ impl Sessions {
 
     /// Ends a detached session, and publishes its Will Message if one is left [MQTT-3.1.2-8], [MQTT-3.1.2-8 v3.1.1].
     fn end(&mut self, number: u32, will: Option<Will>, changed: &mut Changed) {
-        if self.table.at(number).is_durable {
-            self.happened(number, Happening::Ended);
+        if self.table.at(number).is_persistent {
+            self.record_event(number, EventKind::Ended);
         }
         self.timers.unset(self.table.at(number));
         self.inflight.remove(&number);
@@ -405,11 +406,11 @@ impl Sessions {
         let delayed = session.take_delayed_will().map(|will| will.record);
         let will = will.map(|will| will.record).or(delayed);
         if let Some(will) = will {
-            self.cause(Effect::Publish(will));
+            self.push_effect(Effect::Publish(will));
         }
-        if session.is_durable {
+        if session.is_persistent {
             self.stored -= 1;
-            self.cause(Effect::Release {
+            self.push_effect(Effect::Release {
                 client: session.client_id(),
                 session: session.incarnation,
             });
@@ -418,14 +419,14 @@ impl Sessions {
 }
 
 /// Truncates the list to the number of Packet Identifiers, which no correct node exceeds. Returns the number of dropped entries.
-fn cut_inflight(inflight: &mut Vec<Inflight>) -> u64 {
+fn truncate_inflight(inflight: &mut Vec<Inflight>) -> u64 {
     let more = inflight.len().saturating_sub(INFLIGHT_MAX);
     inflight.truncate(INFLIGHT_MAX);
     more as u64
 }
 
 /// Encodes a Will Message as a publish record.
-fn last_words(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -> Will {
+fn encode_will(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -> Will {
     let will = &stored.will;
     let sender = new.will_owner.filter(|_| version >= Version::FOURTH);
     let publish = Publish {

@@ -102,7 +102,7 @@ impl Sessions {
         messages: u64,
         changed: &mut Changed,
     ) {
-        if let Ok(number) = self.acting(client, epoch) {
+        if let Ok(number) = self.attached_session(client, epoch) {
             self.table.at_mut(number).add_lost(messages);
             changed.insert(key(&client.0));
         }
@@ -126,7 +126,7 @@ impl Sessions {
             // A delivery in flight continues with its Packet Identifier. So the floor stays below it, and the subscriptions start after it.
             for subscription in &mut session.subscriptions {
                 if subscription.holds_messages() {
-                    subscription.begin_behind(*partition, *upto);
+                    subscription.start_after(*partition, *upto);
                 }
             }
             let here = session.inflight().iter();

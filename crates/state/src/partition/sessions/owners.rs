@@ -32,7 +32,7 @@ impl Owners {
 
     /// Indexes a session whose owner was [counted in](Self::count_in), if it is persistent.
     pub(super) fn link(&mut self, session: &Session, number: u32) {
-        if let (Some(name), true) = (&session.owner, session.is_durable) {
+        if let (Some(name), true) = (&session.owner, session.is_persistent) {
             self.persistent.insert((address(name), number));
         }
     }

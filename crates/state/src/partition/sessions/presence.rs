@@ -4,7 +4,7 @@
 //! its connections. No decision depends on these times.
 
 use super::super::Changed;
-use super::super::events::Happening;
+use super::super::events::EventKind;
 use super::session::Session;
 use super::{Sessions, key};
 use crate::{ClientId, Epoch, NodeIncarnation};
@@ -55,8 +55,8 @@ impl Sessions {
 
     /// Reports the session as ended in place of the event of the attach at `epoch`, unless that attach was rejected.
     pub(in super::super) fn deleted(&mut self, client: &ClientId, epoch: Epoch) {
-        if let Ok(number) = self.acting(client, epoch) {
-            self.happened(number, Happening::Ended);
+        if let Ok(number) = self.attached_session(client, epoch) {
+            self.record_event(number, EventKind::Ended);
         }
     }
 }

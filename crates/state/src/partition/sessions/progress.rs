@@ -44,7 +44,7 @@ impl Sessions {
         changed.insert(key(&client.0));
         let mut all: Vec<Cursor> = self.cursors(self.table.at(number));
         cursors::merge(&mut all, progress);
-        self.entries_cut += cursors::cut(&mut all);
+        self.entries_cut += cursors::truncate(&mut all);
         let session = self.table.at_mut(number);
         session.cursors = all.into();
         if let Some(attachment) = &mut session.attachment {
@@ -53,7 +53,7 @@ impl Sessions {
     }
 
     fn held_by(&self, stream: NodeIncarnation, client: &ClientId, epoch: Epoch) -> Option<u32> {
-        let number = self.acting(client, epoch).ok()?;
+        let number = self.attached_session(client, epoch).ok()?;
         let (_, holder) = self.table.at(number).attached()?;
         (holder == stream).then_some(number)
     }

@@ -42,7 +42,7 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     let delayed = session.rare.as_ref().and_then(|rare| rare.will.as_ref());
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
     out.put_u8(
-        flag(session.is_durable, DURABLE)
+        flag(session.is_persistent, DURABLE)
             | flag(attachment.is_some(), ATTACHED)
             | flag(attachment.is_some_and(|it| it.is_joined), JOINED)
             | flag(will.is_some(), WILL)
@@ -116,7 +116,7 @@ pub(super) fn decode(client: &ClientId, buf: &mut Bytes) -> Result<Session, Deco
     let incarnation = read_epoch(buf)?;
     let expiry_s = read_u32(buf, "session expiry")?;
     let mut session = Session::new(client, incarnation, expiry_s);
-    session.is_durable = flags & DURABLE != 0;
+    session.is_persistent = flags & DURABLE != 0;
     session.ends_at = read_u64(buf, "session end")?;
     if flags & ATTACHED != 0 {
         session.attachment = Some(Box::new(Attachment {

@@ -20,7 +20,7 @@ pub(super) struct Session {
     pub(super) incarnation: Epoch,
     pub(super) expiry_s: u32,
     /// Whether it was created with an expiry above 0. If so, this partition and those of its topics may store state for it.
-    pub(super) is_durable: bool,
+    pub(super) is_persistent: bool,
     /// A `waiting` event has named it, and it has neither caught up nor disconnected since. Since data format 2.
     pub(super) is_announced: bool,
     /// No CONNECT was accepted since it was [restored](crate::partition::Restore). Since data format 4.
@@ -108,7 +108,7 @@ impl Session {
             client: (&*client.0).into(),
             incarnation,
             expiry_s,
-            is_durable: expiry_s > 0,
+            is_persistent: expiry_s > 0,
             is_announced: false,
             is_restored: false,
             attachment: None,
@@ -224,7 +224,7 @@ impl Session {
             inflight.retain(|it| !cursors::is_over(&self.cursors, it));
             self.set_inflight(inflight);
         }
-        let says_something = |cursor: &Cursor| {
+        let is_needed = |cursor: &Cursor| {
             if is_replayed(cursor.partition) {
                 return self.replays().is_some();
             }
@@ -232,9 +232,9 @@ impl Session {
             let since = concerned.filter_map(|it| it.since(cursor.partition)).min();
             since.is_some_and(|since| cursor.floor > since || !cursor.done.is_empty())
         };
-        if !self.cursors.iter().all(says_something) {
+        if !self.cursors.iter().all(is_needed) {
             let mut kept = self.cursors.to_vec();
-            kept.retain(says_something);
+            kept.retain(is_needed);
             self.cursors = kept.into();
         }
     }
@@ -277,7 +277,7 @@ impl Subscription {
     }
 
     /// Raises the start position in a partition to `upto`.
-    pub(super) fn begin_behind(&mut self, partition: PartitionId, upto: Position) {
+    pub(super) fn start_after(&mut self, partition: PartitionId, upto: Position) {
         if self.since(partition).is_none_or(|since| since >= upto) {
             return;
         }

@@ -15,7 +15,7 @@ impl Sessions {
         subscriptions: &[StoredSubscription],
         changed: &mut Changed,
     ) -> Result<(), Superseded> {
-        let number = self.acting(client, epoch)?;
+        let number = self.attached_session(client, epoch)?;
         self.add_subscriptions(number, subscriptions, changed);
         Ok(())
     }
@@ -64,7 +64,7 @@ impl Sessions {
         changed: &mut Changed,
     ) {
         let session = self.table.at_mut(number);
-        if !session.is_durable || subscriptions.is_empty() {
+        if !session.is_persistent || subscriptions.is_empty() {
             return;
         }
         changed.insert(key(&session.client));
@@ -109,8 +109,8 @@ impl Sessions {
         inflight: &[Inflight],
         changed: &mut Changed,
     ) -> Result<(), Superseded> {
-        let number = self.acting(client, epoch)?;
-        if self.table.at(number).is_durable && !inflight.is_empty() {
+        let number = self.attached_session(client, epoch)?;
+        if self.table.at(number).is_persistent && !inflight.is_empty() {
             changed.insert(key(&client.0));
             self.enter_inflight(number, inflight);
         }

@@ -69,7 +69,7 @@ impl Sessions {
         epoch: Epoch,
         revision: Position,
     ) -> Result<Option<u32>, Superseded> {
-        let number = self.acting(client, epoch)?;
+        let number = self.attached_session(client, epoch)?;
         let attachment = self.table.at(number).attachment.as_ref();
         let is_current = attachment.is_some_and(|it| it.membership_revision <= revision);
         Ok(is_current.then_some(number))
@@ -106,7 +106,7 @@ impl Sessions {
                 (Basis::Own, true) => {
                     // Its queued messages may be from before the user's membership.
                     for (partition, position) in since_of(&filter) {
-                        subscription.begin_behind(partition, position);
+                        subscription.start_after(partition, position);
                     }
                     subscription.basis = Basis::Covered;
                 }
@@ -148,13 +148,13 @@ impl Sessions {
             let missing: Vec<_> = missing.collect();
             self.put_subscriptions(number, &missing, changed);
         }
-        let number = self.acting(client, epoch)?;
+        let number = self.attached_session(client, epoch)?;
         let session = self.table.at_mut(number);
         changed.insert(key(&session.client));
         for it in started {
             if let Ok(at) = session.position_of(it.filter.as_str()) {
                 for (partition, position) in &it.since {
-                    session.subscriptions[at].begin_behind(*partition, *position);
+                    session.subscriptions[at].start_after(*partition, *position);
                 }
             }
         }

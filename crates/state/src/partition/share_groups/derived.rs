@@ -31,7 +31,7 @@ pub(super) struct Derived {
     pub(super) by_filter: BTreeMap<TopicFilter, ShareGroupId>,
     pub(super) by_join: HashMap<JoinId, ShareGroupId, foldhash::fast::FixedState>,
     /// The joins of each connection.
-    pub(super) by_place: BTreeMap<ShareMemberId, Vec<JoinId>>,
+    pub(super) by_connection: BTreeMap<ShareMemberId, Vec<JoinId>>,
     /// The joins of each client's persistent session.
     pub(super) by_client: HashMap<ClientId, Vec<JoinId>, foldhash::fast::FixedState>,
     /// The groups that have returned messages, or topics that are behind.
@@ -92,15 +92,15 @@ impl Derived {
         to: Option<ShareMemberId>,
     ) {
         if let Some(from) = from
-            && let Some(there) = self.by_place.get_mut(&from)
+            && let Some(there) = self.by_connection.get_mut(&from)
         {
             there.retain(|of| *of != member);
             if there.is_empty() {
-                self.by_place.remove(&from);
+                self.by_connection.remove(&from);
             }
         }
         if let Some(to) = to {
-            self.by_place.entry(to).or_default().push(member);
+            self.by_connection.entry(to).or_default().push(member);
         }
     }
 

@@ -206,7 +206,7 @@ impl ShareGroup {
 
     /// Takes a member's messages from the connection `at`. Those of an ordered group go back to their topics; `fate` decides for the
     /// others.
-    pub(super) fn let_go(
+    pub(super) fn take_messages(
         &mut self,
         member: JoinId,
         at: Option<ShareMemberId>,

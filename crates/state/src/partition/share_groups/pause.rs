@@ -20,7 +20,13 @@ impl ShareGroups {
         changed: &mut Changed,
     ) {
         self.set_paused(at, true, changed);
-        for id in self.derived.by_place.get(&at).cloned().unwrap_or_default() {
+        for id in self
+            .derived
+            .by_connection
+            .get(&at)
+            .cloned()
+            .unwrap_or_default()
+        {
             let group = self.groups.get_mut(&self.derived.by_join[&id]);
             let group = group.expect("a member is of a group");
             let sent = Sent::of(id, Some(sent));
@@ -29,7 +35,7 @@ impl ShareGroups {
             let (kept, unsent): (BTreeSet<_>, _) =
                 assigned.partition(|position| sent.contains(*position));
             member.has = unsent;
-            group.let_go(id, Some(at), &mut self.derived, changed, |_, _| {
+            group.take_messages(id, Some(at), &mut self.derived, changed, |_, _| {
                 Fate::Returns
             });
             group.members.get_mut(&id).expect("indexed").has = kept;
@@ -43,7 +49,7 @@ impl ShareGroups {
         is_paused: bool,
         changed: &mut Changed,
     ) {
-        for id in self.derived.by_place.get(&at).into_iter().flatten() {
+        for id in self.derived.by_connection.get(&at).into_iter().flatten() {
             let group = self.groups.get_mut(&self.derived.by_join[id]);
             let group = group.expect("a member is of a group");
             group.members.get_mut(id).expect("indexed").is_paused = is_paused;

@@ -19,7 +19,7 @@ impl ShareGroups {
             }
             let members: Vec<_> = group.members.values().map(|it| (it.id, it.at)).collect();
             for (member, at) in members {
-                group.let_go(member, at, &mut self.derived, changed, |_, _| Fate::Returns);
+                group.take_messages(member, at, &mut self.derived, changed, |_, _| Fate::Returns);
             }
         }
     }

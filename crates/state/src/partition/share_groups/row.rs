@@ -133,7 +133,7 @@ pub(super) fn load(
     let (kind, id) = read_key(&mut key)?;
     let group = groups
         .entry(id)
-        .or_insert_with(|| ShareGroup::new(id, nameless(), Position::START));
+        .or_insert_with(|| ShareGroup::new(id, placeholder_filter(), Position::START));
     match kind {
         GROUP => {
             group.next = read_position(&mut value)?;
@@ -229,6 +229,6 @@ fn read_name(rest: Bytes) -> Result<TopicName, DecodeError> {
 }
 
 /// A placeholder until the group's own row is loaded.
-fn nameless() -> TopicFilter {
+fn placeholder_filter() -> TopicFilter {
     TopicFilter::from_static("$share/-/-")
 }

@@ -51,7 +51,7 @@ fn cursor(replica: &Replica, id: &'static str) -> Cursor {
 }
 
 #[test]
-fn a_floor_is_that_of_members_only() {
+fn a_floor_applies_only_to_the_sessions_in_the_cohort() {
     let mut replica = Replica::configured();
     let phone = connect(&mut replica, A1, "phone");
     connect(&mut replica, A1, "tablet");
@@ -71,7 +71,7 @@ fn a_floor_is_that_of_members_only() {
 }
 
 #[test]
-fn a_member_that_leaves_keeps_the_floor_and_gets_no_later_one() {
+fn a_session_that_leaves_keeps_the_floor_and_gets_no_later_one() {
     let later = Position::at(60, 0);
     let leave: [fn(&mut Replica, Epoch); 4] = [
         |replica, epoch| _ = replica.send(A1, &[detach("phone", epoch, false)]),
@@ -93,7 +93,7 @@ fn a_member_that_leaves_keeps_the_floor_and_gets_no_later_one() {
 }
 
 #[test]
-fn the_end_of_a_nodes_life_folds_its_cohort_into_all() {
+fn ending_an_incarnation_copies_the_floors_into_its_sessions() {
     let mut replica = Replica::configured();
     let phone = connect(&mut replica, A1, "phone");
     replica.send(A1, &[joined("phone", phone), floors(FLOOR)]);
@@ -118,7 +118,7 @@ fn the_end_of_a_nodes_life_folds_its_cohort_into_all() {
 }
 
 #[test]
-fn what_is_done_out_of_order_stays_done_until_the_floor_passes_it() {
+fn messages_done_out_of_order_are_listed_until_the_floor_passes_them() {
     let mut replica = Replica::configured();
     let epoch = connect(&mut replica, A1, "phone");
     let at = |index| Position::at(index, 0);
@@ -144,7 +144,7 @@ fn what_is_done_out_of_order_stays_done_until_the_floor_passes_it() {
 }
 
 #[test]
-fn what_is_done_above_a_floor_that_says_nothing_stays_done() {
+fn messages_done_above_a_redundant_floor_stay_done() {
     let mut replica = Replica::configured();
     let epoch = connect(&mut replica, A1, "phone");
     let done = Position::at(12, 0);
@@ -169,7 +169,7 @@ fn a_join_takes_the_floors_of_the_same_report() {
 }
 
 #[test]
-fn progress_of_many_is_one_row() {
+fn the_progress_of_a_cohort_changes_one_row() {
     let mut replica = Replica::configured();
     for id in ["a", "b", "c", "d"] {
         let epoch = connect(&mut replica, A1, id);

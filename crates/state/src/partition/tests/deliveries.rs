@@ -68,7 +68,7 @@ fn a_message_is_done_when_the_identifiers_of_all_its_copies_are_reused() {
 }
 
 #[test]
-fn identifiers_and_stages_survive_the_node_in_their_order() {
+fn identifiers_and_stages_survive_a_node_failure_in_order() {
     let mut replica = Replica::configured();
     let epoch = connect(&mut replica);
     replica.send(A1, &[bind(epoch, &[(7, 10), (3, 11)])]);
@@ -94,7 +94,7 @@ fn identifiers_and_stages_survive_the_node_in_their_order() {
 }
 
 #[test]
-fn one_that_is_done_is_not_in_flight_and_its_identifier_is_free() {
+fn a_finished_delivery_leaves_the_inflight_list_and_frees_its_identifier() {
     let mut replica = Replica::configured();
     let epoch = connect(&mut replica);
     replica.send(A1, &[bind(epoch, &[(1, 10), (2, 11), (3, 12)])]);
@@ -123,7 +123,7 @@ fn one_that_is_done_is_not_in_flight_and_its_identifier_is_free() {
 }
 
 #[test]
-fn an_orderly_end_says_what_is_in_flight_at_both_levels() {
+fn a_detach_stores_the_inflight_messages_of_qos_1_and_2() {
     let mut replica = Replica::configured();
     let epoch = connect(&mut replica);
     replica.send(A1, &[bind(epoch, &[(1, 10), (2, 12)])]);
@@ -160,7 +160,7 @@ fn an_orderly_end_says_what_is_in_flight_at_both_levels() {
 }
 
 #[test]
-fn a_delivery_holds_its_message_when_nothing_is_subscribed_any_more() {
+fn an_inflight_message_is_kept_after_an_unsubscribe() {
     let mut replica = Replica::configured();
     let epoch = connect(&mut replica);
     replica.send(A1, &[bind(epoch, &[(1, 10)])]);
@@ -207,7 +207,7 @@ fn a_session_that_ends_with_its_connection_stores_nothing() {
 }
 
 #[test]
-fn a_reused_identifier_says_that_its_first_message_is_done() {
+fn reusing_an_identifier_finishes_its_earlier_message() {
     let mut replica = Replica::configured();
     let epoch = connect(&mut replica);
     replica.send(A1, &[bind(epoch, &[(7, 10)]), received(epoch, 7)]);

@@ -29,7 +29,7 @@ fn each_row_is_in_one_part() {
 }
 
 #[test]
-fn a_comparison_is_known_by_its_place_and_changes_no_row() {
+fn a_comparison_records_its_log_index_and_changes_no_row() {
     let mut replica = with_sessions(b"a");
     replica.apply(&PartitionCommand::RaiseVersion { to: Version::THIRD });
     let before = (replica.checkpoint.clone(), replica.state.digest_of(1, 2));

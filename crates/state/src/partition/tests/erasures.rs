@@ -37,7 +37,7 @@ fn retained_topics(replica: &Replica) -> Vec<String> {
 }
 
 #[test]
-fn an_erasure_hides_only_what_it_names_and_what_precedes_it() {
+fn an_erasure_hides_only_the_earlier_messages_that_it_names() {
     let mut replica = Replica::of_version(Version::FOURTH);
     let (old, other, future) = (Position::at(1, 0), Position::at(1, 1), Position::at(50, 0));
     erase(&mut replica, Erasure::Leftovers { is_urgent: true });

@@ -38,7 +38,7 @@ fn messages(replica: &Replica) -> Vec<String> {
 }
 
 #[test]
-fn the_latest_of_each_session_is_told_once() {
+fn the_latest_event_of_each_session_is_published_once() {
     let mut replica = replica();
     let attached = replica.connect(A1, "phone", false, 60, None);
     replica.connect(A1, "tablet", false, 0, None);
@@ -56,7 +56,7 @@ fn the_latest_of_each_session_is_told_once() {
 }
 
 #[test]
-fn users_are_named_and_names_stay_text() {
+fn events_name_the_user_and_escape_names() {
     let mut replica = replica();
     let id = r#"a"},{"b"#;
     replica.try_connect_as(A1, id, false, 0, None, Some("ann"));
@@ -65,7 +65,7 @@ fn users_are_named_and_names_stay_text() {
 }
 
 #[test]
-fn without_room_it_is_told_later_and_nobody_is_refused() {
+fn a_full_outbox_delays_events_and_rejects_no_attach() {
     let mut replica = replica();
     let limit = |outbox_bytes_max| {
         PartitionCommand::SetLimits(PartitionLimits {
@@ -83,7 +83,7 @@ fn without_room_it_is_told_later_and_nobody_is_refused() {
 }
 
 #[test]
-fn who_does_not_want_events_has_none() {
+fn no_events_are_recorded_while_they_are_disabled() {
     let mut replica = replica();
     replica.connect(A1, "phone", false, 0, None);
     replica.apply(&PartitionCommand::SetEvents { is_on: false });
@@ -109,7 +109,7 @@ fn committed(replica: &mut Replica, position: Position, late: bool) -> Vec<Strin
 }
 
 #[test]
-fn who_is_away_is_waited_for_once_until_it_comes_back() {
+fn an_offline_client_is_named_once_until_it_reconnects() {
     let mut replica = replica();
     let since = [(THERE, Position(10))];
     for id in ["phone", "tablet", "laptop"] {
@@ -154,7 +154,7 @@ fn who_is_away_is_waited_for_once_until_it_comes_back() {
 }
 
 #[test]
-fn who_has_acknowledged_a_message_is_not_waited_for() {
+fn a_client_that_has_acknowledged_a_message_is_not_named() {
     let mut replica = replica();
     let attached = replica.connect(A1, "phone", false, 60, None);
     let since = [(THERE, Position(10))];
@@ -188,7 +188,7 @@ fn who_has_acknowledged_a_message_is_not_waited_for() {
 }
 
 #[test]
-fn who_comes_before_it_is_told_need_not_be_woken() {
+fn a_client_that_connects_before_the_event_is_not_named() {
     let mut replica = replica();
     let attached = replica.connect(A1, "phone", false, 60, None);
     let subscription = subscription("chat/#", QoS::AtLeastOnce, &[]);
@@ -208,7 +208,7 @@ fn who_comes_before_it_is_told_need_not_be_woken() {
 }
 
 #[test]
-fn who_was_woken_and_has_come_is_not_woken_again() {
+fn a_woken_client_that_has_connected_is_not_woken_again() {
     let mut replica = replica();
     let attached = replica.connect(A1, "phone", false, 60, None);
     let subscription = subscription("chat/#", QoS::AtLeastOnce, &[]);
@@ -245,7 +245,7 @@ fn who_was_woken_and_has_come_is_not_woken_again() {
 
 /// The phone was woken, and lost its connection before it could acknowledge.
 #[test]
-fn what_was_sent_and_not_acknowledged_waits_anew() {
+fn a_client_that_disconnects_with_unacknowledged_messages_is_named_again() {
     let mut replica = replica();
     let attached = replica.connect(A1, "phone", false, 60, None);
     emitted(&mut replica);

@@ -41,7 +41,7 @@ fn rows(changed: Vec<Row>) -> Vec<(u64, Option<Position>)> {
 }
 
 #[test]
-fn what_is_needed_is_copied_and_forgotten_in_the_end() {
+fn needed_messages_are_copied_into_rows_and_later_deleted() {
     let mut state = PartitionState::default();
     state.apply(100, &trim(50, &[10, 20, 30]).encode());
     assert_eq!(state.trimmed(), 50);
@@ -65,7 +65,7 @@ fn what_is_needed_is_copied_and_forgotten_in_the_end() {
 }
 
 #[test]
-fn rows_of_young_messages_are_a_replicas_own_until_they_are_trimmed() {
+fn rows_of_untrimmed_messages_are_local_to_a_replica() {
     let mut log = PartitionState::default();
     log.apply(100, &trim(50, &[10]).encode());
     // Another replica has the untrimmed messages from a snapshot, not in its log.
@@ -96,7 +96,7 @@ fn rows_of_young_messages_are_a_replicas_own_until_they_are_trimmed() {
 }
 
 #[test]
-fn records_are_cut_out_of_their_command() {
+fn records_are_extracted_from_their_command() {
     let records = [
         publish("phone", Epoch(1)),
         detach("phone", Epoch(1), true),

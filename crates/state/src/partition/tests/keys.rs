@@ -34,7 +34,7 @@ fn record(publish: &Publish) -> Record {
 }
 
 #[test]
-fn a_message_that_comes_again_under_its_key_is_taken_once() {
+fn a_retry_with_the_same_key_is_accepted_once() {
     let mut replica = replica();
     let hello = record(&keyed("1", b"hello"));
     let outcome = replica.send(A1, &[record(&keyed("0", b"hello")), hello.clone()]);
@@ -161,7 +161,7 @@ fn past_the_limit_a_new_key_is_refused_and_a_known_one_is_not() {
 }
 
 #[test]
-fn a_message_that_is_not_retained_for_want_of_room_does_not_take_its_key() {
+fn a_message_rejected_at_the_retained_limit_does_not_store_its_key() {
     let mut replica = replica();
     let limit = |retained_max| {
         PartitionCommand::SetLimits(PartitionLimits {
@@ -178,7 +178,7 @@ fn a_message_that_is_not_retained_for_want_of_room_does_not_take_its_key() {
 }
 
 #[test]
-fn a_repeat_at_qos_2_is_told_where_the_first_is() {
+fn a_qos_2_duplicate_gets_the_original_position() {
     let mut replica = replica();
     let mut publish = keyed("1", b"x");
     publish.qos = QoS::ExactlyOnce;
@@ -202,7 +202,7 @@ fn a_repeat_at_qos_2_is_told_where_the_first_is() {
 }
 
 #[test]
-fn a_batch_that_comes_again_is_told_where_it_is() {
+fn a_retried_batch_gets_the_original_log_index() {
     let mut replica = replica();
     let records = [publish("phone", Epoch(5))];
     for seq in 1..=40 {
@@ -220,7 +220,7 @@ fn a_batch_that_comes_again_is_told_where_it_is() {
 
 /// A message stored in data format 1 has no position, but its duplicates are still detected.
 #[test]
-fn rows_of_both_versions_stand_side_by_side() {
+fn rows_of_both_data_formats_coexist() {
     let mut replica = Replica::configured();
     let mut publish = message("a", "phone", Epoch(5));
     publish.qos = QoS::ExactlyOnce;

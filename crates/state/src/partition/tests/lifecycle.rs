@@ -70,7 +70,7 @@ fn a_stored_session_that_is_resumed_without_expiry_ends_with_that_connection() {
 
 /// [MQTT-4.1.0-1], [MQTT-4.1.0-2], [MQTT-4.1.0-2 v3.1.1]
 #[test]
-fn a_session_never_ends_early_and_does_end() {
+fn a_session_expires_but_never_early() {
     for before_ms in [0, 1, 400, 999] {
         let mut replica = Replica::configured();
         let attached = replica.connect(A1, "phone", true, 3, None);
@@ -105,7 +105,7 @@ fn a_tick_counts_a_second_at_most() {
 }
 
 #[test]
-fn a_disconnect_changes_the_expiry_and_never_is_never() {
+fn a_disconnect_changes_the_expiry_and_the_maximum_never_expires() {
     let mut replica = Replica::configured();
     let attached = replica.connect(A1, "phone", true, 3, None);
     let longer = |epoch, session_expiry_s| Record::Detach {
@@ -130,7 +130,7 @@ fn a_disconnect_changes_the_expiry_and_never_is_never() {
 }
 
 #[test]
-fn many_sessions_end_over_several_ticks_all_in_the_end() {
+fn many_sessions_expire_over_several_ticks() {
     let mut state = PartitionState::default();
     let mut records = BytesMut::new();
     let count = 10_000;
@@ -187,7 +187,7 @@ fn sessions_are_listed_in_order_page_by_page() {
 }
 
 #[test]
-fn a_stored_session_survives_the_way_to_another_node() {
+fn a_stored_session_survives_a_round_trip() {
     let mut replica = Replica::configured();
     let attached = replica.connect(A1, "phone", true, 60, None);
     let last = crate::SessionProgress {

@@ -24,7 +24,7 @@ fn attach(id: &'static str, clean_start: bool, session_expiry_s: u32) -> Record 
 }
 
 #[test]
-fn one_session_too_many_is_refused_and_those_that_are_there_go_on() {
+fn the_session_limit_rejects_only_new_persistent_sessions() {
     let mut replica = limited(|limits| limits.sessions_max = 2);
     let outcome = replica.send(
         A1,
@@ -75,7 +75,7 @@ fn one_session_too_many_is_refused_and_those_that_are_there_go_on() {
 }
 
 #[test]
-fn sessions_are_counted_for_their_users_and_told_with_a_new_one() {
+fn sessions_are_counted_per_user_and_a_new_one_reports_the_count() {
     let mut replica = Replica::configured();
     let mut owned = |id, clean_start, expiry_s, owner| {
         let attached = replica.try_connect_as(A1, id, clean_start, expiry_s, None, owner);
@@ -109,7 +109,7 @@ fn sessions_are_counted_for_their_users_and_told_with_a_new_one() {
 }
 
 #[test]
-fn what_no_correct_node_writes_does_not_make_a_row_grow() {
+fn oversized_progress_is_truncated() {
     let mut replica = Replica::configured();
     let phone = replica.connect(A1, "phone", true, 60, None);
     replica.send(
@@ -174,7 +174,7 @@ fn what_no_correct_node_writes_does_not_make_a_row_grow() {
 }
 
 #[test]
-fn what_waits_too_much_is_lost_to_that_session_alone_and_what_is_in_flight_goes_on() {
+fn a_loss_affects_one_session_and_spares_its_inflight_messages() {
     let mut replica = Replica::configured();
     let since = [(THERE, Position::at(10, 0))];
     for id in ["phone", "other"] {
@@ -280,7 +280,7 @@ fn what_waits_too_much_is_lost_to_that_session_alone_and_what_is_in_flight_goes_
 }
 
 #[test]
-fn what_a_limit_removes_is_told_to_all_partitions_and_counted_for_those_who_waited() {
+fn an_eviction_is_reported_to_all_partitions_and_counted_per_session() {
     let at = |index| Position::at(index, 0);
     let lost = |topic: &'static str, first, last, messages| crate::LostTopic {
         topic: super::topic(topic),
@@ -342,7 +342,7 @@ fn what_a_limit_removes_is_told_to_all_partitions_and_counted_for_those_who_wait
 }
 
 #[test]
-fn one_retained_topic_too_many_is_refused_and_those_that_are_there_are_replaced() {
+fn the_retained_limits_reject_growth_and_allow_replacements() {
     let mut replica = limited(|limits| {
         limits.retained_max = 2;
         limits.retained_bytes_max = 1000;
@@ -412,7 +412,7 @@ fn one_retained_topic_too_many_is_refused_and_those_that_are_there_are_replaced(
 }
 
 #[test]
-fn what_is_due_waits_while_the_outbox_is_full_and_nothing_is_lost() {
+fn a_full_outbox_defers_wills_and_session_ends_and_loses_none() {
     let mut replica = limited(|limits| limits.outbox_bytes_max = 1);
     let mut attached = Vec::new();
     for id in ["a", "b", "c", "d", "e"] {
@@ -499,7 +499,7 @@ fn many(count: usize) -> (PartitionState, u64) {
 }
 
 #[test]
-fn a_life_with_many_connections_is_ended_in_steps() {
+fn an_incarnation_with_many_connections_is_ended_in_steps() {
     let (mut state, mut index) = many(9000);
     let end = PartitionCommand::EndStream { stream: A1 }.encode();
     let mut left = Vec::new();

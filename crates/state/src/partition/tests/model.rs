@@ -117,7 +117,7 @@ impl Pair {
                     }],
                 };
                 if let Some(session) = self.act(CLIENTS[client], is_stale, record)
-                    && session.is_durable
+                    && session.is_persistent
                 {
                     let place = (partition, position);
                     // A reused identifier was free, so its earlier message is done.
@@ -258,10 +258,10 @@ impl Pair {
             assert_eq!(attached, None, "it is another's");
             return;
         }
-        let stored = self.model.sessions.values().filter(|it| it.is_durable);
+        let stored = self.model.sessions.values().filter(|it| it.is_persistent);
         let stored = stored.count();
         let known = self.model.sessions.get(client);
-        let has_a_place = known.is_some_and(|known| known.is_durable);
+        let has_a_place = known.is_some_and(|known| known.is_persistent);
         let is_one_more = expiry_s > 0 && !has_a_place;
         let is_full = self
             .model
@@ -294,7 +294,7 @@ impl Pair {
         let session = self.model.sessions.entry(client).or_insert_with(|| Model {
             incarnation: attached.epoch,
             expiry_s,
-            is_durable: expiry_s > 0,
+            is_persistent: expiry_s > 0,
             attached: None,
             is_joined: false,
             will: None,
@@ -382,7 +382,7 @@ impl Pair {
             session.expiry_s = expiry_s;
         }
         if let Some((floor, done)) = last
-            && session.is_durable
+            && session.is_persistent
         {
             session.raise(HERE, at(floor));
             session.done.insert((HERE, at(done)));
@@ -406,7 +406,7 @@ impl Pair {
         let Some(session) = self.act(client, is_stale, record) else {
             return;
         };
-        if !session.is_durable {
+        if !session.is_persistent {
             return;
         }
         session.subscribe(filter, qos, since);
@@ -570,7 +570,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_state_does_what_the_model_does(ops in prop::collection::vec(op(), 1..60)) {
+    fn the_state_matches_the_model(ops in prop::collection::vec(op(), 1..60)) {
         let mut pair = Pair {
             real: Replica::configured(),
             ..Pair::default()

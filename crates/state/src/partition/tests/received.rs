@@ -26,7 +26,7 @@ fn release(session: Epoch, number: Option<u16>) -> Record {
 const SESSION: Epoch = Epoch(5);
 
 #[test]
-fn a_repeat_by_another_node_is_answered_and_passed_over() {
+fn a_duplicate_through_another_node_is_acknowledged_and_skipped() {
     let mut replica = Replica::configured();
     assert!(
         replica
@@ -68,7 +68,7 @@ fn a_released_identifier_is_a_new_message() {
 }
 
 #[test]
-fn the_end_of_a_session_releases_all_of_it() {
+fn the_end_of_a_session_releases_all_its_identifiers() {
     let mut replica = Replica::configured();
     let publish = exactly_once(Epoch(5), SESSION, 1);
     replica.send(A1, &[publish]);
@@ -82,7 +82,7 @@ fn the_end_of_a_session_releases_all_of_it() {
 }
 
 #[test]
-fn a_newer_incarnation_begins_anew_and_the_older_is_refused() {
+fn a_newer_session_clears_the_identifiers_and_the_older_is_rejected() {
     let mut replica = Replica::configured();
     let newer = Epoch(20);
     replica.send(A1, &[exactly_once(Epoch(5), SESSION, 1)]);
@@ -99,7 +99,7 @@ fn a_newer_incarnation_begins_anew_and_the_older_is_refused() {
 }
 
 #[test]
-fn a_fenced_one_is_refused_and_not_remembered() {
+fn a_fenced_publish_is_rejected_and_stores_no_identifier() {
     let mut replica = Replica::configured();
     let fence = Record::Fence {
         client: client("phone"),

@@ -26,7 +26,7 @@ fn expiry_s(replica: &Replica) -> Option<u32> {
 }
 
 #[test]
-fn the_session_and_its_end_stay_as_they_were() {
+fn the_session_and_its_expiry_are_unchanged() {
     for asked_s in [0, 3, 10, 600] {
         let mut replica = replica(Version::FOURTH);
         replica.pass_s(5);

@@ -20,7 +20,7 @@ fn matching(replica: &Replica, of: &'static str) -> Vec<String> {
 }
 
 #[test]
-fn the_newest_of_a_topic_is_kept_with_its_position_until_an_empty_one() {
+fn the_newest_message_is_retained_until_an_empty_payload_clears_it() {
     let mut replica = Replica::configured();
     replica.send(A1, &[Record::Publish(retain("a", b"1"))]);
     let (first, second) = (retain("b", b"2"), retain("a", b"3"));
@@ -47,7 +47,7 @@ fn the_newest_of_a_topic_is_kept_with_its_position_until_an_empty_one() {
 }
 
 #[test]
-fn one_that_is_refused_or_repeated_changes_nothing() {
+fn a_rejected_or_duplicate_publish_is_not_retained() {
     let mut replica = Replica::configured();
     let dedup = Dedup {
         session: Epoch(1),
@@ -72,7 +72,7 @@ fn one_that_is_refused_or_repeated_changes_nothing() {
 }
 
 #[test]
-fn wildcards_find_what_they_match_in_order() {
+fn wildcards_list_the_matching_topics_in_order() {
     let mut replica = Replica::configured();
     let topics = [
         "$SYS/up", "a", "a b", "a!/b", "a/", "a/b", "a/b/c", "ab", "b/b",
@@ -93,7 +93,7 @@ fn wildcards_find_what_they_match_in_order() {
 }
 
 #[test]
-fn pages_go_on_behind_the_last() {
+fn a_page_continues_after_the_previous_one() {
     let mut replica = Replica::configured();
     for topic in ["a", "a!", "a/1", "a/2", "a/3"] {
         replica.send(A1, &[Record::Publish(retain(topic, b"x"))]);
@@ -122,7 +122,7 @@ fn pages_go_on_behind_the_last() {
 }
 
 #[test]
-fn the_messages_of_a_user_are_found_piece_by_piece() {
+fn the_messages_of_a_user_are_found_page_by_page() {
     let mut replica = Replica::configured();
     for (to, owner) in [
         ("a", "ann"),

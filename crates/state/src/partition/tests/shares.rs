@@ -113,7 +113,7 @@ const A2B: NodeIncarnation = stream(3, 1);
 
 /// A peer may send a filter that looks like two share names.
 #[test]
-fn a_filter_behind_a_share_name_is_no_share_name_again() {
+fn a_filter_after_a_share_name_is_not_parsed_as_a_second_share_name() {
     for odd in ["$share/g/$share/x", "$share/g/$share/x/#"] {
         let mut replica = Replica::configured();
         let join = Record::JoinShare {
@@ -131,7 +131,7 @@ fn a_filter_behind_a_share_name_is_no_share_name_again() {
 }
 
 #[test]
-fn a_message_is_of_one_member_until_it_is_done() {
+fn a_message_is_assigned_to_one_member_until_it_is_done() {
     let mut replica = Replica::configured();
     replica.send(A1, &[join(1, QoS::AtLeastOnce, None)]);
     replica.send(B1, &[join(1, QoS::AtLeastOnce, None)]);
@@ -161,7 +161,7 @@ fn a_message_is_of_one_member_until_it_is_done() {
 }
 
 #[test]
-fn what_a_member_leaves_goes_to_another_but_for_what_it_may_have_at_qos_2() {
+fn a_departed_members_messages_are_reassigned_unless_sent_at_qos_2() {
     let mut replica = Replica::configured();
     replica.send(
         A1,
@@ -193,7 +193,7 @@ fn what_a_member_leaves_goes_to_another_but_for_what_it_may_have_at_qos_2() {
 }
 
 #[test]
-fn a_session_keeps_its_membership_and_what_it_has_at_qos_2() {
+fn a_persistent_session_stays_a_member_and_keeps_its_qos_2_messages() {
     let mut replica = Replica::configured();
     let phone = |epoch| Some(session("phone", 5, epoch));
     replica.send(A1, &[join(1, QoS::ExactlyOnce, phone(5))]);
@@ -257,7 +257,7 @@ fn a_session_keeps_its_membership_and_what_it_has_at_qos_2() {
 }
 
 #[test]
-fn a_newer_session_of_the_client_takes_the_place_of_the_older() {
+fn a_newer_session_of_the_client_replaces_the_older() {
     let mut replica = Replica::configured();
     replica.send(
         A1,
@@ -282,7 +282,7 @@ fn a_newer_session_of_the_client_takes_the_place_of_the_older() {
 }
 
 #[test]
-fn a_membership_that_nobody_ends_is_dropped_unless_it_is_used_again() {
+fn an_orphaned_member_is_dropped_unless_it_joins_again() {
     let mut replica = Replica::configured();
     replica.send(
         A1,

@@ -29,7 +29,7 @@ fn floors(replica: &Replica) -> Vec<u64> {
 }
 
 #[test]
-fn a_backlog_begins_behind_the_entry_that_adds_its_sink() {
+fn a_backlog_begins_after_the_entry_that_adds_its_sink() {
     let mut replica = Replica::configured();
     replica.apply(&rules(1, &[(1, false)]));
     replica.apply(&rules(9, &[(1, false), (9, false)]));

@@ -9,7 +9,7 @@ fn taken() -> AppendAnswer {
 }
 
 #[test]
-fn a_stream_takes_each_batch_once_and_in_order() {
+fn a_stream_applies_each_batch_once_and_in_order() {
     let mut replica = Replica::default();
     let batch = [publish("phone", Epoch(1))];
     assert_eq!(replica.append(A1, 1, &batch), taken());
@@ -35,7 +35,7 @@ fn a_stream_takes_each_batch_once_and_in_order() {
 }
 
 #[test]
-fn a_repeat_gets_the_first_answer() {
+fn a_retried_batch_gets_the_original_answer() {
     let mut replica = Replica::default();
     let first = replica.attach(A1, 1, "phone");
     replica.attach(B1, 1, "phone");
@@ -54,7 +54,7 @@ fn a_repeat_gets_the_first_answer() {
 }
 
 #[test]
-fn a_newer_life_ends_the_older() {
+fn a_newer_incarnation_ends_the_older() {
     let mut replica = Replica::default();
     replica.attach(A1, 1, "phone");
     assert_eq!(
@@ -73,7 +73,7 @@ fn a_newer_life_ends_the_older() {
 }
 
 #[test]
-fn a_life_declared_ended_writes_nothing_more() {
+fn an_ended_incarnation_cannot_write() {
     let mut replica = Replica::default();
     replica.attach(A1, 1, "phone");
     replica.append(
@@ -103,7 +103,7 @@ fn a_life_declared_ended_writes_nothing_more() {
 }
 
 #[test]
-fn ending_a_life_that_never_wrote_refuses_it_too() {
+fn an_incarnation_can_be_ended_before_its_first_batch() {
     let mut replica = Replica::default();
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     assert_eq!(
@@ -113,7 +113,7 @@ fn ending_a_life_that_never_wrote_refuses_it_too() {
 }
 
 #[test]
-fn a_late_end_of_an_older_life_leaves_the_newer_alone() {
+fn a_late_end_of_an_older_incarnation_leaves_the_newer_alone() {
     let mut replica = Replica::default();
     replica.attach(A2, 1, "phone");
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
@@ -264,7 +264,7 @@ fn a_fence_refuses_older_connections_until_their_node_has_closed_them() {
 }
 
 #[test]
-fn what_a_refused_life_held_stays_until_it_is_ended() {
+fn a_refused_incarnation_keeps_its_state_until_it_is_ended() {
     let mut replica = Replica::default();
     let held = replica.attach(A1, 1, "phone");
     replica.append(B1, 1, &[Record::FenceStream { stream: A1 }]);
@@ -298,7 +298,7 @@ fn what_a_refused_life_held_stays_until_it_is_ended() {
 }
 
 #[test]
-fn a_fence_against_a_life_that_is_over_is_not_kept() {
+fn a_fence_against_an_ended_incarnation_is_not_stored() {
     let mut replica = Replica::default();
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     replica.append(
@@ -325,7 +325,7 @@ fn a_fence_against_a_life_that_is_over_is_not_kept() {
 }
 
 #[test]
-fn a_command_that_cannot_be_read_is_not_passed_over() {
+fn an_unreadable_command_is_not_skipped() {
     let mut state = PartitionState::default();
     let answer = state.apply(1, &Bytes::from_static(b"\xffnonsense"));
     assert!(PartitionState::unreadable(&answer).is_some());
@@ -333,7 +333,7 @@ fn a_command_that_cannot_be_read_is_not_passed_over() {
 }
 
 #[test]
-fn what_to_pass_over_is_forgotten_with_the_log() {
+fn skipped_entries_are_forgotten_with_the_log() {
     let mut replica = Replica::default();
     replica.append(A1, 1, &[publish("phone", Epoch(1))]);
     replica.append(A1, 1, &[publish("phone", Epoch(1))]);

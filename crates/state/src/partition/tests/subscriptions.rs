@@ -35,7 +35,7 @@ fn subscribing_again_loses_nothing() {
 }
 
 #[test]
-fn an_unsubscribe_never_comes_back() {
+fn a_removed_subscription_never_comes_back() {
     let mut replica = Replica::configured();
     let first = replica.connect(A1, "phone", true, 60, None).epoch;
     for name in ["a", "b"] {
@@ -71,7 +71,7 @@ fn an_unsubscribe_never_comes_back() {
 }
 
 #[test]
-fn a_share_group_that_is_left_takes_nothing_from_a_plain_subscription() {
+fn leaving_a_share_group_does_not_affect_an_unshared_subscription() {
     let mut replica = Replica::configured();
     let epoch = replica.connect(A1, "phone", true, 60, None).epoch;
     for name in ["$share/g/a", "a", "$share/h/a"] {
@@ -90,7 +90,7 @@ fn a_share_group_that_is_left_takes_nothing_from_a_plain_subscription() {
 }
 
 #[test]
-fn what_is_needed_is_above_the_lowest_of_those_who_match() {
+fn messages_are_needed_above_the_lowest_matching_session() {
     let mut replica = Replica::configured();
     let everywhere = [(HERE, AT_9), (THERE, AT_5)];
     let phone = replica.connect(A1, "phone", true, 60, None).epoch;
@@ -173,7 +173,7 @@ fn away(session: Epoch, made: &[StoredSubscription], ended: &[&'static str]) -> 
 }
 
 #[test]
-fn a_session_without_a_connection_is_subscribed_for() {
+fn the_subscriptions_of_an_offline_session_can_be_changed() {
     let mut replica = Replica::configured();
     let epoch = replica.connect(A1, "phone", true, 60, None).epoch;
     let to_a = subscription("a", QoS::AtLeastOnce, &[(HERE, AT_5)]);

@@ -17,7 +17,7 @@ fn fired(replica: &Replica) -> Vec<&'static str> {
 }
 
 #[test]
-fn an_unclean_end_sends_it_once_and_a_clean_one_discards_it() {
+fn an_unclean_disconnect_publishes_the_will_once_and_a_clean_one_discards_it() {
     // [MQTT-3.1.2-8], [MQTT-3.1.2-10]
     for (expiry_s, is_clean) in [(0, false), (60, false), (0, true), (60, true)] {
         let mut replica = Replica::configured();
@@ -33,7 +33,7 @@ fn an_unclean_end_sends_it_once_and_a_clean_one_discards_it() {
 }
 
 #[test]
-fn the_message_is_its_owners() {
+fn the_published_will_belongs_to_its_client() {
     let mut replica = Replica::configured();
     let attached = replica.connect(A1, "phone", true, 0, Some(will(b"w", 0)));
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
@@ -63,7 +63,7 @@ fn the_message_is_its_owners() {
 }
 
 #[test]
-fn a_delayed_one_waits_and_never_comes_early() {
+fn a_delayed_will_is_never_published_early() {
     let mut replica = Replica::configured();
     replica.connect(A1, "phone", true, 60, Some(will(b"w", 3)));
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
@@ -81,7 +81,7 @@ fn a_delayed_one_waits_and_never_comes_early() {
 }
 
 #[test]
-fn a_delayed_one_comes_when_the_session_ends_before() {
+fn a_delayed_will_is_published_when_its_session_ends_first() {
     // [MQTT-3.1.2-8]
     let mut replica = Replica::configured();
     let attached = replica.connect(A1, "phone", true, 2, Some(will(b"w", 30)));
@@ -103,7 +103,7 @@ fn a_delayed_one_comes_when_the_session_ends_before() {
 }
 
 #[test]
-fn resuming_in_time_cancels_a_delayed_one() {
+fn resuming_in_time_cancels_a_delayed_will() {
     // [MQTT-3.1.3-9]
     let mut replica = Replica::configured();
     let attached = replica.connect(A1, "phone", true, 60, Some(will(b"w", 5)));
@@ -116,7 +116,7 @@ fn resuming_in_time_cancels_a_delayed_one() {
 }
 
 #[test]
-fn a_takeover_sends_that_of_the_old_connection_unless_it_has_a_delay_and_the_session_goes_on() {
+fn a_takeover_publishes_the_old_will_unless_it_is_delayed_and_the_session_resumes() {
     for (delay_s, clean_start, expiry_s, is_sent) in [
         (0, false, 60, true),
         (0, true, 60, true),
@@ -143,7 +143,7 @@ fn a_takeover_sends_that_of_the_old_connection_unless_it_has_a_delay_and_the_ses
 }
 
 #[test]
-fn what_comes_before_the_partition_knows_the_others_is_sent_when_it_does() {
+fn unrouted_records_are_sent_once_the_partition_is_configured() {
     let mut replica = Replica::default();
     replica.connect(A1, "phone", true, 60, Some(will(b"w", 0)));
     replica.connect(A1, "phone", true, 60, None);
@@ -158,7 +158,7 @@ fn what_comes_before_the_partition_knows_the_others_is_sent_when_it_does() {
 }
 
 #[test]
-fn batches_of_the_outbox_are_numbered_for_each_target_and_go_when_they_are_done() {
+fn outbox_batches_are_numbered_per_target_and_removed_when_done() {
     let mut replica = Replica::configured();
     for _ in 0..3 {
         replica.connect(A1, "phone", true, 60, None);
@@ -183,7 +183,7 @@ fn batches_of_the_outbox_are_numbered_for_each_target_and_go_when_they_are_done(
 }
 
 #[test]
-fn an_outbox_is_no_node() {
+fn an_outbox_stream_is_not_treated_as_a_node() {
     let mut replica = Replica::configured();
     let outbox = NodeIncarnation::outbox(THERE);
     let fence = Record::Fence {
@@ -192,9 +192,9 @@ fn an_outbox_is_no_node() {
         against: A1,
     };
     replica.send(B1, &[fence]);
-    let last_words = [publish("phone", Epoch(1))];
-    assert!(replica.send(A1, &last_words).refused == [0]);
-    assert!(replica.send(outbox, &last_words).is_empty(), "no fence");
+    let will = [publish("phone", Epoch(1))];
+    assert!(replica.send(A1, &will).refused == [0]);
+    assert!(replica.send(outbox, &will).is_empty(), "no fence");
     assert!(
         replica
             .state
@@ -203,11 +203,11 @@ fn an_outbox_is_no_node() {
     );
     assert!(!replica.state.holders().contains(&outbox));
     replica.apply(&PartitionCommand::EndStream { stream: outbox });
-    assert!(replica.send(outbox, &last_words).is_empty(), "never ends");
+    assert!(replica.send(outbox, &will).is_empty(), "never ends");
 }
 
 #[test]
-fn an_attach_that_nobody_used_gives_back_the_delay_that_it_interrupted() {
+fn an_unused_attach_reinstates_the_delayed_will() {
     let unused = |epoch| Record::Detach {
         client: client("phone"),
         epoch,
@@ -233,7 +233,7 @@ fn an_attach_that_nobody_used_gives_back_the_delay_that_it_interrupted() {
 }
 
 #[test]
-fn it_is_known_whose_wills_are_on_their_way() {
+fn the_outbox_tracks_the_pending_wills_of_each_client() {
     let mut replica = Replica::configured();
     for id in ["phone", "tablet"] {
         replica.connect(A1, id, true, 60, Some(will(b"w", 0)));

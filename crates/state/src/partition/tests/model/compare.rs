@@ -6,7 +6,7 @@ impl Pair {
     pub(super) fn compare(&self) {
         let state = &self.real.state;
         assert_eq!(state.session_count(), self.model.sessions.len());
-        let stored = self.model.sessions.values().filter(|it| it.is_durable);
+        let stored = self.model.sessions.values().filter(|it| it.is_persistent);
         assert_eq!(state.stored_session_count(), stored.count());
         for client in CLIENTS {
             let real = self.real.session(client);

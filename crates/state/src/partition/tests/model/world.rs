@@ -7,7 +7,7 @@ use super::*;
 pub(super) struct Model {
     pub(super) incarnation: Epoch,
     pub(super) expiry_s: u32,
-    pub(super) is_durable: bool,
+    pub(super) is_persistent: bool,
     pub(super) owner: Option<&'static str>,
     pub(super) attached: Option<(Epoch, NodeIncarnation)>,
     pub(super) is_joined: bool,
@@ -84,7 +84,7 @@ impl World {
         let will = session.will.map(|(_, payload)| payload);
         let delayed = session.delayed.map(|(_, payload)| payload);
         self.wills.extend(will.or(delayed));
-        if session.is_durable {
+        if session.is_persistent {
             let key = (super::client(client), session.incarnation);
             self.released.insert(key, usize::from(PARTITIONS));
         }

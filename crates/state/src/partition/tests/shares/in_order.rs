@@ -52,7 +52,7 @@ pub(super) const fn before(position: Position) -> Position {
 }
 
 #[test]
-fn what_a_holder_leaves_is_dealt_again_from_the_first_on() {
+fn a_departed_holders_topic_is_reassigned_from_its_first_open_message() {
     let mut replica = Replica::configured();
     replica.send(
         A1,
@@ -127,7 +127,7 @@ fn a_session_that_moves_gets_its_topics_again_in_order() {
 }
 
 #[test]
-fn what_was_dealt_before_there_was_an_order_goes_to_anybody() {
+fn messages_assigned_before_the_group_was_ordered_go_to_any_member() {
     let mut replica = Replica::configured();
     replica.send(A1, &[join(1, QoS::AtLeastOnce, None)]);
     let a = replica.join_id(0);

@@ -68,7 +68,7 @@ const CLIENTS: [&str; 4] = ["a", "b", "c", "d"];
 
 impl Model {
     /// The last two clients have persistent sessions.
-    fn is_durable(client: usize) -> bool {
+    fn is_persistent(client: usize) -> bool {
         client >= 2
     }
 
@@ -79,11 +79,11 @@ impl Model {
 
     fn share_session(&self, client: usize) -> Option<ShareSession> {
         let session = self.clients[client].session;
-        Self::is_durable(client).then(|| self::session(CLIENTS[client], session, self.epochs))
+        Self::is_persistent(client).then(|| self::session(CLIENTS[client], session, self.epochs))
     }
 
     /// With `tells`, the node reports the QoS 2 messages at odd indexes as unsent.
-    fn let_go(&mut self, client: usize, keeps: bool, tells: bool) {
+    fn take_messages(&mut self, client: usize, keeps: bool, tells: bool) {
         for (position, fate) in &mut self.messages {
             let is_unsent = tells && position.index() % 2 == 1;
             *fate = match *fate {
@@ -105,7 +105,7 @@ impl Model {
     }
 
     fn goes(&mut self, client: usize, tells: bool) {
-        self.let_go(client, false, tells);
+        self.take_messages(client, false, tells);
         self.clients[client].join_id = None;
         self.clients[client].at = None;
         if self.clients.iter().all(|it| it.join_id.is_none()) {
@@ -114,8 +114,8 @@ impl Model {
     }
 
     fn parts(&mut self, client: usize, tells: bool) {
-        if Self::is_durable(client) {
-            self.let_go(client, true, tells);
+        if Self::is_persistent(client) {
+            self.take_messages(client, true, tells);
             self.clients[client].at = None;
         } else {
             self.goes(client, tells);
@@ -131,7 +131,7 @@ impl Model {
                 }
             }
             Step::Join(client, node) => {
-                if !Self::is_durable(client) && self.clients[client].join_id.is_some() {
+                if !Self::is_persistent(client) && self.clients[client].join_id.is_some() {
                     return;
                 }
                 self.numbers += 1;
@@ -143,7 +143,7 @@ impl Model {
                 let stream = self.stream(node);
                 self.replica
                     .send(stream, &[join(self.numbers, QoS::ExactlyOnce, session)]);
-                self.let_go(client, true, false);
+                self.take_messages(client, true, false);
                 let known = &mut self.clients[client];
                 known.at = Some((node, self.numbers));
                 let place = JoinId(at(self.replica.index));
@@ -172,7 +172,7 @@ impl Model {
                 self.parts(client, tells);
             }
             Step::EndSession(client) => {
-                if !Self::is_durable(client) || self.clients[client].join_id.is_none() {
+                if !Self::is_persistent(client) || self.clients[client].join_id.is_none() {
                     return;
                 }
                 let release = Record::Release {
@@ -289,7 +289,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn every_message_is_of_one_member_or_waits(steps in prop::collection::vec(step(), 1..80)) {
+    fn every_message_is_assigned_to_one_member_or_queued(steps in prop::collection::vec(step(), 1..80)) {
         let mut model = Model { replica: Replica::configured(), ..Model::default() };
         for step in &steps {
             model.run(step);

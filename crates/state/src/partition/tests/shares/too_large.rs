@@ -25,7 +25,7 @@ fn decline(replica: &mut Replica, member: u64, position: Position, packet_bytes_
 
 /// [MQTT-3.1.2-25]
 #[test]
-fn it_is_discarded_only_when_no_member_can_take_it() {
+fn a_message_is_discarded_only_when_no_member_can_take_it() {
     let (mut replica, position) = group_of(&[0, 1, 2].map(|it| join(it, QoS::ExactlyOnce, None)));
     assert!(!decline(&mut replica, 0, position, 100));
     assert_eq!(replica.assigned(A1), [(1, position)]);
@@ -38,7 +38,7 @@ fn it_is_discarded_only_when_no_member_can_take_it() {
 }
 
 #[test]
-fn it_is_queued_for_an_offline_member() {
+fn a_declined_message_is_queued_for_an_offline_member() {
     let worker = |member, epoch| join(member, QoS::ExactlyOnce, Some(session("worker", 1, epoch)));
     let (mut replica, position) =
         group_of(&[join(0, QoS::ExactlyOnce, None), worker(1, 1), part(1, None)]);
