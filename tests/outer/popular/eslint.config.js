@@ -1,5 +1,0 @@
-'use strict';
-
-const { configs } = require('@eslint/js');
-
-module.exports = [configs.recommended, { languageOptions: { sourceType: 'commonjs', globals: { process: 'readonly' } } }];
