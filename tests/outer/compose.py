@@ -92,6 +92,7 @@ def main():
     parser.add_argument("--profile", default="release", help="cargo profile of the image's binary")
     parser.add_argument("--build-seconds", type=int, default=1500)
     parser.add_argument("--only-build", metavar="BINARY", help="build the images, and copy the binary out of them to this file")
+    parser.add_argument("--long", action="store_true", help="also the restart policy")
     arguments = parser.parse_args()
     suite = Suite("compose", arguments.seed)
     compose = Compose(suite, arguments.profile)
@@ -112,7 +113,8 @@ def main():
             suite.step("node2 is killed: its clients go on elsewhere", lose, compose, "node2")
             suite.step("node2 is started again", recover, compose)
             suite.step("without a quorum, the dashboard and the API still answer", lose_quorum, compose)
-            suite.step("a node is restarted after a crash, but not after exit code 71 or 72", restart_policy, compose, "node2")
+            if arguments.long:
+                suite.step("a node is restarted after a crash, but not after exit code 71 or 72", restart_policy, compose, "node2")
             suite.step("node3 is made anew, with another address", renew, compose, "node3")
             suite.step("one line makes it a cluster with users and TLS; its certificate is reloaded", secure, compose)
         if suite.failed:

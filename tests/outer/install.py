@@ -21,12 +21,13 @@ def main():
     parser.add_argument("--magpie", type=Path, required=True)
     parser.add_argument("--seed", type=int)
     parser.add_argument("--only", metavar="TEXT", default="", help="cases whose name contains this")
+    parser.add_argument("--long", action="store_true", help="also the rollout of pods")
     arguments = parser.parse_args()
     suite = Suite("install", arguments.seed)
-    for module in (install_monitoring, install_package, install_kubernetes):
-        for name, case in module.CASES.items():
-            if arguments.only in name:
-                suite.step(name, case, arguments.magpie.resolve())
+    cases = install_monitoring.CASES | install_package.CASES | install_kubernetes.CASES
+    for name, case in (cases | install_kubernetes.LONG_CASES if arguments.long else cases).items():
+        if arguments.only in name:
+            suite.step(name, case, arguments.magpie.resolve())
     return suite.end()
 
 

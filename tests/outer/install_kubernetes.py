@@ -67,7 +67,7 @@ def rules(_magpie):
         check(admitted(port) == peers, f"port {port} admits {admitted(port)}")
 
 
-def pods(magpie):
+def pods(magpie, rolls_out=False):
     """The nodes find each other by the names of the headless service, and the probes tell when they are ready."""
     found = {(manifest["kind"], manifest["metadata"]["name"]): manifest for manifest in manifests(ROOT / "deploy" / "kubernetes")}
     (stateful_set,) = (manifest for (kind, _), manifest in found.items() if kind == "StatefulSet")
@@ -93,7 +93,8 @@ def pods(magpie):
         run_backup_job(found["CronJob", "magpie-backup"], running[0], network)
         zones = [node["zone"] for node in json.loads(running[0].run("magpie ctl --json nodes"))["nodes"]]
         check(sorted(zones, key=str) == [None, "zone-1", "zone-2"], f"the zones are {zones}")
-        roll_out(running, network, stack, lambda: Pod(stateful_set, found, 0, network))
+        if rolls_out:
+            roll_out(running, network, stack, lambda: Pod(stateful_set, found, 0, network))
     return f"ready after {ready:.1f} s"
 
 
@@ -242,5 +243,6 @@ def manifests(directory):
 CASES = {
     "Kubernetes knows every field of the manifests": schemas,
     "the manifests keep nodes apart and the API closed": rules,
-    "three pods form a cluster, and a rollout keeps its majority": pods,
+    "three pods form a cluster": pods,
 }
+LONG_CASES = {"a rollout keeps the majority of the pods": lambda magpie: pods(magpie, rolls_out=True)}

@@ -39,6 +39,7 @@ def main():
     parser.add_argument("--seed", type=int)
     parser.add_argument("--transports", default=",".join(TRANSPORTS), help="default: all")
     parser.add_argument("--only", default="", help="steps whose name has this in it")
+    parser.add_argument("--long", action="store_true", help="repeat on every transport also the steps that do not depend on it")
     arguments = parser.parse_args()
     # Nodes do not outlive this process.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
@@ -63,7 +64,7 @@ def main():
             return suite.end()
         try:
             for transport in others:
-                steps(suite, doors.through(transport), f"{transport}: ", arguments.only)
+                steps(suite, doors.through(transport), f"{transport}: ", arguments.only, arguments.long)
             suite.step("one client on each transport", mixed, doors, others)
             suite.step("the nodes stop cleanly", lambda: f"{doors.stop():.1f} s")
         finally:
@@ -71,10 +72,12 @@ def main():
     return suite.end()
 
 
-def steps(suite, dev, over, only):
-    """All of them, on the doors of one transport."""
+def steps(suite, dev, over, only, is_complete=True):
+    """The steps on the doors of one transport: all, or those in which the transport has a part."""
+    of_transport = (everybody_to_everybody, order_and_size, large_payload, takeover, will)
+
     def step(name, function, *arguments):
-        if only in over + name:
+        if only in over + name and (is_complete or function in of_transport):
             suite.step(over + name, function, dev, *arguments)
 
     step("every library, version, QoS and filter, all ordered pairs of nodes", everybody_to_everybody)

@@ -17,9 +17,12 @@ SUITES = {"interop": 660, "popular": 300, "compare": 285, "stored": 285, "recove
 # The flags and the time limit of the long variants.
 LONG = {
     "compare": (["--seconds", "600"], 900),
+    "compose": (["--long"], 2400),
     "durable": (["--all"], 2400),
     "bytefuzz": (["--minutes", "10", "--seeds", "10"], 1200),
     "failpoints": (["--all"], 2700),
+    "install": (["--long"], 330),
+    "interop": (["--long"], 660),
     "recovery": (["--long"], 1800),
     "sinks": (["--long"], 2400),
     "soak": (["--long"], 5400),
