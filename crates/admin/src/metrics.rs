@@ -194,7 +194,7 @@ fn describe_sessions() {
     );
     count(
         "magpie_session_messages_lost_total",
-        "Queued messages dropped by a limit, counted once for each session that lost them.",
+        "Queued messages dropped by cluster.session_bytes_max, counted for each session that lost them.",
     );
     count(
         "magpie_session_progress_total",

@@ -44,7 +44,7 @@ const COMMON_ERRORS: [(u16, &str, &str); 7] = [
     (
         504,
         "Timeout",
-        "The request took longer than `http.request_timeout`. A change may still take effect.",
+        "The request took longer than 15 s (a reload: 45 s; an erasure: 10 min). A change may still take effect.",
     ),
 ];
 

@@ -40,7 +40,7 @@ pub(super) fn routes() -> Vec<Route> {
                 "Keep the QoS 1 and 2 messages of a topic filter, or change the limits of its rule. Lower limits delete the history beyond them.",
             )
             .parameter("filter", "The topic filter.")
-            .response(200, "The rule is in force: every matching message that is acknowledged from now on is in history.")
+            .response(200, "The rule is in force: history keeps the matching QoS 1 and 2 messages from now on, except those in `direct_filters`.")
             .response(409, "The cluster has 32 rules, or its data format is below 4."),
         Route::delete("/history-rules/{filter}", remove)
             .scopes(&[Admin])

@@ -37,7 +37,7 @@ pub(super) fn routes() -> Vec<Route> {
             .audited("sink.add")
             .doc("addSink", "Add a sink. It needs `filters` and `url`. The node tries the destination first.")
             .parameter("name", NAME)
-            .response(201, "The sink gets every matching QoS 1 and 2 message that is acknowledged from now on.")
+            .response(201, "The sink gets the matching QoS 1 and 2 messages from now on, except those in `direct_filters`.")
             .response(409, "The name is taken, the cluster has 16 sinks, or its data format is below 4.")
             .response(422, PROBE_FAILED),
         Route::put("/sinks/{name}", set)

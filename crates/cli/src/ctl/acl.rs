@@ -55,7 +55,7 @@ enum Command {
     Import(ImportArgs),
     /// Remove rules
     ///
-    /// Removing a rule again succeeds too. Without any rule, every client may publish and subscribe to everything.
+    /// Removing a rule again succeeds too. Without any rule, every client may use all topics except those of events.
     Remove {
         /// Ids of the rules
         #[arg(value_name = "ID", required = true)]

@@ -122,7 +122,7 @@ enum Command {
         #[arg(value_name = "FILTER")]
         filter: String,
     },
-    /// Erase a user's sessions, queued messages, connections and retained messages
+    /// Erase a user's memberships, sessions, queued messages, connections and retained messages
     ///
     /// A user who can still authenticate can reconnect with a new session: remove or ban the user first. Asks for confirmation on a terminal.
     Erase(devices::EraseArgs),

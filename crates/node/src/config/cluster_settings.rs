@@ -54,13 +54,10 @@ pub(crate) struct ClusterSettings {
     /// of `age = "1h"` and `bytes = "1GiB"`. `bytes` applies to the whole cluster; for a filter with a wildcard, each partition gets an equal share.
     pub(crate) retention: Vec<RetentionSetting>,
     /// Maximum number of persistent sessions in the cluster; each partition accepts its share. At the limit, a CONNECT that would create another is
-    /// refused with 0x97 (MQTT 3.1.1: 0x03) and counted in `magpie_sessions_refused_total`. A client that resumes a session, or asks for no
-    /// persistent session, is accepted.
+    /// refused with 0x97.
     pub(crate) sessions_max: u64,
     /// Maximum number of sessions per user in the cluster, persistent or not; 0 means no limit. At the limit, a CONNECT that would create another is
-    /// refused with 0x97 (MQTT 3.1.1: 0x03) and counted in `magpie_user_sessions_refused_total`. Clients that resume or replace a session, and
-    /// clients without a user name, are accepted. The limit is checked only when a partition has more than an even share of the user's sessions, so
-    /// up to twice as many may be accepted. A user below the limit is never refused.
+    /// refused with 0x97. The limit is approximate: up to twice as many may be accepted.
     pub(crate) user_sessions_max: u64,
     /// Maximum number of group memberships in the cluster; each partition stores its share. At the limit, a new one is refused with HTTP 409.
     /// `magpie_memberships` shows the current number.
@@ -68,10 +65,10 @@ pub(crate) struct ClusterSettings {
     /// Maximum number of group memberships of one user, 1 to 25000. At the limit, a new one is refused with HTTP 409.
     pub(crate) user_memberships_max: u64,
     /// Maximum number of retained messages in the cluster; each partition stores its share. At the limit, a retained QoS 1 or 2 message for a new
-    /// topic is refused with 0x97 (MQTT 3.1.1: the connection is closed) and not delivered. A QoS 0 message or a will is delivered but not retained,
-    /// and counted in `magpie_retained_not_kept_total`. Replacing or clearing a retained message always works.
+    /// topic is refused with 0x97, and a QoS 0 message or a will is delivered but not retained.
     pub(crate) retained_max: u64,
-    /// Maximum size of all retained messages in the cluster, headers included. The policy is that of `retained_max`.
+    /// Maximum size of all retained messages in the cluster, headers included. The policy is that of `retained_max`, and also applies to a
+    /// replacement that is larger.
     pub(crate) retained_bytes_max: ByteSize,
     /// Whether client events, such as connects and disconnects, are published under `$events/`. A subscriber needs an ACL rule that allows reading
     /// them.
