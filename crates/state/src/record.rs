@@ -1,4 +1,4 @@
-//! Records: what a node's stream carries into a partition, in order. A log entry holds a batch of them.
+//! Records: the writes that a node's stream or a partition's outbox sends to a partition. One log entry holds a batch of them.
 
 mod archived;
 mod erasure;
@@ -43,294 +43,287 @@ use crate::{
     ClientId, DecodeError, Epoch, JoinId, NodeIncarnation, PartitionId, Position, Version,
 };
 
-/// The most records in one batch; part of the stored format, since an [`Epoch`] and a [`Position`] hold a record's ordinal in 16 bits.
+/// The maximum number of records in a batch. An [`Epoch`] and a [`Position`] store a record's ordinal in 16 bits.
 pub const RECORDS_PER_BATCH_MAX: u32 = 1 << 16;
 
-/// How a connection ended, for its Will Message.
+/// How a connection closed, which decides whether its Will Message is published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum CloseKind {
-    /// Without a word, or with one that asks for the Will Message: it is due.
+    /// The connection closed without DISCONNECT, or with one that asks for the Will Message. The will is published.
     Unclean = 0,
-    /// By DISCONNECT with reason code 0x00: it is discarded [MQTT-3.1.2-10].
+    /// The client sent DISCONNECT with reason code 0x00. The will is discarded [MQTT-3.1.2-10].
     Clean = 1,
-    /// The CONNECT was refused, or abandoned before its CONNACK. Its Will Message is discarded, and the one whose delay it interrupted
-    /// continues. Since version 4, the Session gets its previous expiry back, or ends if this attachment created it.
+    /// The CONNECT was refused, or abandoned before its CONNACK. Its Will Message is discarded, and the one whose delay it interrupted continues.
+    /// From data format 4 on, the session gets its previous expiry back, or ends if this attach created it.
     Unused = 8,
 }
 
-/// One record of a stream.
+/// One record of a stream. [`version`](Self::version) gives the data format that it needs.
 ///
-/// Those that name a Session's connection by its epoch go to the partition of the client identifier, and are refused there when the
-/// client has a newer attachment: Subscribe, Unsubscribe, Bind and Received in the [`Outcome`](crate::partition::Outcome), which ends the
-/// connection; Detach, Progress and Settle silently.
+/// A record that changes a session goes to the partition of the Client Identifier. If it names an epoch and the client has a newer connection, it has
+/// no effect. `Subscribe`, `Unsubscribe`, `Bind` and `Received` report that in the [`Outcome`](crate::partition::Outcome), which closes the
+/// connection; `Detach`, `Progress` and `SettleShare` do not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
-    /// A message of the replicated class, or one to be retained.
+    /// Publishes a message of the replicated class, or stores a retained message.
     Publish(Publish),
-    /// Make a connection of the sending node the client's newest. In the partition of the client identifier.
+    /// Makes a connection of the sending node the client's current one.
     Attach {
-        /// Client Identifier of the session.
+        /// The Client Identifier of the session.
         client: ClientId,
-        /// Clean Start: a stored Session ends.
+        /// The Clean Start flag, which discards a stored session.
         clean_start: bool,
-        /// Session Expiry Interval, seconds; 0: the Session ends with the connection; `u32::MAX`: never.
+        /// The Session Expiry Interval, in seconds. With 0 the session ends with the connection, and with `u32::MAX` it never expires.
         session_expiry_s: u32,
-        /// Stored with the attachment, so that it is published even if the node dies.
+        /// The Will Message. It is stored so that it is published even if the node fails.
         will: Option<Box<StoredWill>>,
-        /// User name that the client has shown to be its own, if it has one. A Session belongs to the one that began it: an attach by another
-        /// changes nothing, and is named in [`Outcome::foreign`](crate::partition::Outcome::foreign).
+        /// The authenticated user name. A session belongs to the user that created it: another user's attach has no effect, and is listed in
+        /// [`Outcome::foreign`](crate::partition::Outcome::foreign).
         owner: Option<Text>,
-        /// The epoch of the only connection that this attach may take over; epoch 0 stands for none. If the client has another one, the attach
-        /// changes nothing and is named in [`Outcome::conflicting`](crate::partition::Outcome::conflicting). `None` takes over any. Since data format 5.
+        /// The epoch of the only connection that this attach may take over; epoch 0 stands for none. If the client has another one, the attach has no
+        /// effect and is listed in [`Outcome::conflicting`](crate::partition::Outcome::conflicting). `None` takes over any.
         replaces: Option<Epoch>,
     },
-    /// A connection is gone.
+    /// Records that a connection has closed.
     Detach {
-        /// Client Identifier of the session.
+        /// The Client Identifier of the session.
         client: ClientId,
-        /// Which: a newer attachment stays.
+        /// The epoch of the connection.
         epoch: Epoch,
-        /// What it means for the Will Message.
+        /// Decides whether the Will Message is published.
         close_kind: CloseKind,
-        /// The connection's final Session Expiry Interval, seconds.
+        /// The Session Expiry Interval, in seconds.
         session_expiry_s: Option<u32>,
-        /// How far the Session has got, if the connection ended in order.
+        /// The session's final progress, if the connection could report it.
         last: Option<Box<SessionProgress>>,
     },
-    /// Lower the Session Expiry Interval to that of an accepted CONNECT. The attach itself only raises it, because its CONNECT may still be
-    /// refused. It also clears [`is_restored`](crate::partition::StoredSession::is_restored). Since version 4.
+    /// Lowers the Session Expiry Interval to that of an accepted CONNECT. The attach only raises it, because its CONNECT may still be refused. This
+    /// also clears [`is_restored`](crate::partition::StoredSession::is_restored).
     SetExpiry {
-        /// Client Identifier of the session.
+        /// The Client Identifier of the session.
         client: ClientId,
-        /// The epoch of the accepted connection; a superseded one changes nothing.
+        /// The epoch of the connection.
         epoch: Epoch,
-        /// Session Expiry Interval, seconds.
+        /// The Session Expiry Interval, in seconds.
         session_expiry_s: u32,
     },
-    /// A client that is connected to the sending node sent a packet. Follows an attach, or precedes a detach. Since version 4.
+    /// Records when a client last sent a packet to the sending node. It follows an attach, or precedes a detach.
     ClientSeen {
-        /// Client Identifier of the session.
+        /// The Client Identifier of the session.
         client: ClientId,
         /// The node's wall clock, in Unix milliseconds.
         at_ms: u64,
     },
-    /// The sending node still has its connections. If it dies, this is when their clients were last seen. Follows a
-    /// [`Progress`](Self::Progress). Since version 4.
+    /// Records that the sending node still has its connections. If the node fails, its clients count as last seen at this time. It follows a
+    /// [`Progress`](Self::Progress).
     NodeAlive {
         /// The node's wall clock, in Unix milliseconds.
         at_ms: u64,
     },
-    /// The attach right before this record only deletes the session, so its event is `ended` and not `connected`. Since version 4.
+    /// Marks the preceding attach as one that only deletes the session, so that its event is `ended` and not `connected`.
     MarkDeleted {
-        /// Client Identifier of the session.
+        /// The Client Identifier of the session.
         client: ClientId,
     },
-    /// Add subscriptions to a Session.
+    /// Adds subscriptions to a session.
     Subscribe {
-        /// Client Identifier of the session.
+        /// The Client Identifier of the session.
         client: ClientId,
-        /// The epoch of the connection that asks; a superseded one changes nothing.
+        /// The epoch of the connection.
         epoch: Epoch,
-        /// Subscribing again to a filter replaces the options and the identifier, and keeps the old `since`, unless the QoS was 0 and now
-        /// is not. Since version 4, the old options still apply up to the new `since`.
+        /// A subscription to a known filter replaces its options and identifier. It keeps the old `since`, unless the QoS rises from 0. From data
+        /// format 4 on, the old options still apply up to the new `since`.
         subscriptions: Vec<StoredSubscription>,
     },
-    /// Take subscriptions from a Session.
+    /// Removes subscriptions from a session.
     Unsubscribe {
-        /// Client Identifier of the session.
+        /// The Client Identifier of the session.
         client: ClientId,
-        /// The epoch of the connection that asks; a superseded one changes nothing.
+        /// The epoch of the connection.
         epoch: Epoch,
-        /// Filters of the subscriptions that end.
+        /// The Topic Filters of the subscriptions.
         filters: Vec<TopicFilter>,
-        /// Messages of QoS 1 that the client has, and has not acknowledged: they are completed all the same [MQTT-3.10.4-3].
+        /// The unacknowledged QoS 1 deliveries, which must still be completed [MQTT-3.10.4-3].
         inflight: Vec<Inflight>,
     },
-    /// Change the subscriptions of a Session that has no connection. Refused, as those of an older connection are, if it has one, or if another
-    /// Session took its place. Since version 3.
+    /// Changes the subscriptions of an offline session. It is refused if the client has connected, or if another session has replaced this one.
     SubscribeOffline {
-        /// Client Identifier of the session.
+        /// The Client Identifier of the session.
         client: ClientId,
-        /// Incarnation of the Session.
+        /// The epoch of the attach that created the session.
         session: Epoch,
-        /// To be added; as in [`Subscribe`](Self::Subscribe).
+        /// The subscriptions to add, as in [`Subscribe`](Self::Subscribe).
         subscriptions: Vec<StoredSubscription>,
-        /// To be taken away.
+        /// The Topic Filters of the subscriptions to remove.
         ended: Vec<TopicFilter>,
     },
-    /// QoS 2 deliveries that are about to begin; committed before their first PUBLISH.
+    /// Binds Packet Identifiers to outbound QoS 2 deliveries. It is committed before their first PUBLISH is sent.
     Bind {
-        /// Client Identifier of the session.
+        /// The Client Identifier of the session.
         client: ClientId,
-        /// The epoch of the connection that asks; a superseded one changes nothing.
+        /// The epoch of the connection.
         epoch: Epoch,
-        /// One with a Packet Identifier that is in use replaces the older.
+        /// A binding replaces an older one with the same Packet Identifier.
         bindings: Vec<Binding>,
     },
-    /// PUBRECs came; committed before the PUBRELs.
+    /// Records the PUBRECs of outbound QoS 2 deliveries. It is committed before their PUBRELs are sent.
     Received {
-        /// Client Identifier of the session.
+        /// The Client Identifier of the session.
         client: ClientId,
-        /// The epoch of the connection that asks; a superseded one changes nothing.
+        /// The epoch of the connection.
         epoch: Epoch,
-        /// Of the deliveries.
+        /// The Packet Identifiers of the PUBRECs.
         packet_ids: Vec<PacketId>,
     },
-    /// How far the Sessions attached to the sending node have got, of those in this partition.
+    /// Reports the delivery progress of this partition's sessions that are attached to the sending node.
     Progress {
-        /// Everything up to these positions is done by every member of the node's cohort.
+        /// Every session in the node's cohort has finished all messages up to these positions.
         floors: Vec<(PartitionId, Position)>,
-        /// Sessions that have cursors of their own from now on.
+        /// The sessions that have their own cursors from now on.
         laggards: Vec<Laggard>,
-        /// Sessions that are members of the cohort from now on.
+        /// The sessions that belong to the cohort from now on.
         joined: Vec<(ClientId, Epoch)>,
     },
-    /// An inbound QoS 2 Packet Identifier may be used anew. In a partition of topics.
+    /// Releases the Packet Identifier of an inbound QoS 2 message for reuse. It goes to the partition of the message's topic.
     Release {
-        /// Client Identifier of the session.
+        /// The Client Identifier of the session.
         client: ClientId,
-        /// Incarnation of the Session.
+        /// The epoch of the attach that created the session.
         session: Epoch,
-        /// Which; `None`: all of that incarnation and older ones, since it ended.
+        /// `None` releases all identifiers of this session and of older ones, because it has ended.
         packet_id: Option<PacketId>,
     },
-    /// Refuse what connections of `client` older than `epoch` may still append here. Written before the CONNACK of a takeover whose
-    /// previous node did not confirm that its connection is gone.
+    /// Rejects further publishes from a client's older connections. It is committed before the CONNACK of a takeover if the previous node has not
+    /// confirmed that its connection is closed.
     Fence {
-        /// The client that was taken over.
+        /// The Client Identifier of the session.
         client: ClientId,
-        /// The newest attachment.
+        /// The epoch of the new connection. Lower ones are rejected.
         epoch: Epoch,
-        /// The life of the node that may still send such appends. The fence stands until that life sends an unfence, or is ended.
+        /// The incarnation that may still send such publishes. The fence remains until that incarnation sends `Unfence`, or ends.
         against: NodeIncarnation,
     },
-    /// The node that sends this stream has closed every connection of `client` below `epoch`: its fence is not needed any more.
+    /// Removes a fence: the sending node has closed every connection of `client` below `epoch`.
     Unfence {
-        /// The client that the fence was raised for.
+        /// The Client Identifier of the session.
         client: ClientId,
-        /// As in the fence.
+        /// The epoch of the fence.
         epoch: Epoch,
     },
-    /// That life of a node is over: take nothing more from it. What it held stays as it is until the partition's leader
-    /// [ends it](crate::partition::PartitionCommand::EndStream), which it does when no partition takes anything from it any more: whoever
-    /// gets what it held then, finds that nothing can come from before.
+    /// Rejects all further batches of an incarnation that has ended. The leader [releases](crate::partition::PartitionCommand::EndStream) its
+    /// sessions only after every partition has this fence, so that no late batch can follow the writes of their next connections.
     FenceStream {
-        /// The life that is over, not that of the sender. An outbox cannot be refused.
+        /// The incarnation that has ended, which is not the sender's. An outbox cannot be fenced.
         stream: NodeIncarnation,
     },
-    /// A limit has removed messages of another partition, which sends this by its outbox. In each partition of sessions.
+    /// Reports messages that a limit has evicted. The outbox of their partition sends it to every partition.
     ReportLost {
-        /// Where they were.
+        /// The partition that held the messages.
         partition: PartitionId,
-        /// What was removed, one entry per topic.
+        /// The evicted messages, one entry per topic.
         topics: Vec<LostTopic>,
     },
-    /// Shared deliveries of QoS 2 that their groups know to be done: the Session forgets their Packet Identifiers. In the partition of the
-    /// client identifier.
+    /// Makes a session forget the Packet Identifiers of shared QoS 2 deliveries that their groups have recorded as done.
     SettleShare {
-        /// Client Identifier of the session.
+        /// The Client Identifier of the session.
         client: ClientId,
-        /// The epoch of the connection that asks; a superseded one changes nothing.
+        /// The epoch of the connection.
         epoch: Epoch,
-        /// By partition, membership and position.
+        /// The partition, the member and the position of each delivery.
         deliveries: Vec<(PartitionId, JoinId, Position)>,
     },
-    /// A connection of the sending node takes part in a share group. In each partition that holds topics which the filter can match.
+    /// Adds a connection of the sending node to a share group. It goes to each partition that the filter can match.
     JoinShare {
-        /// `$share/{name}/{filter}`.
+        /// The shared subscription, `$share/{name}/{filter}`.
         filter: TopicFilter,
-        /// Number of the connection, unique in the node's life.
+        /// The number of the connection on the sending node.
         member: u64,
-        /// QoS of the subscription. Joining again replaces it.
+        /// The QoS of the subscription. Joining again replaces it.
         qos: QoS,
-        /// The Session that is the member, if it outlives the connection.
+        /// The member's session, if it is persistent.
         session: Option<ShareSession>,
-        /// From now on, the group keeps the messages of each topic in order. Nobody takes that back; it ends with the group. Since version 3.
+        /// Makes the group deliver the messages of each topic in order, until the group ends.
         in_order: bool,
     },
-    /// The reverse: the subscription has ended.
+    /// Removes a member from a share group, because its subscription has ended.
     LeaveShare {
-        /// `$share/{name}/{filter}`.
+        /// The shared subscription, `$share/{name}/{filter}`.
         filter: TopicFilter,
-        /// Number of the connection.
+        /// The number of the connection on the sending node.
         member: u64,
-        /// As in the join.
+        /// The member's session, if it is persistent.
         session: Option<ShareSession>,
-        /// Of QoS 2, what was sent, or may have been, by membership: it stays with its Session, or is discarded. All else returns to the group, as
-        /// QoS 1 does. `None`: anything may have been sent.
+        /// The QoS 2 messages that may have been sent; with `None`, any may have been. They stay with the session, or are discarded. All other
+        /// messages return to the group.
         sent: Option<Vec<(JoinId, Position)>>,
     },
-    /// A connection has ended: its memberships end with it, or wait with their Sessions.
+    /// Records that a connection has closed. Its members leave their groups, or stay as offline members if the session is persistent.
     DetachShare {
-        /// Number of the connection.
+        /// The number of the connection on the sending node.
         member: u64,
-        /// As in [`LeaveShare`](Self::LeaveShare).
+        /// The messages that may have been sent, as in [`LeaveShare`](Self::LeaveShare).
         sent: Option<Vec<(JoinId, Position)>>,
     },
-    /// Messages of share groups that need no more: acknowledged, or discarded.
+    /// Completes messages of share groups that were acknowledged or discarded.
     ShareDone {
-        /// By the membership that had them.
+        /// The positions of the messages, for each member.
         done: Vec<(JoinId, Vec<Position>)>,
     },
-    /// A message of a share group exceeds the Maximum Packet Size of a connection of the sending node, and was not sent. The group assigns it
-    /// to another member. If none can take it, it is discarded, and the record counts as [refused](crate::partition::Outcome::refused).
-    /// Since version 4.
+    /// Returns a message that exceeds the Maximum Packet Size of a member's connection. The group assigns it to another member. If none can take it,
+    /// it is discarded, and the record counts as [refused](crate::partition::Outcome::refused).
     ShareTooLarge {
-        /// Number of the connection.
+        /// The number of the connection on the sending node.
         member: u64,
-        /// The membership that has the message.
+        /// The member to which the message is assigned.
         join_id: JoinId,
         /// The message's position in this partition's log.
         position: Position,
         /// The connection's Maximum Packet Size.
         packet_bytes_max: u32,
     },
-    /// A connection of the sending node is stalled. Its share groups assign nothing more to it, and take back the messages that it has not
-    /// sent to its client. Since version 4.
+    /// Pauses a stalled connection. Its share groups assign nothing more to it, and take back the messages that it has not sent.
     PauseShare {
-        /// Number of the connection.
+        /// The number of the connection on the sending node.
         member: u64,
-        /// The messages that were sent and are not done, by membership. They stay with the member.
+        /// The messages that were sent and are not done. They stay with their members.
         sent: Vec<(JoinId, Position)>,
     },
-    /// A paused connection can take messages again. Since version 4.
+    /// Lets share groups assign messages to a paused connection again.
     ResumeShare {
-        /// Number of the connection.
+        /// The number of the connection on the sending node.
         member: u64,
     },
-    /// Remove the retained message of a topic if this user published it. Otherwise the record is
-    /// [refused](crate::partition::Outcome::refused). Since version 4.
+    /// Removes the retained message of a topic if `owner` published it. Otherwise the record is [refused](crate::partition::Outcome::refused).
     EraseRetained {
-        /// Topic of the message.
+        /// The topic of the message.
         topic: TopicName,
         /// The user whose data is erased.
         owner: Text,
     },
-    /// Erase messages that precede this record. It is [refused](crate::partition::Outcome::refused) while too many erasures are pending.
-    /// Since version 4.
+    /// Erases messages that precede this record. It is [refused](crate::partition::Outcome::refused) while too many erasures are pending.
     Erase {
-        /// The messages.
+        /// Selects the messages.
         erasure: Erasure,
         /// The sending node's wall clock, in Unix milliseconds. The deadline counts from it.
         at_ms: u64,
     },
-    /// A step in the change of a topic membership. Since version 4.
+    /// Performs one step in the change of a topic membership.
     TopicMembership(Box<TopicMembershipRecord>),
-    /// Start or advance the replays of a Session. Since version 4.
+    /// Starts, advances or ends the replays of a session.
     Replay(Box<ReplayRecord>),
-    /// Count the queued messages that a Session gives up because its client has connected without permission for them. Since version 4.
+    /// Counts the queued messages that a session gives up because its client has connected without permission for them.
     CountLost {
-        /// Client Identifier of the session.
+        /// The Client Identifier of the session.
         client: ClientId,
-        /// The epoch of the connection; a superseded one changes nothing.
+        /// The epoch of the connection.
         epoch: Epoch,
         /// The number of messages.
         messages: u64,
     },
 }
 
-/// First byte of a record. Part of the stored format.
+/// The first byte of each record. Released values never change.
 mod kind {
     pub(super) const PUBLISH: u8 = 1;
     pub(super) const FENCE: u8 = 2;
@@ -414,8 +407,7 @@ impl Record {
         }
     }
 
-    /// Whether the partition must read the record when it is applied: then its batch is one that
-    /// [has control](crate::partition::Append::has_control).
+    /// Whether the partition must decode the record to apply it. If so, its batch [has control](crate::partition::Append::has_control).
     #[must_use]
     pub const fn must_read(&self) -> bool {
         match self {
@@ -458,10 +450,10 @@ impl Record {
         }
     }
 
-    /// Takes one record off the front of `buf`; payloads and names are slices of it.
+    /// Decodes the first record of `buf`, and advances past it. Payloads and names are slices of `buf`.
     ///
     /// # Errors
-    /// Bytes that no version up to this one writes.
+    /// The bytes are invalid, or of a newer data format.
     pub fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
         match read_u8(buf, "record kind")? {
             kind::PUBLISH => Publish::decode_body(buf).map(Self::Publish),

@@ -1,6 +1,6 @@
-//! The commands of the control group and their bytes.
+//! The commands of the control group's Raft log, and their encoding.
 //!
-//! Rare commands are JSON, so that a log can be read by eye; changes of routes, of which there are millions, are binary.
+//! Route changes are frequent, so they are binary. All other commands are JSON, in which released names of variants and fields must not change.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use magpie_access::{Change, Changed};
@@ -15,140 +15,140 @@ use crate::wire::{
 };
 use crate::{ClusterId, DecodeError, Incarnation, NodeId, NodeIncarnation, PartitionId, Version};
 
-/// A command of the control group's log.
+/// A command of the control group's log. Each is idempotent. [`version`](Self::version) gives the data format that it needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ControlCommand {
-    /// The first command of a cluster.
+    /// Creates the cluster. It is the first command.
     Form {
-        /// Its name, drawn by the node that forms it.
+        /// The cluster's id, which the forming node chooses at random.
         cluster: ClusterId,
-        /// What stays fixed, mostly.
+        /// The settings that all nodes share.
         settings: Settings,
         /// The founding members.
         members: Vec<Member>,
-        /// What all of them can read.
+        /// The newest data format that all of them can read.
         version: Version,
     },
-    /// A node wants to be a member.
+    /// Adds a member.
     Join {
-        /// The joining node, as it is to be recorded.
+        /// The joining node.
         member: Member,
-        /// The member that is down, has the same address, and whose place it takes.
+        /// The member that it replaces, which is down and has the same address.
         replaces: Option<NodeId>,
-        /// The newest version that it can read. Told only to a cluster that is past the first.
+        /// The newest data format that the node can read. It is left out while the cluster writes format 1.
         newest: Version,
     },
-    /// A member has started.
+    /// Records that a member has started.
     Announce {
-        /// The member in its new life.
+        /// The member, with its new incarnation and addresses.
         member: Member,
-        /// The life before, as its data directory says; counter 0 if there was none.
+        /// The previous incarnation according to its data directory; the counter is 0 if there was none.
         previous: Incarnation,
     },
-    /// A member's life is over.
+    /// Ends an incarnation of a member.
     MarkDown {
-        /// The member that is meant.
+        /// The member's id.
         node: NodeId,
-        /// Which life; a newer one is not touched.
+        /// The incarnation to end. A newer one is not affected.
         incarnation: Incarnation,
     },
-    /// A member that is down leaves for good.
+    /// Permanently removes a member that is down.
     Remove {
-        /// The member that is meant.
+        /// The member's id.
         node: NodeId,
     },
-    /// A member has reported another zone. From version 4 on.
+    /// Records the zone that a member has reported.
     SetZone {
-        /// The member that is meant.
+        /// The member's id.
         node: NodeId,
         /// `None` if it no longer has a zone.
         zone: Option<String>,
     },
-    /// Where a partition's replicas are to be.
+    /// Sets the nodes that should hold a partition's replicas.
     SetReplicas {
-        /// Partition that this is about.
+        /// The partition to place.
         partition: PartitionId,
-        /// The preferred leader first.
+        /// The nodes, with the preferred leader first.
         replicas: Vec<NodeId>,
     },
-    /// Partitions that have had a leader: nobody may found them any more.
+    /// Records that partitions have had a leader, so that no node initializes their Raft groups again.
     MarkFounded {
-        /// Partitions that had one.
+        /// The partitions that have had a leader.
         partitions: Vec<PartitionId>,
     },
-    /// The first or the last online subscriber of some filters on a node.
+    /// Updates the filters for which a node has connected subscribers.
     Routes {
         /// The node that the subscribers are connected to.
         node: NodeId,
-        /// Its life; of another life than the present one nothing is taken.
+        /// The node's incarnation. The command is refused unless it is the current one.
         incarnation: Incarnation,
         /// The changes, in order.
         changes: Vec<RouteChange>,
     },
-    /// Replace the list of direct filters.
+    /// Replaces the filters whose QoS 1 and 2 messages use the direct class.
     SetDirect {
         /// The whole new list of Topic Filters.
         filters: Vec<String>,
     },
-    /// Set or remove a history rule. From version 4 on.
+    /// Sets or removes a history rule.
     History(crate::HistoryChange),
-    /// Change the sinks. Since version 4.
+    /// Adds, changes or removes a sink.
     Sinks(crate::SinkChange),
-    /// Change users, rules or bans.
+    /// Changes users, ACL rules, bans or API keys.
     Access(Change),
-    /// Make every CONNECT read its user's topic memberships from now on. Since version 4.
+    /// Makes every CONNECT read its user's topic memberships from now on.
     UseTopicMemberships,
-    /// A backup was stored. Since version 4.
+    /// Records that a backup was stored.
     RecordBackup {
-        /// When it began, in milliseconds since the Unix epoch.
+        /// The time at which the backup began, in Unix milliseconds.
         started_ms: u64,
     },
-    /// The first step to a newer version: every member makes its data directory refuse older binaries, and confirms. Repeated until all have.
+    /// Begins an upgrade of the data format: each member marks its data directory, which locks out older releases, and then confirms.
     PrepareRaise(Raise),
-    /// Cancel a raise of the version that has not taken effect.
+    /// Cancels a prepared upgrade.
     CancelRaise,
-    /// The second step, which cannot be taken back.
+    /// Completes a prepared upgrade. This cannot be undone.
     CommitRaise {
-        /// As it was prepared.
+        /// The upgrade, which must equal the prepared one.
         raise: Raise,
-        /// Who has confirmed it: all members, or the raise does not count.
+        /// The nodes that have confirmed it. The command is refused unless these are exactly the members.
         confirmed: Vec<NodeId>,
     },
 }
 
-/// How many online subscribers a node now has for a filter: 1 stands for any number of plain ones, share groups count their members.
+/// The new number of a node's connected subscribers for one filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteChange {
-    /// Filter, `$share/...` included.
+    /// The Topic Filter, which may be shared.
     pub filter: TopicFilter,
-    /// 0: none left.
+    /// The number of members of a share group, or 1 for any number of other subscribers. 0 removes the route.
     pub members: u32,
 }
 
-/// Answer to a control command.
+/// The result of a control command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ControlAnswer {
-    /// Done, or done before.
+    /// The command has taken effect, now or earlier.
     Done,
-    /// Nothing changed, for a reason that the operator may read.
+    /// The command had no effect. The reason is meant for the operator.
     Refused(String),
-    /// The node's data directory was restored or copied: a newer life has announced itself.
+    /// A newer incarnation of the node has announced itself, so this one runs on a restored or copied data directory.
     Fenced {
-        /// The newest life of the node that the cluster knows.
+        /// The newest incarnation of the node that the cluster knows.
         newest: Incarnation,
     },
-    /// This life of the node was declared down; it has to take a new one.
+    /// This incarnation was declared down. The node must restart with a new one.
     Down,
-    /// This identity left the cluster, and can never come back.
+    /// This node id was removed from the cluster, and can never rejoin.
     Left,
-    /// Of the route changes those with these ordinals (0-based, ascending) do not fit into the table; the others are done.
+    /// Some route changes did not fit into the table. The others have taken effect.
     RoutesRefused {
-        /// Never empty.
+        /// The ordinals of the refused changes, from 0 and ascending; never empty.
         ordinals: Vec<u32>,
     },
-    /// What came of a change of users, rules or bans.
+    /// The result of a change to users, ACL rules, bans or API keys.
     Access(Changed),
-    /// This version cannot read the command. Nobody is answered so: the replica stops.
+    /// This release cannot decode the command. The replica stops, so no proposer receives this result.
     #[serde(skip)]
     Unreadable(DecodeError),
 }
@@ -217,7 +217,7 @@ const JSON: u8 = 1;
 const ROUTES: u8 = 2;
 
 impl ControlCommand {
-    /// The command's bytes, as they stand in the log.
+    /// Encodes the command as a log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -284,10 +284,10 @@ impl ControlCommand {
         out.freeze()
     }
 
-    /// The reverse of [`encode`](Self::encode).
+    /// Decodes a log entry.
     ///
     /// # Errors
-    /// Bytes that no version up to this one writes.
+    /// The bytes are invalid, or of a newer data format.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let buf = &mut bytes.clone();
         match read_u8(buf, "command kind")? {

@@ -1,4 +1,4 @@
-//! The commands of a partition and their bytes.
+//! The commands of a partition's Raft log, and their encoding.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{QoS, TopicName};
@@ -17,199 +17,193 @@ use crate::{
     Version,
 };
 
-/// A command of a partition's log.
+/// A command of a partition's log, proposed by its leader. [`version`](Self::version) gives the data format that it needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PartitionCommand {
-    /// A batch of records of one stream.
+    /// Applies a batch of records from one stream.
     Append(Append),
-    /// A life of a node was declared ended. Ends a bounded number of connections: to be repeated while the life is one of the
-    /// [holders](super::PartitionState::holders).
+    /// Releases what an ended incarnation holds. It detaches a limited number of connections, so the leader repeats it while the incarnation is among
+    /// the [holders](super::PartitionState::holders).
     EndStream {
-        /// Stream of that life.
+        /// The incarnation that has ended.
         stream: NodeIncarnation,
     },
-    /// Log entries below an index are purged everywhere; what readers must skip below it need not be remembered.
+    /// Forgets which records readers must skip, for the entries that every replica has purged.
     ForgetSkipped {
-        /// First index that may still be read.
+        /// The first index that may still be read.
         below: u64,
     },
-    /// Which partition this is, of how many. Proposed by a leader while the state [does not know](super::PartitionState::configured); only
-    /// the first one counts.
+    /// Sets the partition's identity. The leader proposes it until the state is [configured](super::PartitionState::configured); only the first one
+    /// has an effect.
     Configure {
         /// The partition whose log holds this command.
         partition: PartitionId,
-        /// All of the cluster.
+        /// The number of partitions in the cluster.
         partitions: u16,
     },
-    /// What this partition takes at most, from now on. Proposed by a leader whose configuration says so while the state
-    /// [knows](super::PartitionState::limits) something else.
+    /// Sets the partition's [limits](super::PartitionState::limits). The leader proposes it when they differ from its configuration.
     SetLimits(PartitionLimits),
-    /// Too much waits for some Sessions that are stored here.
+    /// Drops queued messages of sessions that exceed their limit.
     DropQueued {
-        /// One per Session.
+        /// One entry for each session.
         losses: Vec<Loss>,
     },
-    /// Time passed, by a leader's monotonic clock. Proposed about once a second while the state [has timers](super::PartitionState::has_timers).
+    /// Advances the partition's clock. The leader proposes it about once a second while the state [has timers](super::PartitionState::has_timers).
     Tick {
-        /// Since the leader's last tick; more than [`TICK_MS_MAX`](super::TICK_MS_MAX) counts as that.
+        /// The monotonic time since the leader's last tick. At most [`TICK_MS_MAX`](super::TICK_MS_MAX) of it counts.
         elapsed_ms: u32,
     },
-    /// Batches of the outbox are committed where they were to go.
+    /// Removes batches from the outbox that their target has committed.
     OutboxDone {
-        /// Partition that has committed them.
+        /// The partition that has committed them.
         target: PartitionId,
-        /// Up to and including this sequence number.
+        /// The sequence number of the last such batch.
         upto: u64,
     },
-    /// What of the log up to an index is still needed. Replicas copy it into rows; then the log may be purged up to there.
+    /// Selects the messages that are still needed from a prefix of the log. Each replica copies them into rows, and may then purge that prefix.
     Trim {
-        /// Index, inclusive.
+        /// The last index of the prefix.
         upto: u64,
-        /// Needed messages, ascending, all at or below `upto` and above what was trimmed before.
+        /// The positions of the needed messages, ascending, between the previous trim and `upto`.
         keep: Vec<Position>,
     },
-    /// A limit: every message up to a place goes, needed or not.
+    /// Enforces a limit by removing all messages up to a position, even undelivered ones.
     EvictUpTo {
         /// The last position that is removed.
         upto: Position,
-        /// What of that is told to the Sessions.
+        /// The losses to report to the sessions.
         lost: Vec<LostTopic>,
     },
-    /// A limit: these kept messages go, needed or not.
+    /// Enforces a limit by removing kept messages, even undelivered ones.
     Evict {
-        /// Positions of the messages; none, if it only tells of what an earlier command removed.
+        /// The positions of the messages. It is empty if the command only reports the losses of an earlier one.
         positions: Vec<Position>,
-        /// What of that is told to the Sessions.
+        /// The losses to report to the sessions.
         lost: Vec<LostTopic>,
     },
-    /// Kept messages that nobody needs any more.
+    /// Removes kept messages that are no longer needed.
     ForgetKept {
-        /// Positions of the messages.
+        /// The positions of the messages.
         positions: Vec<Position>,
     },
-    /// Lets the replicas clear their disks: the log is trimmed past the erasures up to a position, and their messages are no longer kept.
-    /// Since version 4.
+    /// Lets the replicas scrub their disks: the log is trimmed past the erasures up to a position, and their messages are no longer kept.
     ReleaseErasures {
         /// The position of the last erasure.
         upto: Position,
     },
-    /// Every replica has cleared its disk of the messages of these erasures. Since version 4.
+    /// Forgets erasures whose messages every replica has scrubbed from its disk.
     ForgetErasures {
         /// The position of the last erasure.
         upto: Position,
     },
-    /// Members of share groups get messages that are in the log. What another deal or the members' going has overtaken does not count.
+    /// Assigns messages of the log to members of share groups. An assignment is ignored if an earlier one or the member's leaving has made it stale.
     Assign {
-        /// One entry for each share group that is dealt to.
+        /// One entry for each share group.
         assignments: Vec<GroupAssignments>,
     },
-    /// The same for groups that keep the messages of each topic in order. Since version 3.
+    /// Assigns messages in groups that deliver each topic in order.
     AssignInOrder {
-        /// One entry for each share group that is dealt to.
+        /// One entry for each share group.
         assignments: Vec<OrderedAssignments>,
     },
-    /// The cluster's version was raised: what `apply` makes of records from here on may follow it. Proposed by a leader while the state is of an
-    /// [older one](super::PartitionState::version).
+    /// Raises the partition's [data format](super::PartitionState::version) to the cluster's, which may change how later entries are applied.
     RaiseVersion {
-        /// A version that is not above the partition's changes nothing.
+        /// The cluster's format. A partition's format never decreases.
         to: Version,
     },
-    /// What happens to Sessions here is told from now on, or not any more. Proposed by a leader whose configuration says so while the state
-    /// [does](super::PartitionState::emits_events) something else. Since version 2.
+    /// Switches session events on or off. The leader proposes it when the [state](super::PartitionState::makes_events) differs from its
+    /// configuration.
     SetEvents {
         /// True starts the events, false stops them.
         is_on: bool,
     },
-    /// These messages are committed in a partition, and nobody knows yet whether one of the Sessions here [waits](super::PartitionState::is_unannounced)
-    /// for them. Since version 2.
+    /// Reports messages that another partition has committed, so that each offline session for which they are queued gets a `waiting` event.
     AnnounceQueued {
         /// The partition whose log holds the messages.
         partition: PartitionId,
-        /// Whether they have been there for some seconds.
+        /// Whether they were committed several seconds ago.
         late: bool,
-        /// The latest of each topic.
+        /// The newest message of each topic.
         messages: Vec<QueuedMessage>,
     },
-    /// It is time to tell what has [happened](super::PartitionState::has_pending_events). Since version 2.
+    /// Publishes the pending session events.
     EmitEvents,
-    /// Changes the history rules or a floor. Since version 4.
+    /// Changes the history rules or a floor.
     History(super::HistoryCommand),
-    /// Changes the sinks, or moves the cursor of one. Since version 4.
+    /// Changes the sinks, or moves the cursor of one.
     Sinks(Box<super::SinkCommand>),
-    /// Publishes push events, and moves their [cursor](super::PartitionState::push_cursor). Since version 4.
+    /// Publishes push events, and moves their [cursor](super::PartitionState::push_cursor).
     Push(Box<PushStep>),
-    /// Replicas are compared: each makes a [digest](super::PartitionState::digest) of the rows that fall into one part of so many. Since version 3.
+    /// Makes each replica compute a [digest](super::PartitionState::digest) of one part of its rows, so that the replicas can be compared.
     ComputeDigest {
-        /// Which part, counted from 0.
+        /// The part, counted from 0.
         part: u32,
-        /// Of how many.
+        /// The number of parts.
         parts: u32,
     },
-    /// Memberships that their Sessions know nothing of, and nobody will end: those that no connection has, and that were joined last under
-    /// that epoch.
+    /// Removes offline members of share groups whose sessions no longer have the subscription, and so would never leave.
     DropMembers {
-        /// Each with the epoch under which it was joined last.
+        /// Each member, with the epoch of its last join. A member that has joined again since stays.
         join_ids: Vec<(JoinId, Epoch)>,
     },
-    /// Removes a bounded number of expired retained messages. A leader repeats it while the
-    /// [next expiry](super::PartitionState::next_retained_expiry_ms) has passed. Since version 4.
+    /// Removes a limited number of expired retained messages. The leader repeats it while the [next
+    /// expiry](super::PartitionState::next_retained_expiry_ms) has passed.
     ExpireRetained {
-        /// The leader's wall clock, milliseconds since 1970.
+        /// The leader's wall clock, in Unix milliseconds.
         now_ms: u64,
     },
-    /// The changes of topic memberships up to a revision are in effect on all sessions and connections. Since version 4.
+    /// Records that the changes of topic memberships up to a revision are in effect on all sessions and connections.
     ConfirmMemberships {
         /// The revision, inclusive.
         upto: Position,
     },
 }
 
-/// Messages of one share group that are dealt.
+/// The assignments of one share group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupAssignments {
     /// The share group whose members get the messages.
     pub group: ShareGroupId,
-    /// Every message of the group up to here is dealt, with these: those between where it was before and here that are not among them are
-    /// not the group's.
+    /// The group's new position. Messages between its previous position and this one that are not assigned here do not match the group.
     pub upto: Position,
-    /// Messages above where the group was, and such as were returned to it.
+    /// The messages above the group's previous position, and those that members have returned.
     pub assignments: Vec<Assignment>,
 }
 
-/// A message for a member.
+/// The assignment of one message to a member of a share group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Assignment {
-    /// Where the message is in this partition's log.
+    /// The message's position in this partition's log.
     pub position: Position,
-    /// Who gets it.
+    /// The member that receives the message.
     pub member: JoinId,
-    /// QoS of its PUBLISH.
+    /// The QoS at which the message was published.
     pub qos: QoS,
 }
 
-/// Messages of one share group that keeps order.
+/// The assignments of one share group that delivers each topic in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OrderedAssignments {
     /// The share group whose members get the messages.
     pub group: ShareGroupId,
-    /// The group's [round](super::ShareGroup::round) when this was planned. In another one, nothing of it counts.
+    /// The group's [round](super::ShareGroup::round) when the leader planned these assignments. They are ignored in any other round.
     pub round: u64,
-    /// As in [`GroupAssignments`], but for the topics that are behind.
+    /// The group's new position, as in [`GroupAssignments`]. It does not apply to topics that lag behind.
     pub upto: Position,
-    /// What is dealt, and which topics come to be behind, or are not any more.
+    /// The topics that have assignments, begin to lag behind, or have caught up.
     pub topics: Vec<TopicAssignments>,
 }
 
-/// Messages of one topic for a member.
+/// The assignment of one topic's messages to one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicAssignments {
-    /// Topic of the messages.
+    /// The topic of the messages.
     pub topic: TopicName,
-    /// Who gets them: whoever has some of the topic already, else anybody.
+    /// The member that receives them. If a member has unfinished messages of the topic, it must be that one.
     pub member: JoinId,
-    /// With the QoS of the PUBLISH, ascending. None if the topic only comes to be behind.
+    /// The position and published QoS of each message, ascending. It is empty if the topic only begins to lag behind.
     pub messages: Vec<(Position, QoS)>,
-    /// From here on, messages of the topic wait that are not beyond `upto`.
+    /// If the topic lags behind its group, the position after which its messages are still to be assigned.
     pub behind: Option<Position>,
 }
 
@@ -263,7 +257,7 @@ impl PartitionCommand {
         }
     }
 
-    /// The command's bytes, as they stand in the log.
+    /// Encodes the command as a log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -408,10 +402,10 @@ impl PartitionCommand {
         out.freeze()
     }
 
-    /// The reverse of [`encode`](Self::encode); a batch's records are a slice of `bytes`.
+    /// Decodes a log entry. A batch's records stay encoded, as a slice of `bytes`.
     ///
     /// # Errors
-    /// Bytes that no version up to this one writes.
+    /// The bytes are invalid, or of a newer data format.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let buf = &mut bytes.clone();
         let command = match read_u8(buf, "command kind")? {
