@@ -16,7 +16,7 @@ use crate::wire::{
 use crate::{ClusterId, DecodeError, Incarnation, NodeId, NodeIncarnation, PartitionId, Version};
 
 /// A command of the control group's log. Each is idempotent. [`version`](Self::version) gives the data format that it needs.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ControlCommand {
     /// Creates the cluster. It is the first command.
     Form {
@@ -27,6 +27,7 @@ pub enum ControlCommand {
         /// The founding members.
         members: Vec<Member>,
         /// The newest data format that all of them can read.
+        #[serde(default, skip_serializing_if = "Version::is_first")]
         version: Version,
     },
     /// Adds a member.
@@ -36,6 +37,7 @@ pub enum ControlCommand {
         /// The member that it replaces, which is down and has the same address.
         replaces: Option<NodeId>,
         /// The newest data format that the node can read. It is left out while the cluster writes format 1.
+        #[serde(default, skip_serializing_if = "Version::is_first")]
         newest: Version,
     },
     /// Records that a member has started.
@@ -46,6 +48,7 @@ pub enum ControlCommand {
         previous: Incarnation,
     },
     /// Ends an incarnation of a member.
+    #[serde(rename = "Down")]
     MarkDown {
         /// The member's id.
         node: NodeId,
@@ -65,6 +68,7 @@ pub enum ControlCommand {
         zone: Option<String>,
     },
     /// Sets the nodes that should hold a partition's replicas.
+    #[serde(rename = "Place")]
     SetReplicas {
         /// The partition to place.
         partition: PartitionId,
@@ -72,11 +76,13 @@ pub enum ControlCommand {
         replicas: Vec<NodeId>,
     },
     /// Records that partitions have had a leader, so that no node initializes their Raft groups again.
+    #[serde(rename = "Founded")]
     MarkFounded {
         /// The partitions that have had a leader.
         partitions: Vec<PartitionId>,
     },
     /// Updates the filters for which a node has connected subscribers.
+    #[serde(skip)]
     Routes {
         /// The node that the subscribers are connected to.
         node: NodeId,
@@ -108,6 +114,7 @@ pub enum ControlCommand {
     /// Cancels a prepared upgrade.
     CancelRaise,
     /// Completes a prepared upgrade. This cannot be undone.
+    #[serde(rename = "Raise")]
     CommitRaise {
         /// The upgrade, which must equal the prepared one.
         raise: Raise,
@@ -153,66 +160,6 @@ pub enum ControlAnswer {
     Unreadable(DecodeError),
 }
 
-/// The commands that are JSON in the log.
-#[derive(Serialize, Deserialize)]
-enum JsonCommand {
-    Form {
-        cluster: ClusterId,
-        settings: Settings,
-        members: Vec<Member>,
-        #[serde(default, skip_serializing_if = "Version::is_first")]
-        version: Version,
-    },
-    Join {
-        member: Member,
-        replaces: Option<NodeId>,
-        #[serde(default, skip_serializing_if = "Version::is_first")]
-        newest: Version,
-    },
-    Announce {
-        member: Member,
-        previous: Incarnation,
-    },
-    #[serde(rename = "Down")]
-    MarkDown {
-        node: NodeId,
-        incarnation: Incarnation,
-    },
-    Remove {
-        node: NodeId,
-    },
-    SetZone {
-        node: NodeId,
-        zone: Option<String>,
-    },
-    #[serde(rename = "Place")]
-    SetReplicas {
-        partition: PartitionId,
-        replicas: Vec<NodeId>,
-    },
-    #[serde(rename = "Founded")]
-    MarkFounded {
-        partitions: Vec<PartitionId>,
-    },
-    SetDirect {
-        filters: Vec<String>,
-    },
-    Access(Change),
-    UseTopicMemberships,
-    RecordBackup {
-        started_ms: u64,
-    },
-    Sinks(crate::SinkChange),
-    History(crate::HistoryChange),
-    PrepareRaise(Raise),
-    CancelRaise,
-    #[serde(rename = "Raise")]
-    CommitRaise {
-        raise: Raise,
-        confirmed: Vec<NodeId>,
-    },
-}
-
 const JSON: u8 = 1;
 const ROUTES: u8 = 2;
 
@@ -221,66 +168,25 @@ impl ControlCommand {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        let json = match self.clone() {
-            Self::Routes {
-                node,
-                incarnation,
-                changes,
-            } => {
-                out.put_u8(ROUTES);
-                put_node(&mut out, NodeIncarnation { node, incarnation });
-                out.put_u32_le(u32::try_from(changes.len()).expect("bounded by the batch"));
-                for RouteChange { filter, members } in &changes {
-                    put_text(&mut out, filter.as_str());
-                    out.put_u32_le(*members);
-                }
-                return out.freeze();
+        if let Self::Routes {
+            node,
+            incarnation,
+            changes,
+        } = self
+        {
+            let (node, incarnation) = (*node, *incarnation);
+            out.put_u8(ROUTES);
+            put_node(&mut out, NodeIncarnation { node, incarnation });
+            out.put_u32_le(u32::try_from(changes.len()).expect("bounded by the batch"));
+            for RouteChange { filter, members } in changes {
+                put_text(&mut out, filter.as_str());
+                out.put_u32_le(*members);
             }
-            Self::Form {
-                cluster,
-                settings,
-                members,
-                version,
-            } => JsonCommand::Form {
-                cluster,
-                settings,
-                members,
-                version,
-            },
-            Self::Join {
-                member,
-                replaces,
-                newest,
-            } => JsonCommand::Join {
-                member,
-                replaces,
-                newest,
-            },
-            Self::Announce { member, previous } => JsonCommand::Announce { member, previous },
-            Self::MarkDown { node, incarnation } => JsonCommand::MarkDown { node, incarnation },
-            Self::Remove { node } => JsonCommand::Remove { node },
-            Self::SetZone { node, zone } => JsonCommand::SetZone { node, zone },
-            Self::SetReplicas {
-                partition,
-                replicas,
-            } => JsonCommand::SetReplicas {
-                partition,
-                replicas,
-            },
-            Self::MarkFounded { partitions } => JsonCommand::MarkFounded { partitions },
-            Self::SetDirect { filters } => JsonCommand::SetDirect { filters },
-            Self::History(change) => JsonCommand::History(change),
-            Self::Sinks(change) => JsonCommand::Sinks(change),
-            Self::Access(change) => JsonCommand::Access(change),
-            Self::RecordBackup { started_ms } => JsonCommand::RecordBackup { started_ms },
-            Self::PrepareRaise(raise) => JsonCommand::PrepareRaise(raise),
-            Self::UseTopicMemberships => JsonCommand::UseTopicMemberships,
-            Self::CancelRaise => JsonCommand::CancelRaise,
-            Self::CommitRaise { raise, confirmed } => JsonCommand::CommitRaise { raise, confirmed },
-        };
-        out.put_u8(JSON);
-        serde_json::to_writer((&mut out).writer(), &json)
-            .expect("plain data always has a JSON form");
+        } else {
+            out.put_u8(JSON);
+            serde_json::to_writer((&mut out).writer(), self)
+                .expect("plain data always has a JSON form");
+        }
         out.freeze()
     }
 
@@ -291,10 +197,7 @@ impl ControlCommand {
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let buf = &mut bytes.clone();
         match read_u8(buf, "command kind")? {
-            JSON => {
-                let json: JsonCommand = from_json(buf.chunk(), "control command")?;
-                Ok(Self::from(json))
-            }
+            JSON => from_json(buf.chunk(), "control command"),
             ROUTES => {
                 let NodeIncarnation { node, incarnation } = read_node(buf, "node")?;
                 let mut changes = Vec::new();
@@ -313,54 +216,6 @@ impl ControlCommand {
                 })
             }
             _ => Err(DecodeError::new("command kind", "unknown")),
-        }
-    }
-}
-
-impl From<JsonCommand> for ControlCommand {
-    fn from(json: JsonCommand) -> Self {
-        match json {
-            JsonCommand::Form {
-                cluster,
-                settings,
-                members,
-                version,
-            } => Self::Form {
-                cluster,
-                settings,
-                members,
-                version,
-            },
-            JsonCommand::Join {
-                member,
-                replaces,
-                newest,
-            } => Self::Join {
-                member,
-                replaces,
-                newest,
-            },
-            JsonCommand::Announce { member, previous } => Self::Announce { member, previous },
-            JsonCommand::MarkDown { node, incarnation } => Self::MarkDown { node, incarnation },
-            JsonCommand::Remove { node } => Self::Remove { node },
-            JsonCommand::SetZone { node, zone } => Self::SetZone { node, zone },
-            JsonCommand::SetReplicas {
-                partition,
-                replicas,
-            } => Self::SetReplicas {
-                partition,
-                replicas,
-            },
-            JsonCommand::MarkFounded { partitions } => Self::MarkFounded { partitions },
-            JsonCommand::SetDirect { filters } => Self::SetDirect { filters },
-            JsonCommand::History(change) => Self::History(change),
-            JsonCommand::Sinks(change) => Self::Sinks(change),
-            JsonCommand::Access(change) => Self::Access(change),
-            JsonCommand::RecordBackup { started_ms } => Self::RecordBackup { started_ms },
-            JsonCommand::PrepareRaise(raise) => Self::PrepareRaise(raise),
-            JsonCommand::UseTopicMemberships => Self::UseTopicMemberships,
-            JsonCommand::CancelRaise => Self::CancelRaise,
-            JsonCommand::CommitRaise { raise, confirmed } => Self::CommitRaise { raise, confirmed },
         }
     }
 }
