@@ -16,7 +16,7 @@ use magpie_access::{Change, Tables};
 use magpie_codec::TopicFilter;
 use magpie_router::{Limits, NODES_MAX, RouteTable};
 
-pub use command::{ControlAnswer, ControlCommand, RouteChange};
+pub use command::{ControlAnswer, ControlCommand, Requirement, RouteChange};
 pub use member::{Member, MemberState, Settings};
 pub use placement::plan;
 pub use raise::Raise;

@@ -11,6 +11,8 @@ mod session;
 mod share;
 mod subscription;
 mod topic_membership;
+#[rustfmt::skip]
+mod version;
 mod will;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -39,9 +41,7 @@ pub use topic_membership::{
 pub use will::StoredWill;
 
 use crate::wire::{put_text, read_text, read_topic, read_u8, read_u64};
-use crate::{
-    ClientId, DecodeError, Epoch, JoinId, NodeIncarnation, PartitionId, Position, Version,
-};
+use crate::{ClientId, DecodeError, Epoch, JoinId, NodeIncarnation, PartitionId, Position};
 
 /// The maximum number of records in a batch. An [`Epoch`] and a [`Position`] store a record's ordinal in 16 bits.
 pub const RECORDS_PER_BATCH_MAX: u32 = 1 << 16;
@@ -361,52 +361,6 @@ mod kind {
 }
 
 impl Record {
-    /// The version that brought this record.
-    #[must_use]
-    pub fn version(&self) -> Version {
-        let has_copies = |inflight: &[Inflight]| inflight.iter().any(|it| it.copy != 0);
-        // A record of a later version is named here.
-        match self {
-            Self::Publish(publish) if publish.message.sender.is_some() => Version::FOURTH,
-            Self::Publish(publish) if publish.head().has_more() => Version::SECOND,
-            Self::TopicMembership(_) | Self::CountLost { .. } | Self::Erase { .. } => {
-                Version::FOURTH
-            }
-            Self::Subscribe { subscriptions, .. }
-            | Self::SubscribeOffline { subscriptions, .. }
-                if subscriptions.iter().any(|it| it.basis != Basis::Own) =>
-            {
-                Version::FOURTH
-            }
-            Self::Attach {
-                replaces: Some(_), ..
-            } => Version::FIFTH,
-            Self::Replay(record) => record.version(),
-            Self::SubscribeOffline { .. } => Version::THIRD,
-            Self::JoinShare { in_order: true, .. } => Version::THIRD,
-            Self::Subscribe { subscriptions, .. }
-                if subscriptions.iter().any(|it| it.options.in_order) =>
-            {
-                Version::THIRD
-            }
-            Self::SetExpiry { .. } | Self::ShareTooLarge { .. } | Self::EraseRetained { .. } => {
-                Version::FOURTH
-            }
-            Self::Bind { bindings, .. } if bindings.iter().any(|it| it.copy != 0) => {
-                Version::FOURTH
-            }
-            Self::ClientSeen { .. } | Self::NodeAlive { .. } | Self::MarkDeleted { .. } => {
-                Version::FOURTH
-            }
-            Self::Unsubscribe { inflight, .. } if has_copies(inflight) => Version::FOURTH,
-            Self::Detach {
-                last: Some(last), ..
-            } if has_copies(&last.inflight) => Version::FOURTH,
-            Self::PauseShare { .. } | Self::ResumeShare { .. } => Version::FOURTH,
-            _ => Version::FIRST,
-        }
-    }
-
     /// Whether the partition must decode the record to apply it. If so, its batch [has control](crate::partition::Append::has_control).
     #[must_use]
     pub const fn must_read(&self) -> bool {

@@ -1,70 +1,54 @@
-//! The version of everything that nodes store or tell each other: commands, records, rows, small files. It is the number of the data format.
-//!
-//! A binary reads every version up to its [newest](Version::NEWEST), and writes what the cluster's version allows: a number in the control
-//! group's [state](crate::control::ControlState::version), which is raised when every member can read what is new, and never sinks.
-//! `docs/ARCHITECTURE.md`, "Versions", tells who asks what. To add something, here a record, in the next version N:
-//!
-//! 1. Say below what N brings, and make it [`Version::NEWEST`].
-//! 2. Give the record a kind of its own, read it always, and name N in [`Record::version`](crate::Record::version). A new command is named in
-//!    `version` of its enum. From the first such record or command on, the partition's state is of version N, on every replica.
-//! 3. Write it only where the cluster allows it, and do what was done before elsewhere:
-//!    ```ignore
-//!    if cluster.allows(Version(N)) { Record::New { .. } } else { Record::Old { .. } }
-//!    ```
-//! 4. Let what `apply` makes of *old* records change only by the state's own [version](crate::partition::PartitionState::version): the log
-//!    of the time before has to come to the same state for ever. A partition's leader raises it soon after the cluster's.
-//! 5. Let a row say itself what it is, since rows are loaded in any order, and those of version 1 stay until they change: a free bit in its
-//!    flags, fields behind the last one, or a table of its own. Write it so only in a state of version N.
-//!
-//! What an older version cannot read stops it (exit code 72): nothing may be passed over in silence.
+//! Data formats. One version number covers everything that nodes store or replicate: commands, records, rows and small files.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A version of the stored and replicated data.
+/// A data format.
+///
+/// A release reads every format up to its [newest](Self::NEWEST), and writes only what the [cluster's](crate::control::ControlState::version)
+/// allows. That is raised when every member can read the new one, and never decreases. A replica that meets data which it cannot read exits
+/// with code 72; it never skips any.
+///
+/// # Adding a record, a command or a field
+///
+/// 1. If the newest format is released, add a constant below and make it [`NEWEST`](Self::NEWEST).
+/// 2. Add the variant or field, with its encoding. Decode and apply it in every format.
+/// 3. Give it its format in `record/version.rs`, `partition/command/version.rs` or `control/command/version.rs`. The crate does not compile
+///    until you do, because their patterns name every variant and field: never shorten one with `_ =>` or `..`. If you extend a struct that
+///    they do not take apart yet, do so now.
+/// 4. Propose it without a check. The Raft group refuses a command that is too new, and the stream refuses such a record. A refused control
+///    command returns its [`Requirement`](crate::control::Requirement), which the API reports with status 409. Call `Cluster::allows` only
+///    to fall back to an older behavior, or to refuse before another side effect.
+/// 5. If `apply` is to treat *old* entries differently, or to put a new record into the outbox, let that depend on the partition's own
+///    [format](crate::partition::PartitionState::version). All replicas then derive the same state. The outbox is not checked again.
+/// 6. Let a new row identify itself, by a free flag, a trailing field or its own table, because rows of all formats coexist and load in any
+///    order. Write it only in a partition that has the format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Version(pub u32);
 
 impl Version {
-    /// Of release 0.1.0, which did not speak of versions: who says nothing is of this one.
+    /// Release 0.1.0. A node or a file that names no format has this one.
     pub const FIRST: Self = Self(1);
 
-    /// Messages have places that are told: the answer to a repeated batch or a repeated message names the first place. Publishers may
-    /// give messages a [key](crate::PublishKey), and retained messages know whose they are.
+    /// Release 0.2.0: message ids, [idempotency keys](crate::PublishKey), session events, and the owners of retained messages.
     pub const SECOND: Self = Self(2);
 
-    /// Share groups may keep the messages of a topic in order, backends subscribe sessions that are away, users have password hashes of other
-    /// brokers, and replicas are compared.
+    /// Release 0.2.0: ordered share groups, server-side subscriptions, limits per user, imported password hashes, and replica comparison.
     pub const THIRD: Self = Self(3);
 
-    /// Release 0.3.0. Expired retained messages are removed, and a user's are erased only while they are that user's. A QoS 2 duplicate is
-    /// recognized by its content. A refused CONNECT leaves its Session unchanged. A Session stores the earlier options of a changed
-    /// subscription. A share group reassigns a message that is too large for a member. A message in flight records the subscription
-    /// that it is a copy for. The digest of an idempotency key leaves out the Message Expiry Interval.
-    /// The control group records the time of the last backup.
-    /// Members have zones.
-    /// Messages can be erased.
-    /// Users may have PBKDF2 hashes of EMQX, and argon2id hashes with salts above 48 bytes.
-    /// A share group pauses a stalled member, and nodes redirect its direct messages.
-    /// Messages carry their sender.
-    /// The control state has API keys.
-    /// Partitions publish push events, and repeat `waiting` events after a cooldown. A session stores when its client was last seen.
-    /// Users may have topic memberships.
-    /// ACL rules may have the action `history`.
-    /// The control state has sinks, and partitions have their cursors.
-    /// The control state and the partitions have history rules.
-    /// A restored cluster names its predecessors and its earlier numbers of partitions, and marks its Sessions.
+    /// Release 0.3.0: history, replays, sinks, erasure, topic memberships, senders, API keys, zones, push events and restores.
+    /// `docs/guides/upgrade.md`, "Data formats", also lists the defects that it fixes.
     pub const FOURTH: Self = Self(4);
 
-    /// Release 0.4.0. `docs/guides/upgrade.md`, "Data formats", lists what it enables.
+    /// Release 0.4.0: ACL rules for prefixes, gaps in history, the terms of replays, conditional attaches, and shortened keys in the store.
     pub const FIFTH: Self = Self(5);
 
-    /// The newest that this binary reads and writes.
+    /// The newest format that this release reads and writes.
     pub const NEWEST: Self = Self::FIFTH;
 
-    /// What a cluster of this version says to a node that knows only versions up to `newest`.
+    /// The error with which a cluster of this format refuses a node that reads only formats up to `newest`.
     #[must_use]
     pub fn refuses(&self, newest: Self) -> String {
         format!(
@@ -72,10 +56,20 @@ impl Version {
         )
     }
 
-    /// Whether it is the first, which is not written down.
+    /// Whether this is the first format, whose number is not stored.
     #[must_use]
     pub fn is_first(&self) -> bool {
         *self == Self::FIRST
+    }
+
+    /// This format if its feature `is_used`, and otherwise the first.
+    pub(crate) const fn when(self, is_used: bool) -> Self {
+        if is_used { self } else { Self::FIRST }
+    }
+
+    /// The newest format that any of `parts` needs.
+    pub(crate) fn newest_of<T>(parts: impl IntoIterator<Item = T>, of: impl Fn(T) -> Self) -> Self {
+        parts.into_iter().map(of).max().unwrap_or_default()
     }
 }
 

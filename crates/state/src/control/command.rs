@@ -2,14 +2,18 @@
 //!
 //! Route changes are frequent, so they are binary. All other commands are JSON, in which released names of variants and fields must not change.
 
+#[rustfmt::skip]
+mod version;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use magpie_access::{Change, Changed};
 use magpie_codec::TopicFilter;
 use serde::{Deserialize, Serialize};
 
+pub use version::Requirement;
+
 use super::member::{Member, Settings};
 use super::raise::Raise;
-
 use crate::wire::{
     finish, from_json, put_node, put_text, read_filter, read_node, read_u8, read_u32,
 };

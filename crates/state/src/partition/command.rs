@@ -1,5 +1,8 @@
 //! The commands of a partition's Raft log, and their encoding.
 
+#[rustfmt::skip]
+mod version;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{QoS, TopicName};
 
@@ -236,27 +239,6 @@ const SINKS: u8 = 65;
 const CONFIRM_MEMBERSHIPS: u8 = 30;
 
 impl PartitionCommand {
-    /// The version that brought this command.
-    #[must_use]
-    pub const fn version(&self) -> Version {
-        match self {
-            Self::RaiseVersion { to } => *to,
-            // A command of a later version is named here.
-            Self::SetEvents { .. } | Self::EmitEvents | Self::AnnounceQueued { .. } => {
-                Version::SECOND
-            }
-            Self::SetLimits(limits) if limits.keys_max < u64::MAX => Version::SECOND,
-            Self::ReleaseErasures { .. } | Self::ForgetErasures { .. } => Version::FOURTH,
-            Self::ComputeDigest { .. } | Self::AssignInOrder { .. } => Version::THIRD,
-            Self::ExpireRetained { .. } | Self::Push(_) | Self::ConfirmMemberships { .. } => {
-                Version::FOURTH
-            }
-            Self::History(command) => command.version(),
-            Self::Sinks(_) => Version::FOURTH,
-            _ => Version::FIRST,
-        }
-    }
-
     /// Encodes the command as a log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {

@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{Changed, PartitionState, table};
 use crate::record::read_position;
 use crate::wire::{finish, put_count, read_list, read_u8, read_u64};
-use crate::{DecodeError, HistoryRule, HistoryRules, Position, Version};
+use crate::{DecodeError, HistoryRule, HistoryRules, Position};
 
 /// The most gaps of one rule. Beyond that the two oldest are joined, so readers between them get a needless notice.
 const GAPS_MAX: usize = 32;
@@ -290,13 +290,6 @@ const DROP: u8 = 3;
 const GAP: u8 = 4;
 
 impl HistoryCommand {
-    pub(super) const fn version(&self) -> Version {
-        match self {
-            Self::Rules(_) | Self::Floor { .. } => Version::FOURTH,
-            Self::Drop { .. } | Self::Gap { .. } => Version::FIFTH,
-        }
-    }
-
     pub(super) fn encode(&self, out: &mut BytesMut) {
         match self {
             Self::Rules(rules) => {

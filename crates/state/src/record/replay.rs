@@ -11,7 +11,7 @@ use crate::wire::{
     put_count, put_place, put_text, read_bool, read_client, read_epoch, read_filter, read_flags,
     read_list, read_place, read_text, read_topic, read_u8, read_u32, read_u64,
 };
-use crate::{ClientId, DecodeError, Epoch, PartitionId, Position, ReplayTerms, Version};
+use crate::{ClientId, DecodeError, Epoch, PartitionId, Position, ReplayTerms};
 
 /// Marks the partition number of a replayed message in a session's inflight list and cursors.
 pub const REPLAYED: u16 = 0x4000;
@@ -93,20 +93,6 @@ const STEP: u8 = 2;
 const END: u8 = 3;
 
 impl ReplayRecord {
-    pub(super) fn version(&self) -> Version {
-        let has_terms = match &self.change {
-            ReplayChange::Begin(replays) => {
-                (replays.iter().flat_map(|it| &it.cursors)).any(ReplayCursor::has_terms)
-            }
-            ReplayChange::Step { cursors, .. } => cursors.iter().any(|(_, it)| it.has_terms()),
-            ReplayChange::End(_) => true,
-        };
-        match has_terms {
-            true => Version::FIFTH,
-            false => Version::FOURTH,
-        }
-    }
-
     pub(super) fn encode(&self, out: &mut BytesMut) {
         put_text(out, &self.client.0);
         out.put_u64_le(self.epoch.0);

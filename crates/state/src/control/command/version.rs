@@ -1,0 +1,126 @@
+//! The data format of each control command, and the error that refuses it in an older one. [`Version`] explains why no pattern here has a
+//! wildcard or a `..`.
+#![deny(clippy::wildcard_enum_match_arm)]
+#![deny(clippy::match_wildcard_for_single_variants)]
+
+use magpie_access::{Action, BanTarget, Change, Limits, PasswordHash, Rule, Scope, User, Who};
+
+use super::ControlCommand;
+use crate::{HistoryChange, SinkChange, SinkStart, Version};
+
+/// The data format that a feature needs. It is displayed as the error for a cluster that still writes an older one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .text.replace("{}", &.version.to_string()))]
+pub struct Requirement {
+    /// The oldest format that has the feature.
+    pub version: Version,
+    /// The field of the API request that uses the feature, if the error names one.
+    pub field: Option<&'static str>,
+    /// The error, with `{}` in place of the format.
+    text: &'static str,
+}
+
+impl Requirement {
+    /// The requirement of any change to the sinks.
+    pub const SINKS: Self = Self::new(Version::FOURTH, None, "sinks need data format {}: run `magpie ctl upgrade` once all nodes have this version");
+    const ZONES: Self = Self::new(Version::FOURTH, None, "zones need data format {}");
+    const HISTORY: Self = Self::new(Version::FOURTH, None, "history needs data format {}: run `magpie ctl upgrade` once all nodes have this version");
+    const MEMBERSHIPS: Self = Self::new(Version::FOURTH, None, "memberships need data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const BACKUP_TIME: Self = Self::new(Version::FOURTH, None, "recording the time of a backup needs data format {}; run `magpie ctl upgrade`");
+    const API_KEYS: Self = Self::new(Version::FOURTH, None, "API keys need data format {}: upgrade all nodes, then run `magpie ctl upgrade`");
+    const USER_LIMITS: Self = Self::new(Version::THIRD, None, "limits of a user need data format {}: see magpie ctl upgrade");
+    const REHASH: Self = Self::new(Version::THIRD, None, "replacing an imported hash needs data format {}");
+    const RULE_LISTS: Self = Self::new(Version::THIRD, None, "several rules at once need data format {}: run magpie ctl upgrade, and add them again");
+    const HISTORY_ACTION: Self =
+        Self::new(Version::FOURTH, Some("action"), "the action history needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    const PREFIX_RULES: Self =
+        Self::new(Version::FIFTH, Some("prefix"), "a rule for a prefix needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
+
+    const fn new(version: Version, field: Option<&'static str>, text: &'static str) -> Self {
+        Self { version, field, text }
+    }
+
+    fn of_hash(hash: &PasswordHash) -> Self {
+        Self::new(Version(hash.data_format()), Some("password_hash"), "this hash needs data format {}: upgrade all nodes, then run `magpie ctl upgrade`")
+    }
+}
+
+impl ControlCommand {
+    /// The oldest data format that has this command.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        Version::newest_of(self.requirements(), |it| it.version)
+    }
+
+    /// The requirements of the features that the command uses, in the order in which to report them. Data format 1 needs none.
+    #[must_use]
+    pub fn requirements(&self) -> Vec<Requirement> {
+        match self {
+            // The commands that choose a format precede it. `control/raise.rs` explains why older releases are safe from them.
+            Self::Form { cluster: _, settings: _, members: _, version: _ }
+            | Self::PrepareRaise(_)
+            | Self::CancelRaise
+            | Self::CommitRaise { raise: _, confirmed: _ }
+            | Self::Join { member: _, replaces: _, newest: _ }
+            | Self::Announce { member: _, previous: _ }
+            | Self::MarkDown { node: _, incarnation: _ }
+            | Self::Remove { node: _ }
+            | Self::SetReplicas { partition: _, replicas: _ }
+            | Self::MarkFounded { partitions: _ }
+            | Self::Routes { node: _, incarnation: _, changes: _ }
+            | Self::SetDirect { filters: _ } => Vec::new(),
+            Self::SetZone { node: _, zone: _ } => vec![Requirement::ZONES],
+            Self::UseTopicMemberships => vec![Requirement::MEMBERSHIPS],
+            Self::RecordBackup { started_ms: _ } => vec![Requirement::BACKUP_TIME],
+            Self::History(HistoryChange::Set { filter: _, retention_s: _, bytes_max: _, now_ms: _ } | HistoryChange::Remove { filter: _ }) => {
+                vec![Requirement::HISTORY]
+            }
+            Self::Sinks(SinkChange::Add(sink)) => match sink.start {
+                SinkStart::Now | SinkStart::History { from_ms: _ } => vec![Requirement::SINKS],
+            },
+            Self::Sinks(
+                SinkChange::Update { id: _, destination: _, bytes_max: _ }
+                | SinkChange::Pause(_) | SinkChange::Resume(_) | SinkChange::Remove(_)
+                | SinkChange::Fail { revision: _, reason: _ } | SinkChange::Suspend { revision: _ },
+            ) => vec![Requirement::SINKS],
+            Self::Access(change) => of_access(change),
+        }
+    }
+}
+
+fn of_access(change: &Change) -> Vec<Requirement> {
+    match change {
+        Change::SetUser { name: _, user: User { password, scram: _, is_superuser: _, limits }, expect: _ } => {
+            let limits = (!limits.are_usual()).then(|| of_limits(limits));
+            limits.into_iter().chain([Requirement::of_hash(password)]).collect()
+        }
+        Change::SetPassword { name: _, password, scram: _ } => vec![Requirement::of_hash(password)],
+        Change::RenewPassword { name: _, was, password } => vec![Requirement::REHASH, Requirement::of_hash(was), Requirement::of_hash(password)],
+        Change::SetLimits { name: _, limits } => vec![of_limits(limits)],
+        Change::AddRule { rule } => of_rules(std::slice::from_ref(rule)).collect(),
+        Change::AddRules { rules } => of_rules(rules).chain([Requirement::RULE_LISTS]).collect(),
+        Change::AddApiKey { key } => match key.scope {
+            Scope::Read | Scope::Publish | Scope::Backend | Scope::Admin => vec![Requirement::API_KEYS],
+        },
+        Change::RemoveApiKey { name: _ } => vec![Requirement::API_KEYS],
+        Change::AddBan { target, ban: _, now_ms: _ } | Change::RemoveBan { target, now_ms: _ } => match target {
+            BanTarget::Client(_) | BanTarget::User(_) | BanTarget::Address(_) | BanTarget::Network(_) => Vec::new(),
+        },
+        Change::SetSuperuser { name: _, is_superuser: _ } | Change::RemoveUser { name: _ } | Change::RemoveRule { id: _ } => Vec::new(),
+    }
+}
+
+const fn of_limits(Limits { publish_rate: _, publish_bytes_rate: _, max_packet_size: _, user_sessions_max: _ }: &Limits) -> Requirement {
+    Requirement::USER_LIMITS
+}
+
+fn of_rules(rules: &[Rule]) -> impl Iterator<Item = Requirement> {
+    let actions = rules.iter().filter_map(|Rule { effect: _, action, who: _, pattern: _ }| match action {
+        Action::Publish | Action::Subscribe | Action::All => None,
+        Action::History => Some(Requirement::HISTORY_ACTION),
+    });
+    actions.chain(rules.iter().filter_map(|rule| match rule.who {
+        Who::Everybody | Who::Anonymous | Who::User(_) | Who::Client(_) => None,
+        Who::UserPrefix(_) | Who::ClientPrefix(_) => Some(Requirement::PREFIX_RULES),
+    }))
+}

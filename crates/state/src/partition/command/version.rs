@@ -1,0 +1,58 @@
+//! The data format of each partition command. [`Version`] explains why no pattern here has a wildcard or a `..`.
+#![deny(clippy::wildcard_enum_match_arm)]
+#![deny(clippy::match_wildcard_for_single_variants)]
+
+use bytes::Bytes;
+
+use super::{APPEND, PartitionCommand};
+use crate::Version;
+use crate::partition::{HistoryCommand, PartitionLimits, SinkCommand};
+
+impl PartitionCommand {
+    /// The oldest data format that has this command. Applying it raises the partition to that format, so a released result must never change.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        match self {
+            Self::RaiseVersion { to } => *to,
+            Self::SetLimits(PartitionLimits { sessions_max: _, retained_max: _, retained_bytes_max: _, outbox_bytes_max: _, keys_max }) => {
+                Version::SECOND.when(*keys_max < u64::MAX)
+            }
+            // The records of a batch have their own formats.
+            Self::Append(_)
+            | Self::EndStream { stream: _ }
+            | Self::ForgetSkipped { below: _ }
+            | Self::Configure { partition: _, partitions: _ }
+            | Self::DropQueued { losses: _ }
+            | Self::Tick { elapsed_ms: _ }
+            | Self::OutboxDone { target: _, upto: _ }
+            | Self::Trim { upto: _, keep: _ }
+            | Self::EvictUpTo { upto: _, lost: _ }
+            | Self::Evict { positions: _, lost: _ }
+            | Self::ForgetKept { positions: _ }
+            | Self::Assign { assignments: _ }
+            | Self::DropMembers { join_ids: _ } => Version::FIRST,
+            Self::SetEvents { is_on: _ } | Self::AnnounceQueued { partition: _, late: _, messages: _ } | Self::EmitEvents => Version::SECOND,
+            Self::AssignInOrder { assignments: _ } | Self::ComputeDigest { part: _, parts: _ } => Version::THIRD,
+            Self::ReleaseErasures { upto: _ }
+            | Self::ForgetErasures { upto: _ }
+            | Self::Push(_)
+            | Self::ExpireRetained { now_ms: _ }
+            | Self::ConfirmMemberships { upto: _ } => Version::FOURTH,
+            Self::Sinks(command) => match **command {
+                SinkCommand::Rules(_) | SinkCommand::Step(_) => Version::FOURTH,
+            },
+            Self::History(command) => match command {
+                HistoryCommand::Rules(_) | HistoryCommand::Floor { rule: _, floor: _ } => Version::FOURTH,
+                HistoryCommand::Drop { rule: _, floor: _, last_missing: _ } | HistoryCommand::Gap { rule: _, gap: _ } => Version::FIFTH,
+            },
+        }
+    }
+
+    /// The [`version`](Self::version) of an encoded command. A batch is not decoded.
+    pub(in crate::partition) fn version_of(command: &Bytes) -> Version {
+        match command.first() == Some(&APPEND) {
+            true => Version::FIRST,
+            false => Self::decode(command).map_or(Version::NEWEST, |it| it.version()),
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The data format of each record. [`Version`] explains why no pattern here has a wildcard or a `..`.
+#![deny(clippy::wildcard_enum_match_arm)]
+#![deny(clippy::match_wildcard_for_single_variants)]
+
+use magpie_codec::{Message, SubscriptionOptions};
+
+use super::{
+    Basis, Binding, CloseKind, Erasure, Inflight, PublishHead, Record, ReplayChange, ReplayCursor,
+    ReplayRecord, SessionProgress, StoredSubscription, TopicMembershipRecord as Membership,
+};
+use crate::{ReplayTerms, Version};
+
+impl Record {
+    /// The oldest data format that has this record. Applying it raises the partition to that format, so a released result must never change.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        match self {
+            Self::Publish(publish) => publish.head().version(&publish.message),
+            Self::Attach { client: _, clean_start: _, session_expiry_s: _, will: _, owner: _, replaces } => Version::FIFTH.when(replaces.is_some()),
+            Self::Detach { client: _, epoch: _, close_kind: CloseKind::Unclean | CloseKind::Clean | CloseKind::Unused, session_expiry_s: _, last } => {
+                Version::newest_of(last, |last| of_progress(last))
+            }
+            Self::Subscribe { client: _, epoch: _, subscriptions } => Version::newest_of(subscriptions, of_subscription),
+            Self::SubscribeOffline { client: _, session: _, subscriptions, ended: _ } => Version::newest_of(subscriptions, of_subscription).max(Version::THIRD),
+            Self::Unsubscribe { client: _, epoch: _, filters: _, inflight } => Version::newest_of(inflight, of_inflight),
+            Self::Bind { client: _, epoch: _, bindings } => Version::newest_of(bindings, of_binding),
+            Self::JoinShare { filter: _, member: _, qos: _, session: _, in_order } => Version::THIRD.when(*in_order),
+            Self::Received { client: _, epoch: _, packet_ids: _ }
+            | Self::Progress { floors: _, laggards: _, joined: _ }
+            | Self::Release { client: _, session: _, packet_id: _ }
+            | Self::Fence { client: _, epoch: _, against: _ }
+            | Self::Unfence { client: _, epoch: _ }
+            | Self::FenceStream { stream: _ }
+            | Self::ReportLost { partition: _, topics: _ }
+            | Self::SettleShare { client: _, epoch: _, deliveries: _ }
+            | Self::LeaveShare { filter: _, member: _, session: _, sent: _ }
+            | Self::DetachShare { member: _, sent: _ }
+            | Self::ShareDone { done: _ } => Version::FIRST,
+            Self::SetExpiry { client: _, epoch: _, session_expiry_s: _ }
+            | Self::ClientSeen { client: _, at_ms: _ }
+            | Self::NodeAlive { at_ms: _ }
+            | Self::MarkDeleted { client: _ }
+            | Self::ShareTooLarge { member: _, join_id: _, position: _, packet_bytes_max: _ }
+            | Self::PauseShare { member: _, sent: _ }
+            | Self::ResumeShare { member: _ }
+            | Self::EraseRetained { topic: _, owner: _ }
+            | Self::Erase { erasure: Erasure::Message(_, _) | Erasure::Topic(_) | Erasure::Sender(_) | Erasure::Leftovers { is_urgent: _ }, at_ms: _ }
+            | Self::CountLost { client: _, epoch: _, messages: _ } => Version::FOURTH,
+            Self::TopicMembership(record) => match &**record {
+                Membership::Change { change: _, start: _, based_on: _, limits: _ }
+                | Membership::Changed { change: _, start: _, revision: _ }
+                | Membership::Synchronize { client: _, epoch: _, revision: _, memberships: _, covered: _, since: _ } => Version::FOURTH,
+                Membership::Started { client: _, epoch: _, revision: _, subscriptions } => Version::newest_of(subscriptions, of_subscription).max(Version::FOURTH),
+            },
+            Self::Replay(record) => of_replay(record).max(Version::FOURTH),
+        }
+    }
+}
+
+impl PublishHead<'_> {
+    /// The oldest data format that has a publish record with this head and `message`.
+    pub(super) fn version(&self, message: &Message) -> Version {
+        let Self { client: _, epoch: _, qos: _, retain: _, retain_only: _, published_ms: _, dedup: _, key, owner } = self;
+        let Message { topic: _, payload: _, properties: _, stamp: _, sender } = message;
+        Version::FOURTH.when(sender.is_some()).max(Version::SECOND.when(key.is_some() || owner.is_some()))
+    }
+}
+
+fn of_subscription(StoredSubscription { filter: _, options, id: _, since: _, basis }: &StoredSubscription) -> Version {
+    let SubscriptionOptions { qos: _, no_local: _, retain_as_published: _, retain_handling: _, in_order } = options;
+    let basis = match basis {
+        Basis::Own => Version::FIRST,
+        Basis::Covered | Basis::Membership(_) => Version::FOURTH,
+    };
+    basis.max(Version::THIRD.when(*in_order))
+}
+
+fn of_progress(SessionProgress { cursors: _, inflight }: &SessionProgress) -> Version {
+    Version::newest_of(inflight, of_inflight)
+}
+
+fn of_inflight(Inflight { packet_id: _, partition: _, position: _, qos: _, stage: _, share: _, copy }: &Inflight) -> Version {
+    Version::FOURTH.when(*copy != 0)
+}
+
+fn of_binding(Binding { packet_id: _, partition: _, position: _, share: _, copy }: &Binding) -> Version {
+    Version::FOURTH.when(*copy != 0)
+}
+
+fn of_replay(ReplayRecord { client: _, epoch: _, change }: &ReplayRecord) -> Version {
+    let of_cursor = |ReplayCursor { partition: _, above: _, upto: _, after: _, is_last: _, open: _, terms }: &ReplayCursor| {
+        Version::FIFTH.when(*terms != ReplayTerms::default())
+    };
+    match change {
+        ReplayChange::Begin(replays) => Version::newest_of(replays.iter().flat_map(|it| &it.cursors), of_cursor),
+        ReplayChange::Step { parity: _, cursors } => Version::newest_of(cursors, |(_, cursor)| of_cursor(cursor)),
+        ReplayChange::End(_) => Version::FIFTH,
+    }
+}
