@@ -27,9 +27,7 @@ use magpie_cluster::{Cluster, Direct, DirectOutcome, Exception, RetainedWrite, S
 use magpie_codec::{Message, PacketId, QoS, ReasonCode, Text};
 use magpie_inbox::SLICE_BYTES_MIN;
 use magpie_session::{Answer, Ticket};
-use magpie_state::{
-    ClientId, Dedup, Epoch, PartitionId, PublishHead, PublishKey, Version, encode_publish,
-};
+use magpie_state::{ClientId, Dedup, Epoch, PartitionId, PublishHead, PublishKey, Version};
 
 use crate::clock;
 use crate::delivery::fan_out::{Deliverer, Published};
@@ -307,9 +305,7 @@ impl Publisher {
             owner: owner.as_ref(),
             published_ms: self.published_ms,
         };
-        encode_publish(&head, &outgoing.message, &mut batch.records);
-        batch.must_read |= head.must_read();
-        batch.count += 1;
+        batch.records.push_publish(&head, &outgoing.message);
         batch.tickets.extend(outgoing.ticket);
     }
 

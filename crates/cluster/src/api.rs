@@ -196,8 +196,8 @@ impl Cluster {
         self.inner.control.stop_objection()
     }
 
-    /// Whether the cluster has reached `version`, so that this node may write data in that format. Costs one atomic load; once true, it
-    /// stays true. See [`Version`].
+    /// Whether the cluster has reached `version`, for choosing between an old and a new behavior. Writes that are too new are refused
+    /// without it; see [`Version`]. Costs one atomic load; once true, it stays true.
     #[must_use]
     pub fn allows(&self, version: Version) -> bool {
         self.inner.control.allows(version)
@@ -287,7 +287,7 @@ impl Cluster {
     /// far behind, in effect on this node. Other nodes follow within a heartbeat.
     ///
     /// # Errors
-    /// [`Error::Refused`] with the reason; [`Error::NotProposed`], [`Error::Unknown`] (safe to retry), [`Error::Stopping`].
+    /// [`Error::Refused`] with the reason; [`Error::TooNew`], [`Error::NotProposed`], [`Error::Unknown`] (safe to retry), [`Error::Stopping`].
     pub fn change_access(&self, change: Change) -> BoxFuture<'_, Result<Changed, Error>> {
         Box::pin(async move { self.inner.control.change_access(change).await })
     }
@@ -353,25 +353,17 @@ impl Cluster {
     ) -> Result<(), Error> {
         let Submission {
             records,
-            count,
-            must_read,
             client,
             done,
         } = submission;
         if self.inner.log.space() != Space::Ok {
             // The remaining disk space is reserved for votes, membership, purges and acknowledgements.
             metrics::counter!("magpie_publishes_refused_total", "reason" => "disk_full")
-                .increment(u64::from(count));
+                .increment(u64::from(records.count()));
             done(Submitted::NoRoom);
             return Ok(());
         }
-        let records = Records {
-            bytes: records,
-            count,
-            has_control: must_read,
-            is_patient: false,
-            client: Some(client),
-        };
+        let records = Records::new(records, Some(client));
         // Submissions that wait for capacity may get it in any order. Let earlier retained messages enter the stream first, or one of them
         // could replace a newer one.
         self.parts().newest[usize::from(partition.0)]

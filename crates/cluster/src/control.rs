@@ -47,7 +47,7 @@ use magpie_raft::{Observer, Registry};
 use magpie_rpc::{Channels, Guard, Identity};
 use magpie_state::control::{ControlState, Member, MemberState, Settings};
 use magpie_state::partition::PartitionState;
-use magpie_state::{Incarnation, NodeId, NodeIncarnation, PartitionId, Version};
+use magpie_state::{Incarnation, NodeId, NodeIncarnation, PartitionId};
 use magpie_storage::{KeyValue, Log};
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
@@ -387,9 +387,9 @@ impl ControlPlane {
     /// Installs the check that rejects calls from ended incarnations, and from nodes that cannot read the cluster's data format.
     fn set_doorkeeper(&self) {
         let incarnations = Arc::clone(&self.inner.incarnations);
-        let version = self.inner.versions.current();
+        let format = self.format().clone();
         self.inner.guard.set_doorkeeper(move |peer| {
-            let version = Version(version.load(Ordering::Relaxed));
+            let version = format.get();
             if peer.newest < version {
                 return Err(version.refuses(peer.newest));
             }

@@ -34,6 +34,10 @@ mod erasure;
 mod history;
 mod index;
 mod interface;
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+#[path = "../tests/nodes/node/mod.rs"]
+mod node;
 mod operator;
 mod partitions;
 #[cfg(test)]

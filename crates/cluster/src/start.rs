@@ -357,6 +357,7 @@ impl Parts {
             groups: self.groups.clone(),
             leaders: self.leaders.clone(),
             channels: self.channels.clone(),
+            format: self.control.format().clone(),
             queue_bytes: self.config.queue_bytes,
             deadline: self.config.publish_deadline,
             ended,

@@ -13,10 +13,10 @@ mod sender;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use magpie_raft::ClusterFormat;
 use magpie_rpc::Channels;
 use magpie_state::partition::Attached;
-use magpie_state::{ClientId, NodeIncarnation, PartitionId, Record};
+use magpie_state::{ClientId, EncodedRecords, NodeIncarnation, PartitionId, Record};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -72,12 +72,7 @@ pub(crate) type OnDone = Box<dyn FnOnce(Done) + Send>;
 
 /// Encoded records to submit to a stream.
 pub(crate) struct Records {
-    /// The concatenated records.
-    pub(crate) bytes: Bytes,
-    /// Number of records.
-    pub(crate) count: u32,
-    /// Whether the partition must decode the records when it applies them.
-    pub(crate) has_control: bool,
+    pub(crate) encoded: EncodedRecords,
     /// If set, the deadline no longer applies once the records are in a batch: the submitter needs the real outcome.
     pub(crate) is_patient: bool,
     /// The publisher, if these are messages. A takeover has to know whose submissions timed out and may still commit.
@@ -98,6 +93,7 @@ pub(crate) struct Stream {
     queue: mpsc::Sender<Item>,
     bytes: Arc<Semaphore>,
     bytes_max: usize,
+    format: ClusterFormat,
     overdue: Arc<Overdue>,
     held: Arc<Held>,
 }
@@ -110,6 +106,7 @@ pub(crate) struct StreamParts {
     pub(crate) groups: Groups,
     pub(crate) leaders: Leaders,
     pub(crate) channels: Channels,
+    pub(crate) format: ClusterFormat,
     /// Limit on the bytes that are queued or in flight.
     pub(crate) queue_bytes: usize,
     /// Timeout for a commit.
@@ -128,7 +125,7 @@ impl Stream {
     pub(crate) fn start(partition: PartitionId, parts: StreamParts) -> Self {
         let overdue = Arc::new(Overdue::new());
         let (queue, queued) = mpsc::channel(QUEUED_MAX);
-        let bytes_max = parts.queue_bytes;
+        let (bytes_max, format) = (parts.queue_bytes, parts.format.clone());
         magpie_task::spawn(
             sender::Sender::new(partition, parts, queued, Arc::clone(&overdue)).run(),
         );
@@ -136,6 +133,7 @@ impl Stream {
             queue,
             bytes: Arc::new(Semaphore::new(bytes_max)),
             bytes_max,
+            format,
             overdue,
             held: Arc::default(),
         }
@@ -190,8 +188,16 @@ impl Stream {
 
     /// Queues encoded records after everything queued before; waits while too many bytes are queued or in flight. If the future is dropped
     /// before it resolves, nothing was queued and `done` is not called.
+    ///
+    /// Records of a newer data format than the cluster's end as [`Done::NotProposed`]. They must be refused here: the leader does not decode
+    /// them, and could not drop a batch without leaving a gap in the stream.
     pub(crate) async fn submit(&self, records: Records, done: OnDone) -> Result<(), Stopping> {
-        let bytes = records.bytes.len();
+        let (bytes, needed) = (records.encoded.size(), records.encoded.version());
+        if needed > self.format.get() {
+            tracing::debug!(%needed, "refused records of a newer data format");
+            done(Done::NotProposed);
+            return Ok(());
+        }
         if bytes > SUBMISSION_BYTES_MAX {
             // It could never be committed, and would block all later submissions.
             tracing::warn!(
@@ -221,19 +227,21 @@ impl Stream {
 
     /// [Submits](Self::submit) control records, and waits for the outcome.
     pub(crate) async fn commit(&self, records: &[Record]) -> Result<Done, Stopping> {
-        self.commit_records(Records::control(records)).await
+        self.commit_records(Records::new(EncodedRecords::of(records), None))
+            .await
     }
 
     /// Like [`commit`](Self::commit), but once the records are in a batch, it waits for their outcome without a timeout.
     pub(crate) async fn commit_for_certain(&self, records: &[Record]) -> Result<Done, Stopping> {
         let records = Records {
             is_patient: true,
-            ..Records::control(records)
+            ..Records::new(EncodedRecords::of(records), None)
         };
         self.commit_records(records).await
     }
 
-    async fn commit_records(&self, records: Records) -> Result<Done, Stopping> {
+    /// [Submits](Self::submit) records, and waits for the outcome.
+    pub(crate) async fn commit_records(&self, records: Records) -> Result<Done, Stopping> {
         let (answer, answered) = tokio::sync::oneshot::channel();
         // The caller may have been cancelled by then.
         let done = Box::new(move |done| drop(answer.send(done)));
@@ -243,16 +251,12 @@ impl Stream {
 }
 
 impl Records {
-    /// Encodes records that the partition must decode when it applies them.
-    pub(crate) fn control(records: &[Record]) -> Self {
-        let mut bytes = BytesMut::new();
-        records.iter().for_each(|record| record.encode(&mut bytes));
+    /// Records to which the stream's deadline applies.
+    pub(crate) const fn new(encoded: EncodedRecords, client: Option<ClientId>) -> Self {
         Self {
-            bytes: bytes.freeze(),
-            count: u32::try_from(records.len()).unwrap_or(u32::MAX),
-            has_control: true,
+            encoded,
             is_patient: false,
-            client: None,
+            client,
         }
     }
 }

@@ -10,9 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use magpie_raft::{Config, GroupId, GroupParts, RaftGroup, Registry};
+use magpie_raft::{ClusterFormat, Config, GroupId, GroupParts, RaftGroup, Registry};
 use magpie_rpc::{self as rpc, Channels, Directory, Guard, Identity, Secret};
-use magpie_state::{ClusterId, DecodeError, Incarnation, NodeId, Row, RowValue, StateMachine};
+use magpie_state::{
+    ClusterId, DecodeError, Incarnation, NodeId, Row, RowValue, StateMachine, Version,
+};
 use magpie_storage::{Log, Options, RealDisk, SledStore};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
@@ -83,6 +85,7 @@ async fn start(id: u64, dir: &std::path::Path, directory: &Directory) -> RaftGro
             checkpoint_bytes: 4 << 20,
             ..Config::default()
         },
+        format: ClusterFormat::new(Version::NEWEST),
         observer: Arc::new(()),
         hold: Arc::new(AtomicU64::new(u64::MAX)),
     };

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_rpc::Channels;
-use magpie_state::{LogExcerpt, NodeId, StateMachine};
+use magpie_state::{LogExcerpt, NodeId, StateMachine, Version};
 use magpie_storage::{GroupId, KeyValue, Log};
 use magpie_task::OpaqueArc;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -28,6 +28,7 @@ use super::compaction::Compaction;
 use super::config::Config;
 use super::driver::{AppliedState, Driver, Observer};
 use super::entry::{Command, Types};
+use super::format::ClusterFormat;
 use super::log_store::LogStore;
 use super::metrics::{Metrics, Replication};
 use super::proposal::{self, Completion, ProposeError};
@@ -59,6 +60,8 @@ pub struct GroupParts<M: StateMachine> {
     pub registry: Registry,
     /// Timeouts and limits, validated when the group starts.
     pub config: Config,
+    /// The newest data format that the group may propose.
+    pub format: ClusterFormat,
     /// Receives every applied command and every snapshot installation.
     pub observer: Arc<dyn Observer<M>>,
     /// The lowest index that a reader of the log still needs, or `u64::MAX` for none. It delays purging, up to
@@ -133,6 +136,7 @@ pub(super) struct RunningGroup<M: StateMachine> {
     pub(super) store: LogStore,
     registry: Registry,
     config: Arc<Config>,
+    format: ClusterFormat,
     reads: ReadQueue,
     inflight: Arc<Semaphore>,
     leadership: watch::Receiver<Leadership>,
@@ -156,6 +160,7 @@ impl<M: StateMachine> RaftGroup<M> {
             channels,
             registry,
             config,
+            format,
             observer,
             hold,
         } = parts;
@@ -232,6 +237,7 @@ impl<M: StateMachine> RaftGroup<M> {
                 store,
                 registry,
                 config,
+                format,
                 leadership,
                 fatal,
                 stop,
@@ -262,6 +268,10 @@ impl<M: StateMachine> RaftGroup<M> {
             let bytes = command.len();
             return done(Err(ProposeError::TooLong { bytes }));
         }
+        if let Some(needed) = self.missing_format(&command) {
+            tracing::debug!(group = %self.group(), %needed, "refused a command of a newer data format");
+            return done(Err(ProposeError::TooNew(needed)));
+        }
         let limit = self.inner.config.inflight_bytes_max;
         let weight = command.len().max(COMMAND_BYTES_MIN).min(limit);
         let weight = u32::try_from(weight).unwrap_or(u32::MAX);
@@ -281,6 +291,15 @@ impl<M: StateMachine> RaftGroup<M> {
             .raft
             .client_write_ff(Command(command), Some(completion))
             .await;
+    }
+
+    /// The data format that `command` needs, if some member may be unable to read it. Commands are decoded only until the cluster has this
+    /// release's newest format.
+    fn missing_format(&self, command: &Bytes) -> Option<Version> {
+        let allowed = self.inner.format.get();
+        let needed = (allowed < Version::NEWEST).then(|| M::version_of(command))?;
+        // This node's view of the cluster may lag. The state's own format proves that the cluster has reached it.
+        (needed > allowed && needed > self.with_state(M::data_format)).then_some(needed)
     }
 
     /// The longest command, in bytes: 16 MiB, or less if the segments of the node's log are small.

@@ -3,7 +3,7 @@
 //! Each group replicates one [`StateMachine`](magpie_state::StateMachine). Commands are opaque bytes: this crate knows neither their
 //! meaning nor MQTT. A command takes this path:
 //!
-//! 1. [`RaftGroup::submit`] proposes it on the leader.
+//! 1. [`RaftGroup::submit`] proposes it on the leader, unless it needs a newer data format than the cluster has.
 //! 2. `log_store` appends it to the node-wide log, while `transport` sends it to the followers, where `service` receives it.
 //! 3. Once a majority has it on disk, `driver` applies it on every replica, and `proposal` returns the answer to the proposer.
 //! 4. `checkpoint` later writes the state to disk, so that the log can be purged. A follower that needs purged entries gets a `snapshot`.
@@ -14,6 +14,7 @@ mod compaction;
 mod config;
 mod driver;
 mod entry;
+mod format;
 mod group;
 mod heartbeats;
 mod log_growth;
@@ -35,6 +36,7 @@ mod wire;
 
 pub use config::Config;
 pub use driver::Observer;
+pub use format::ClusterFormat;
 pub use group::{Failure, GroupParts, Leadership, RaftGroup, StartError, erase};
 pub use magpie_storage::GroupId;
 pub use members::{Members, MembersError};

@@ -24,6 +24,9 @@ pub enum ProposeError {
     /// The group is stopped. The command was not proposed.
     #[error("the group is stopped")]
     Stopped,
+    /// The command needs a newer data format than the cluster has, as far as this node knows. It was not proposed.
+    #[error("the command needs data format {0}")]
+    TooNew(magpie_state::Version),
     /// The command exceeds [`RaftGroup::command_bytes_max`](crate::RaftGroup::command_bytes_max). It was not proposed.
     #[error("a command of {bytes} bytes is too long")]
     TooLong {

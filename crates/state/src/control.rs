@@ -268,6 +268,10 @@ impl StateMachine for ControlState {
         }
     }
 
+    fn version_of(command: &Bytes) -> Version {
+        ControlCommand::decode(command).map_or(Version::NEWEST, |it| it.version())
+    }
+
     fn take_changed(&mut self) -> Vec<Row> {
         let keys = std::mem::take(&mut self.changed);
         keys.into_iter()

@@ -90,6 +90,12 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         crate::Version::FIRST
     }
 
+    /// The data format that an encoded command needs. A group refuses to propose a command that the cluster cannot read yet.
+    #[must_use]
+    fn version_of(_command: &Bytes) -> crate::Version {
+        crate::Version::FIRST
+    }
+
     /// Whether the node copies the log elsewhere. Entries then stay in the log until it reports them as archived.
     fn is_archived(&self) -> bool {
         false

@@ -521,6 +521,10 @@ impl StateMachine for PartitionState {
         self.version
     }
 
+    fn version_of(command: &Bytes) -> Version {
+        PartitionCommand::version_of(command)
+    }
+
     fn is_archived(&self) -> bool {
         self.has_series()
     }

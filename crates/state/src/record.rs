@@ -1,6 +1,7 @@
 //! Records: the writes that a node's stream or a partition's outbox sends to a partition. One log entry holds a batch of them.
 
 mod archived;
+mod encoded;
 mod erasure;
 mod key;
 mod lost;
@@ -19,6 +20,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{PacketId, QoS, Text, TopicFilter, TopicName};
 
 pub use archived::Archived;
+pub use encoded::EncodedRecords;
 pub use erasure::{Erasure, Erasures};
 pub use key::PublishKey;
 pub use lost::LostTopic;

@@ -4,10 +4,9 @@
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use magpie_cluster::{RetainedSlot, Submission};
 use magpie_session::Ticket;
-use magpie_state::{ClientId, PartitionId};
+use magpie_state::{ClientId, EncodedRecords, PartitionId};
 
 use crate::mailbox::Mailbox;
 
@@ -18,10 +17,7 @@ const SUBMISSION_BYTES_MAX: usize = 256 * 1024;
 #[derive(Debug)]
 pub(super) struct PartitionBatch {
     pub(super) partition: PartitionId,
-    pub(super) records: BytesMut,
-    pub(super) count: u32,
-    /// Whether the partition must decode the records to apply them.
-    pub(super) must_read: bool,
+    pub(super) records: EncodedRecords,
     pub(super) tickets: Vec<Ticket>,
     /// Guards that make a SUBSCRIBE wait for the retained direct messages in this batch.
     pub(super) retaining: Vec<RetainedSlot>,
@@ -31,16 +27,14 @@ impl PartitionBatch {
     pub(super) fn new(partition: PartitionId) -> Self {
         Self {
             partition,
-            records: BytesMut::new(),
-            count: 0,
-            must_read: false,
+            records: EncodedRecords::default(),
             tickets: Vec::new(),
             retaining: Vec::new(),
         }
     }
 
     pub(super) fn has_room_for(&self, partition: PartitionId) -> bool {
-        self.partition == partition && self.records.len() < SUBMISSION_BYTES_MAX
+        self.partition == partition && self.records.size() < SUBMISSION_BYTES_MAX
     }
 
     pub(super) fn into_submission(
@@ -53,9 +47,7 @@ impl PartitionBatch {
             .with_tickets(self.partition, self.tickets);
         let retaining = self.retaining;
         let submission = Submission {
-            records: self.records.freeze(),
-            count: self.count,
-            must_read: self.must_read,
+            records: self.records,
             client: client.clone(),
             done: Box::new(move |submitted| {
                 drop(retaining);

@@ -3,10 +3,9 @@
 //! The cluster commits them in the background. This module keeps them in order with the client's retained QoS 1 and 2 messages, which take the
 //! ordinary path through `publish`.
 
-use bytes::BytesMut;
 use magpie_cluster::{Cluster, RetainedSlot, RetainedWrite};
 use magpie_codec::TopicName;
-use magpie_state::{PartitionId, PublishHead, encode_publish};
+use magpie_state::{EncodedRecords, PartitionId, PublishHead};
 
 use super::{Outgoing, Publisher, Submitting};
 
@@ -25,8 +24,8 @@ impl Publisher {
             owner,
             published_ms: self.published_ms,
         };
-        let mut record = BytesMut::new();
-        encode_publish(&head, &outgoing.message, &mut record);
+        let mut record = EncodedRecords::default();
+        record.push_publish(&head, &outgoing.message);
         self.retained_qos0.push(RetainedWrite {
             client: self.client.clone(),
             partition,

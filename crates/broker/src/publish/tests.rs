@@ -60,10 +60,10 @@ fn a_burst_makes_one_submission_per_partition() {
     let batches: Vec<_> = publisher
         .replicated
         .iter()
-        .map(|it| (it.partition.0, it.count))
+        .map(|it| (it.partition.0, it.records.count()))
         .collect();
     assert_eq!(batches, [(3, 3), (5, 1)]);
-    let mut records = publisher.replicated.remove(0).records.freeze();
+    let mut records = publisher.replicated.remove(0).records.into_bytes();
     for topic in ["a", "c", "d"] {
         let Record::Publish(publish) = Record::decode(&mut records).unwrap() else {
             panic!("not a publish");
@@ -98,7 +98,11 @@ fn a_large_burst_makes_several_submissions_in_order() {
     for _ in 0..10 {
         publisher.publish_replicated(PartitionId(0), &outgoing("a", &[0; 100_000]), false);
     }
-    let counts: Vec<_> = publisher.replicated.iter().map(|it| it.count).collect();
+    let counts: Vec<_> = publisher
+        .replicated
+        .iter()
+        .map(|it| it.records.count())
+        .collect();
     assert_eq!(counts, [3, 3, 3, 1]);
 }
 

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use futures::future::try_join_all;
 use magpie_cluster::{Cluster, Error, Submitted};
 use magpie_codec::PacketId;
@@ -124,8 +123,6 @@ impl PersistentSession {
         let (cluster, handle, client) = (cluster.clone(), Arc::clone(handle), self.client.clone());
         Some(async move {
             for (record, tickets, answer) in submissions {
-                let mut records = BytesMut::new();
-                record.encode(&mut records);
                 let handle = Arc::clone(&handle);
                 let done = move |submitted: Submitted| {
                     // A closed connection needs no result.
@@ -137,7 +134,7 @@ impl PersistentSession {
                 };
                 // Submitting fails only when the node is stopping.
                 if cluster
-                    .submit_session(&client, records.freeze(), 1, Box::new(done))
+                    .submit_session(&client, record, Box::new(done))
                     .await
                     .is_err()
                 {

@@ -3,11 +3,12 @@
 //! A session lives in the partition of its Client Identifier. A connection changes it through this node's stream to that partition, under
 //! the epoch of its attachment, so a connection that was taken over can no longer change anything.
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_codec::{PacketId, TopicFilter};
 use magpie_failpoint::wall_ms;
-use magpie_state::{ClientId, Epoch, PartitionId, Position, Record, StoredSubscription};
+use magpie_state::{
+    ClientId, EncodedRecords, Epoch, PartitionId, Position, Record, StoredSubscription,
+};
 
 use crate::api::Cluster;
 use crate::sessions::unreleased;
@@ -125,7 +126,7 @@ impl Cluster {
         }
     }
 
-    /// Queues encoded steps of a session's QoS 2 deliveries ([`Record::Bind`], [`Record::Received`]) for its partition. Like
+    /// Queues a step of a session's QoS 2 deliveries ([`Record::Bind`], [`Record::Received`]) for its partition. Like
     /// [`submit`](Self::submit), but accepted even when disk space is low, because completing deliveries frees space.
     ///
     /// # Errors
@@ -133,18 +134,11 @@ impl Cluster {
     pub async fn submit_session(
         &self,
         client: &ClientId,
-        records: Bytes,
-        count: u32,
+        record: Record,
         done: Box<dyn FnOnce(Submitted) + Send>,
     ) -> Result<(), Error> {
-        let records = Records {
-            bytes: records,
-            count,
-            has_control: true,
-            is_patient: false,
-            // No need to track a timeout: if the records commit after a takeover, their epoch is refused.
-            client: None,
-        };
+        // No need to track a timeout: if the record commits after a takeover, its epoch is refused.
+        let records = Records::new(EncodedRecords::of(&[record]), None);
         let stream = self.stream(self.session_partition(client));
         stream
             .submit(records, answer_with(done))

@@ -39,6 +39,7 @@ impl ControlPlane {
             channels: inner.channels.clone(),
             registry: inner.registry.clone(),
             config: raft_config(&inner.config),
+            format: self.format().clone(),
             observer: Arc::new(()),
             hold: Arc::new(u64::MAX.into()),
         })
@@ -115,7 +116,7 @@ impl ControlPlane {
             inner.address_book.retain(&members);
             inner.incarnations.store(Arc::new(incarnations));
         }
-        self.follow_version();
+        self.format().set(self.state(ControlState::version));
         let is_used = self.state(ControlState::uses_topic_memberships);
         let flag = &inner.uses_topic_memberships;
         flag.send_if_modified(|known| std::mem::replace(known, is_used) != is_used);

@@ -23,11 +23,17 @@ impl ControlPlane {
     /// caller must ensure that no newer command overtakes one whose outcome is unknown.
     ///
     /// # Errors
-    /// [`Error::NotProposed`] if no leader was found, [`Error::Unknown`] if the leader did not respond, [`Error::Stopping`].
+    /// [`Error::TooNew`] if the cluster's data format lacks the command, [`Error::NotProposed`] if no leader was found,
+    /// [`Error::Unknown`] if the leader did not respond, [`Error::Stopping`].
     pub(crate) async fn propose(
         &self,
         command: ControlCommand,
     ) -> Result<(u64, ControlAnswer), Error> {
+        // The leader checks too, but an older release does not. A leader that refuses after this check only lags, so that is retried.
+        let mut requirements = command.requirements().into_iter();
+        if let Some(unmet) = requirements.find(|it| !self.allows(it.version)) {
+            return Err(Error::TooNew(unmet));
+        }
         let deadline = self.inner.config.publish_deadline;
         let was_sent = AtomicBool::new(false);
         let attempts = async {

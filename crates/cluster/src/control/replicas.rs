@@ -59,6 +59,7 @@ impl ControlPlane {
             channels: inner.channels.clone(),
             registry: inner.registry.clone(),
             config: raft_config(&inner.config),
+            format: self.format().clone(),
             observer,
             hold,
         })

@@ -4,11 +4,10 @@
 //! ([`keep_format`](ControlPlane::keep_format)), any node may begin an upgrade ([`upgrade`](ControlPlane::upgrade)), and the control group's
 //! leader completes it.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use magpie_raft::RaftGroup;
+use magpie_raft::{ClusterFormat, RaftGroup};
 use magpie_state::control::{ControlAnswer, ControlCommand, MemberState, Raise};
 use magpie_state::partition::{PartitionCommand, PartitionState};
 use magpie_state::{NodeId, Version};
@@ -27,18 +26,19 @@ const REPEAT_EVERY: Duration = Duration::from_secs(2);
 const RAISED_WITHIN: Duration = Duration::from_secs(8);
 
 /// Version state that can be read without locking the control state.
-#[derive(Default)]
 pub(super) struct Versions {
     /// The cluster's data format.
-    current: Arc<AtomicU32>,
+    current: ClusterFormat,
     /// The upgrade attempt that this node has confirmed; 0 for none.
     confirmed: AtomicU64,
 }
 
-impl Versions {
-    /// A handle to the cluster's data format, for code that holds no `ControlPlane`.
-    pub(super) fn current(&self) -> Arc<AtomicU32> {
-        Arc::clone(&self.current)
+impl Default for Versions {
+    fn default() -> Self {
+        Self {
+            current: ClusterFormat::new(Version::FIRST),
+            confirmed: AtomicU64::new(0),
+        }
     }
 }
 
@@ -70,19 +70,17 @@ impl SupportedVersions {
 impl ControlPlane {
     /// Whether the cluster has reached a data format, so that this node may write its features. Costs one atomic load.
     pub(crate) fn allows(&self, version: Version) -> bool {
-        self.inner.versions.current.load(Ordering::Relaxed) >= version.0
+        self.format().get() >= version
+    }
+
+    /// The cluster's data format, against which this node's Raft groups and streams check what they write.
+    pub(crate) fn format(&self) -> &ClusterFormat {
+        &self.inner.versions.current
     }
 
     /// The newest data format that this node can read.
     pub(super) fn newest(&self) -> Version {
         self.inner.identity.newest
-    }
-
-    /// Caches the data format of the applied control state.
-    pub(super) fn follow_version(&self) {
-        let version = self.state(|state| state.version());
-        let current = &self.inner.versions.current;
-        current.store(version.0, Ordering::Relaxed);
     }
 
     /// The versions that this node reports.
@@ -396,10 +394,13 @@ impl ControlPlane {
 
     /// On a partition's leader: propagates the cluster's data format to the partition's state.
     pub(super) async fn raise_partition(&self, group: &RaftGroup<PartitionState>) {
-        let to = self.state(|state| state.version());
+        let to = self.format().get();
         if group.with_state(PartitionState::version) < to {
             // The next round retries on failure.
             let _ = propose(group, &PartitionCommand::RaiseVersion { to }).await;
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

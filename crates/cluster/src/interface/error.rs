@@ -20,6 +20,9 @@ pub enum Error {
     /// The cluster rejected the request, for the given reason.
     #[error("{0}")]
     Refused(String),
+    /// The request needs a newer data format than the cluster writes. Nothing was proposed.
+    #[error("{0}")]
+    TooNew(magpie_state::control::Requirement),
     /// The node is stopping.
     #[error("the node is stopping")]
     Stopping,

@@ -2,19 +2,13 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use magpie_codec::{Message, QoS, TopicFilter};
-use magpie_state::{ClientId, NodeId, Position};
+use magpie_state::{ClientId, EncodedRecords, NodeId, Position};
 
 /// Records for one partition, to be committed together and in this order.
 pub struct Submission {
-    /// The concatenated records, each encoded with `magpie_state::Record::encode`.
-    pub records: Bytes,
-    /// Number of records.
-    pub count: u32,
-    /// Whether the partition must decode the records when it applies them: true if any is a publish with the RETAIN flag, or at QoS 2 with
-    /// a [`Dedup`](magpie_state::Dedup).
-    pub must_read: bool,
+    /// The records. If one needs a newer data format than the cluster's, the submission ends as [`Submitted::NotProposed`].
+    pub records: EncodedRecords,
     /// The publisher. While one of its submissions has ended as [`Submitted::Unknown`] and may still commit, a takeover fences the old
     /// connection.
     pub client: ClientId,

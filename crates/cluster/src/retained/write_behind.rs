@@ -15,11 +15,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use bytes::BytesMut;
 use foldhash::fast::RandomState;
 use futures::FutureExt;
 use magpie_codec::{TopicFilter, TopicName};
-use magpie_state::{ClientId, PartitionId};
+use magpie_state::{ClientId, EncodedRecords, PartitionId};
 use magpie_storage::{Log, Space};
 use metrics::{Counter, counter};
 use parking_lot::Mutex;
@@ -52,8 +51,8 @@ pub struct RetainedWrite {
     pub partition: PartitionId,
     /// A newer message to the same topic replaces this one while it waits.
     pub topic: TopicName,
-    /// A retain-only publish record, encoded by `magpie_state::encode_publish`.
-    pub record: BytesMut,
+    /// A retain-only publish record.
+    pub record: EncodedRecords,
 }
 
 /// Resolves when the write-behind queue has capacity again.
@@ -95,7 +94,7 @@ struct RetainedQueue {
 
 #[derive(Default)]
 struct Table {
-    waiting: HashMap<TopicName, BytesMut, RandomState>,
+    waiting: HashMap<TopicName, EncodedRecords, RandomState>,
     /// The size of `waiting`.
     bytes: usize,
     /// Cancelled when the submission of the records now in `waiting` completes.
@@ -218,13 +217,7 @@ impl WriteBehind {
     /// Submits a message behind its client's held messages. It is lost if the stream has no capacity.
     fn submit_held(&self, message: RetainedWrite) {
         let retaining = self.note(&message.topic);
-        let records = Records {
-            bytes: message.record.freeze(),
-            count: 1,
-            has_control: true,
-            is_patient: false,
-            client: Some(message.client),
-        };
+        let records = Records::new(message.record, Some(message.client));
         let done = Box::new(move |_| drop(retaining));
         let submitting = tokio::task::unconstrained(self.shared.stream.submit(records, done));
         let _ = submitting.now_or_never();
@@ -278,7 +271,7 @@ impl WriteBehind {
 
 impl Table {
     /// Stores the newest message of a topic, and returns whether it replaced another.
-    fn put(&mut self, topic: &TopicName, record: BytesMut) -> bool {
+    fn put(&mut self, topic: &TopicName, record: EncodedRecords) -> bool {
         let replaced = self.forget(topic);
         self.bytes += weight(&record);
         self.waiting.insert(topic.compact(), record);
@@ -331,19 +324,19 @@ impl Table {
     /// Removes waiting records for one submission, and returns its number with them.
     fn take(&mut self) -> (u64, Records) {
         let mut topics = HashSet::default();
-        let mut bytes = BytesMut::new();
+        let mut records = EncodedRecords::default();
         let (mut count, mut length) = (0, 0);
-        let may_go = |_: &TopicName, record: &mut BytesMut| {
+        let may_go = |_: &TopicName, record: &mut EncodedRecords| {
             let has_room = count < RECORDS_MAX && length < RECORDS_BYTES;
             if has_room {
                 count += 1;
-                length += record.len();
+                length += record.size();
             }
             has_room
         };
         for (topic, record) in self.waiting.extract_if(may_go) {
             self.bytes -= weight(&record);
-            bytes.extend_from_slice(&record);
+            records.append(&record);
             topics.insert(topic);
         }
         let is_all = self.waiting.is_empty();
@@ -351,7 +344,6 @@ impl Table {
             // Free the capacity that a burst allocated.
             self.waiting = HashMap::default();
         }
-        let count = u32::try_from(topics.len()).unwrap_or(u32::MAX);
         self.last += 1;
         self.is_queuing = true;
         let answered = match is_all {
@@ -361,19 +353,12 @@ impl Table {
         };
         self.in_flight
             .insert(self.last, InFlight { topics, answered });
-        let records = Records {
-            bytes: bytes.freeze(),
-            count,
-            has_control: true,
-            is_patient: false,
-            client: None,
-        };
-        (self.last, records)
+        (self.last, Records::new(records, None))
     }
 }
 
-fn weight(record: &BytesMut) -> usize {
-    record.len() + RECORD_OVERHEAD_BYTES
+fn weight(record: &EncodedRecords) -> usize {
+    record.size() + RECORD_OVERHEAD_BYTES
 }
 
 /// The completion tokens of the submissions that have a matching topic.
@@ -417,10 +402,16 @@ impl<T> Topics for HashMap<TopicName, T, RandomState> {
 
 #[cfg(test)]
 mod tests {
+    use magpie_state::Record;
+
     use super::*;
 
-    fn put(table: &mut Table, topic: &'static str, record: &str) -> bool {
-        table.put(&TopicName::from_static(topic), record.as_bytes().into())
+    fn record(at_ms: u64) -> EncodedRecords {
+        EncodedRecords::of(&[Record::NodeAlive { at_ms }])
+    }
+
+    fn put(table: &mut Table, topic: &'static str, at_ms: u64) -> bool {
+        table.put(&TopicName::from_static(topic), record(at_ms))
     }
 
     fn is_unsettled(table: &Table, filter: &'static str) -> bool {
@@ -433,12 +424,12 @@ mod tests {
     fn the_newest_of_each_topic_goes_when_those_before_are_answered() {
         let mut table = Table::default();
         assert!(!table.is_due(true));
-        assert!(!put(&mut table, "a", "a1"));
-        assert!(put(&mut table, "a", "a2"));
+        assert!(!put(&mut table, "a", 1));
+        assert!(put(&mut table, "a", 2));
         assert!(table.is_due(false));
         let (first, records) = table.take();
-        assert_eq!((&records.bytes[..], records.count), (&b"a2"[..], 1));
-        put(&mut table, "b", "b1");
+        assert_eq!(records.encoded, record(2));
+        put(&mut table, "b", 1);
         assert!(!table.is_due(true), "the stream does not have the first");
         table.is_queuing = false;
         assert!(table.is_due(true) && !table.is_due(false));
@@ -462,7 +453,7 @@ mod tests {
     fn what_clients_submit_holds_nothing_back_and_is_waited_for() {
         let mut table = Table::default();
         let number = table.note(&TopicName::from_static("a"));
-        put(&mut table, "b", "b1");
+        put(&mut table, "b", 1);
         assert!(table.is_due(false));
         assert!(is_unsettled(&table, "a"));
         table.answered(number);
@@ -472,15 +463,16 @@ mod tests {
     #[test]
     fn what_waits_is_bounded() {
         let mut table = Table::default();
-        put(&mut table, "a", "a1");
+        put(&mut table, "a", 1);
         table.take();
         table.is_queuing = false;
-        let long = "x".repeat(BYTES_MAX / 4);
+        let long = vec![Record::NodeAlive { at_ms: 1 }; BYTES_MAX / 4 / record(1).size()];
+        let long = EncodedRecords::of(&long);
         for topic in ["a", "a", "a", "a", "a", "b", "c"] {
-            put(&mut table, topic, &long);
+            table.put(&TopicName::from_static(topic), long.clone());
         }
         assert!(!table.is_due(false), "of three topics, three messages");
-        put(&mut table, "d", &long);
+        table.put(&TopicName::from_static("d"), long);
         assert!(table.is_due(false));
     }
 
@@ -489,19 +481,19 @@ mod tests {
         let mut table = Table::default();
         for number in 0..=RECORDS_MAX {
             let topic = TopicName::try_from(number.to_string()).expect("a topic");
-            table.put(&topic, BytesMut::new());
+            table.put(&topic, record(1));
         }
         let unsettled = table.unsettled(None);
         let (number, records) = table.take();
-        assert_eq!(records.count as usize, RECORDS_MAX);
+        assert_eq!(records.encoded.count() as usize, RECORDS_MAX);
         assert_eq!(
             (table.waiting.len(), table.bytes),
-            (1, RECORD_OVERHEAD_BYTES)
+            (1, record(1).size() + RECORD_OVERHEAD_BYTES)
         );
         table.in_flight[&number].answered.cancel();
         assert!(!unsettled[0].is_cancelled());
         let (_, rest) = table.take();
-        assert_eq!(rest.count, 1);
+        assert_eq!(rest.encoded.count(), 1);
         assert_eq!(table.bytes, 0);
     }
 }

@@ -275,8 +275,8 @@ impl Sender {
         let mut parts: Vec<Bytes> = Vec::new();
         let (mut bytes, mut count, mut has_control) = (0, 0u32, false);
         while let Some(item) = self.waiting.front() {
-            let full = bytes + item.records.bytes.len() > BATCH_BYTES
-                || count + item.records.count > BATCH_RECORDS;
+            let next = &item.records.encoded;
+            let full = bytes + next.size() > BATCH_BYTES || count + next.count() > BATCH_RECORDS;
             if full && count > 0 {
                 break;
             }
@@ -289,19 +289,19 @@ impl Sender {
                 done,
                 _bytes,
             } = item;
-            bytes += records.bytes.len();
-            has_control |= records.has_control;
+            bytes += records.encoded.size();
+            has_control |= records.encoded.must_read();
             members.push(Member {
                 first: count,
-                count: records.count,
+                count: records.encoded.count(),
                 queued,
                 is_patient: records.is_patient,
                 client: records.client,
                 done: Some(done),
                 _bytes,
             });
-            count += records.count;
-            parts.push(records.bytes);
+            count += records.encoded.count();
+            parts.push(records.encoded.into_bytes());
         }
         if count == 0 {
             return false;
@@ -579,7 +579,7 @@ fn exceptions(outcome: &Outcome) -> Vec<(u32, Exception)> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use magpie_state::{Incarnation, NodeIncarnation};
+    use magpie_state::{EncodedRecords, Incarnation, NodeIncarnation, Record, Version};
     use tokio::sync::Semaphore;
     use tokio::time::sleep;
     use tokio_util::sync::CancellationToken;
@@ -608,6 +608,7 @@ mod tests {
             groups: Groups::default(),
             leaders,
             channels: Channels::new(identity, Directory::default()),
+            format: magpie_raft::ClusterFormat::new(Version::NEWEST),
             queue_bytes: 1,
             deadline: Duration::from_secs(10),
             ended: Arc::new(|| ()),
@@ -616,13 +617,7 @@ mod tests {
         let (_, queued) = mpsc::channel(1);
         let mut sender = Sender::new(PARTITION, parts, queued, Arc::new(Overdue::new()));
         sender.waiting.push_back(Item {
-            records: Records {
-                bytes: Bytes::from_static(b"x"),
-                count: 1,
-                has_control: false,
-                is_patient: false,
-                client: None,
-            },
+            records: Records::new(EncodedRecords::of(&[Record::NodeAlive { at_ms: 1 }]), None),
             queued: Instant::now(),
             done: Box::new(|_| ()),
             _bytes: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),

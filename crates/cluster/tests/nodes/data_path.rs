@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use magpie_cluster::{Direct, DirectOutcome, RetainedWrite, Submission, Submitted};
 use magpie_codec::{QoS, TopicFilter, TopicName};
-use magpie_state::{Epoch, PublishHead, encode_publish};
+use magpie_state::{EncodedRecords, Epoch, PublishHead};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -202,8 +201,8 @@ async fn the_newest_retained_message_stays_when_both_wait_for_room() {
             retain_only: qos == QoS::AtMostOnce,
             ..head(&publisher, Epoch(1))
         };
-        let mut record = BytesMut::new();
-        encode_publish(&head, &message(topic, payload), &mut record);
+        let mut record = EncodedRecords::default();
+        record.push_publish(&head, &message(topic, payload));
         record
     };
     for round in 0..4 {
@@ -218,9 +217,7 @@ async fn the_newest_retained_message_stays_when_both_wait_for_room() {
         };
         let (done, outcome) = oneshot::channel();
         let new = Submission {
-            records: record(&key, "new", QoS::AtLeastOnce).freeze(),
-            count: 1,
-            must_read: true,
+            records: record(&key, "new", QoS::AtLeastOnce),
             client: publisher.clone(),
             done: Box::new(|outcome| drop(done.send(outcome))),
         };

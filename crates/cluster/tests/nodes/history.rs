@@ -4,11 +4,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use magpie_cluster::{HistoryPage, HistorySelection, Submission};
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_failpoint::wall_ms;
-use magpie_state::{Epoch, HistoryChange, PartitionId, PublishHead, encode_publish};
+use magpie_state::{EncodedRecords, Epoch, HistoryChange, PartitionId, PublishHead};
 use tokio::sync::oneshot;
 
 use crate::node::{Node, PATIENCE, assert_committed, client, head, message, nodes_with, restart};
@@ -38,7 +37,7 @@ pub(crate) async fn publish(node: &Node, topic: &str, payloads: &[String]) {
 }
 
 async fn publish_at(node: &Node, topic: &str, payloads: &[String], published_ms: u64) {
-    let (publisher, mut records) = (client("publisher"), BytesMut::new());
+    let (publisher, mut records) = (client("publisher"), EncodedRecords::default());
     let head = PublishHead {
         published_ms,
         ..head(&publisher, Epoch(1))
@@ -46,13 +45,11 @@ async fn publish_at(node: &Node, topic: &str, payloads: &[String], published_ms:
     for payload in payloads {
         let mut message = message(topic, payload);
         message.sender = Some(Text::from_static("ann"));
-        encode_publish(&head, &message, &mut records);
+        records.push_publish(&head, &message);
     }
     let (done, outcome) = oneshot::channel();
     let submission = Submission {
-        records: records.freeze(),
-        count: payloads.len().try_into().unwrap(),
-        must_read: false,
+        records,
         client: publisher.clone(),
         done: Box::new(move |outcome| drop(done.send(outcome))),
     };

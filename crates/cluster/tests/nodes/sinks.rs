@@ -4,13 +4,12 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use magpie_cluster::{NewSink, SinkError, SinkStatus, SinkUpdate, Submission};
 use magpie_codec::{MessageProperties, Text};
 use magpie_failpoint::wall_ms;
 use magpie_state::{
-    Epoch, Erasure, HistoryChange, PartitionId, PublishHead, SINK_BYTES_MIN, SinkPause, SinkStart,
-    encode_publish,
+    EncodedRecords, Epoch, Erasure, HistoryChange, PartitionId, PublishHead, SINK_BYTES_MIN,
+    SinkPause, SinkStart,
 };
 use tokio::sync::oneshot;
 
@@ -50,7 +49,7 @@ async fn publish_with(
     payloads: &[String],
     expiry_interval_s: Option<u32>,
 ) {
-    let (publisher, mut records) = (client("publisher"), BytesMut::new());
+    let (publisher, mut records) = (client("publisher"), EncodedRecords::default());
     let head = PublishHead {
         published_ms: wall_ms(),
         ..head(&publisher, Epoch(1))
@@ -65,13 +64,11 @@ async fn publish_with(
     });
     for payload in payloads {
         message.payload = payload.clone().into();
-        encode_publish(&head, &message, &mut records);
+        records.push_publish(&head, &message);
     }
     let (done, outcome) = oneshot::channel();
     let submission = Submission {
-        records: records.freeze(),
-        count: payloads.len().try_into().unwrap(),
-        must_read: false,
+        records,
         client: publisher.clone(),
         done: Box::new(move |outcome| drop(done.send(outcome))),
     };

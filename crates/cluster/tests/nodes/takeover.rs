@@ -2,12 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
 use magpie_cluster::{Attach, Detach, Exception, Handover, Submission, Submitted};
 use magpie_codec::{QoS, SubscriptionOptions, TopicFilter};
 use magpie_state::{
-    Binding, Cursor, Dedup, Laggard, PartitionId, Position, PublishHead, Record, SessionProgress,
-    Stage, StoredSubscription, encode_publish,
+    Binding, Cursor, Dedup, EncodedRecords, Laggard, PartitionId, Position, PublishHead, Record,
+    SessionProgress, Stage, StoredSubscription,
 };
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -65,22 +64,16 @@ async fn a_takeover_waits_for_the_previous_node_or_fences_it() {
     };
     for topic in 0..8 {
         let message = message(&format!("chat/{topic}"), "late");
-        let mut records = BytesMut::new();
-        encode_publish(
-            &head(&client("phone"), second.epoch),
-            &message,
-            &mut records,
-        );
-        encode_publish(&head(&client("phone"), third.epoch), &message, &mut records);
+        let mut records = EncodedRecords::default();
+        records.push_publish(&head(&client("phone"), second.epoch), &message);
+        records.push_publish(&head(&client("phone"), third.epoch), &message);
         let (done, outcome) = oneshot::channel();
         let done = Box::new(move |outcome| {
             let _ = done.send(outcome);
         });
         let partition = nodes[1].cluster.partition_of(&message.topic);
         let submission = Submission {
-            records: records.freeze(),
-            count: 2,
-            must_read: false,
+            records,
             client: client("phone"),
             done,
         };
@@ -151,13 +144,9 @@ async fn a_session_survives_its_leader_and_is_handed_over() {
             copy: 0,
         }],
     };
-    let mut records = BytesMut::new();
-    bind.encode(&mut records);
     let (done, outcome) = oneshot::channel();
     let done = Box::new(move |outcome| drop(done.send(outcome)));
-    let submitting = nodes[0]
-        .cluster
-        .submit_session(&phone, records.freeze(), 1, done);
+    let submitting = nodes[0].cluster.submit_session(&phone, bind, done);
     submitting.await.unwrap();
     assert_committed(&outcome.await.unwrap());
     let progress = Record::Progress {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use magpie_cluster::{
     Attach, Cluster, Config, Detach, Events, Fetch, Readiness, Submission, Submitted,
 };
 use magpie_codec::{Message, QoS, SubscriptionOptions, Text, TopicFilter, TopicName};
 use magpie_state::{
-    ClientId, Cursor, Epoch, Laggard, PartitionId, Position, PublishHead, Record,
-    StoredSubscription, encode_publish,
+    ClientId, Cursor, EncodedRecords, Epoch, Laggard, PartitionId, Position, PublishHead, Record,
+    StoredSubscription,
 };
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -121,7 +121,7 @@ async fn publish(node: &Node, messages: &[(String, String)]) {
     let client = ClientId(Text::from_static("publisher"));
     let mut waiting = Vec::new();
     for batch in messages.chunks(200) {
-        let mut by_partition = std::collections::BTreeMap::<PartitionId, (BytesMut, u32)>::new();
+        let mut by_partition = std::collections::BTreeMap::<PartitionId, EncodedRecords>::new();
         for (topic, payload) in batch {
             let message = Message {
                 topic: TopicName::try_from(topic.as_str()).unwrap(),
@@ -141,18 +141,15 @@ async fn publish(node: &Node, messages: &[(String, String)]) {
                 key: None,
                 owner: None,
             };
-            let (records, count) = by_partition
+            let records = by_partition
                 .entry(node.cluster.partition_of(&message.topic))
                 .or_default();
-            encode_publish(&head, &message, records);
-            *count += 1;
+            records.push_publish(&head, &message);
         }
-        for (partition, (records, count)) in by_partition {
+        for (partition, records) in by_partition {
             let (done, outcome) = oneshot::channel();
             let submission = Submission {
-                records: records.freeze(),
-                count,
-                must_read: false,
+                records,
                 client: client.clone(),
                 done: Box::new(move |outcome| drop(done.send(outcome))),
             };

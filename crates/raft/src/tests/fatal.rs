@@ -9,7 +9,7 @@ use magpie_state::{ClusterId, Incarnation, NodeId};
 use magpie_storage::{Log, MemoryStore, Options, SimulatedDisk};
 
 use super::harness::{GROUP, SOON, Tally, quick};
-use crate::{GroupParts, ProposeError, RaftGroup, Registry};
+use crate::{ClusterFormat, GroupParts, ProposeError, RaftGroup, Registry};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_sync_ends_the_group_and_promises_nothing() {
@@ -29,6 +29,7 @@ async fn a_failed_sync_ends_the_group_and_promises_nothing() {
         channels: Channels::new(identity, Directory::default()),
         registry: Registry::default(),
         config: quick(),
+        format: ClusterFormat::new(magpie_state::Version::NEWEST),
         observer: Arc::new(()),
         hold: Arc::new(AtomicU64::new(u64::MAX)),
     };

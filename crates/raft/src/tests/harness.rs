@@ -8,14 +8,16 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use magpie_rpc::{Channels, Directory, Guard, Identity, Secret};
-use magpie_state::{ClusterId, DecodeError, Incarnation, NodeId, Row, RowValue, StateMachine};
+use magpie_state::{
+    ClusterId, DecodeError, Incarnation, NodeId, Row, RowValue, StateMachine, Version,
+};
 use magpie_storage::{GroupId, Log, Options, RealDisk, SledStore};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tonic::service::Routes;
 
-use crate::{Config, GroupParts, Observer, ProposeError, RaftGroup, Registry};
+use crate::{ClusterFormat, Config, GroupParts, Observer, ProposeError, RaftGroup, Registry};
 
 pub(super) const GROUP: GroupId = GroupId(1);
 /// No wait in these tests is longer, even on a busy machine; all of them end as soon as the thing happens.
@@ -224,6 +226,7 @@ impl Nodes {
             channels: channels.clone(),
             registry: registry.clone(),
             config: self.config.clone(),
+            format: ClusterFormat::new(Version::NEWEST),
             observer: Arc::clone(&seen) as Arc<dyn Observer<Tally>>,
             hold: Arc::clone(&hold),
         };

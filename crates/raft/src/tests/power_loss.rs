@@ -10,7 +10,7 @@ use magpie_state::{ClusterId, Incarnation, NodeId};
 use magpie_storage::{Log, MemoryStore, Options, SimulatedDisk};
 
 use super::harness::{GROUP, SOON, Tally, quick};
-use crate::{Config, GroupParts, RaftGroup, Registry};
+use crate::{ClusterFormat, Config, GroupParts, RaftGroup, Registry};
 
 /// Proposes `count` commands and waits for them, and then some without waiting. Returns how many were acknowledged in all lives.
 async fn life(log: Log, store: MemoryStore, from: u64, count: u64) -> u64 {
@@ -32,6 +32,7 @@ async fn life(log: Log, store: MemoryStore, from: u64, count: u64) -> u64 {
             election_max: Duration::from_millis(600),
             ..quick()
         },
+        format: ClusterFormat::new(magpie_state::Version::NEWEST),
         observer: Arc::new(()),
         hold: Arc::new(AtomicU64::new(u64::MAX)),
     };

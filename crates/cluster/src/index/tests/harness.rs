@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
-use magpie_raft::{Config, GroupParts, RaftGroup, Registry};
+use magpie_raft::{ClusterFormat, Config, GroupParts, RaftGroup, Registry};
 use magpie_rpc::{Channels, Directory, Guard, Identity, Secret};
 use magpie_state::partition::{
     Append, AppendAnswer, PartitionAnswer, PartitionCommand, PartitionState,
 };
 use magpie_state::{
     ClientId, ClusterId, Epoch, Incarnation, NodeId, NodeIncarnation, Position, Publish, Record,
+    Version,
 };
 use magpie_storage::{GroupId, Log, MemoryStore, Options, RealDisk};
 use tokio::net::TcpListener;
@@ -148,6 +149,7 @@ impl Replicas {
             channels,
             registry: registry.clone(),
             config: eager(),
+            format: ClusterFormat::new(Version::NEWEST),
             observer: Arc::new(()),
             hold: Arc::new(AtomicU64::new(u64::MAX)),
         };

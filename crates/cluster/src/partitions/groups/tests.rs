@@ -10,12 +10,9 @@ use magpie_storage::{Log, MemoryStore, Options, RealDisk};
 use tokio::time::timeout;
 
 use super::group_of;
+use crate::node::sessions::attach;
+use crate::node::{Node, PATIENCE, assert_committed, client, delivered, nodes, publish, subscribe};
 use crate::{Fetch, ShareMember};
-use node::sessions::attach;
-use node::{Node, PATIENCE, assert_committed, client, delivered, nodes, publish, subscribe};
-
-#[path = "../../../tests/nodes/node/mod.rs"]
-mod node;
 
 /// Puts a blank replica in the place of the one that a node has. No leader finds it, so it stays blank.
 async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {
@@ -30,6 +27,7 @@ async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {
         channels: inner.channels.clone(),
         registry: Registry::default(),
         config: Config::default(),
+        format: inner.control.format().clone(),
         observer: inner.feeds.restart(partition),
         hold: Arc::new(u64::MAX.into()),
     };

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use magpie_cluster::{
     AssignedMessage, Cluster, Config, Event, Handover, Readiness, Submission, Submitted, Tailed,
 };
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
-use magpie_state::{ClientId, Epoch, PartitionId, PublishHead, encode_publish};
+use magpie_state::{ClientId, EncodedRecords, Epoch, PartitionId, PublishHead};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -267,17 +267,11 @@ pub(crate) const fn head(client: &ClientId, epoch: Epoch) -> PublishHead<'_> {
 
 pub(crate) async fn publish(node: &Node, topic: &str, payload: &str) -> Submitted {
     let message = message(topic, payload);
-    let mut records = BytesMut::new();
-    encode_publish(
-        &head(&client("publisher"), Epoch(1)),
-        &message,
-        &mut records,
-    );
+    let mut records = EncodedRecords::default();
+    records.push_publish(&head(&client("publisher"), Epoch(1)), &message);
     let (done, outcome) = oneshot::channel();
     let submission = Submission {
-        records: records.freeze(),
-        count: 1,
-        must_read: false,
+        records,
         client: client("publisher"),
         done: Box::new(move |outcome| drop(done.send(outcome))),
     };

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
 use magpie_cluster::{Attach, Attached, Detach, Handover, Submission, Submitted};
 use magpie_codec::{PacketId, QoS, TopicName, Will};
 use magpie_state::{
-    CloseKind, Inflight, PartitionId, Position, PublishHead, Stage, StoredWill, encode_publish,
+    CloseKind, EncodedRecords, Inflight, PartitionId, Position, PublishHead, Stage, StoredWill,
 };
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -122,13 +121,11 @@ pub(crate) async fn submit(
     head: &PublishHead<'_>,
 ) -> oneshot::Receiver<Submitted> {
     let message = message(topic, payload);
-    let mut records = BytesMut::new();
-    encode_publish(head, &message, &mut records);
+    let mut records = EncodedRecords::default();
+    records.push_publish(head, &message);
     let (done, outcome) = oneshot::channel();
     let submission = Submission {
-        records: records.freeze(),
-        count: 1,
-        must_read: head.must_read(),
+        records,
         client: head.client.clone(),
         done: Box::new(move |outcome| drop(done.send(outcome))),
     };
