@@ -23,6 +23,7 @@ use magpie_access::{Change, Changed, Policy};
 use magpie_codec::{ClusterMark, TopicFilter, TopicName};
 use magpie_router::FilterMap;
 use magpie_rpc::{Channels, Identity, NodeTls, Secret};
+use magpie_state::control::ControlCommand;
 use magpie_state::{NodeId, NodeIncarnation, PartitionId, Version};
 use magpie_storage::{Log, Space};
 use magpie_task::OpaqueArc;
@@ -290,6 +291,16 @@ impl Cluster {
     /// [`Error::Refused`] with the reason; [`Error::TooNew`], [`Error::NotProposed`], [`Error::Unknown`] (safe to retry), [`Error::Stopping`].
     pub fn change_access(&self, change: Change) -> BoxFuture<'_, Result<Changed, Error>> {
         Box::pin(async move { self.inner.control.change_access(change).await })
+    }
+
+    /// Checks the data format of a change as [`change_access`](Self::change_access) does, without proposing it.
+    ///
+    /// # Errors
+    /// [`Error::TooNew`].
+    pub fn check_format(&self, change: Change) -> Result<(), Error> {
+        self.inner
+            .control
+            .check_format(&ControlCommand::Access(change))
     }
 
     /// Derives a key for one purpose. It is the same on all nodes, and secret outside the cluster. It changes when the cluster secret is

@@ -22,8 +22,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_backup::Progress;
 use magpie_failpoint::wall_ms;
+use magpie_state::NodeId;
 use magpie_state::control::{ControlAnswer, ControlCommand, ControlState};
-use magpie_state::{NodeId, Version};
 use tokio::sync::{mpsc, watch};
 
 use crate::Error;
@@ -100,14 +100,9 @@ impl Cluster {
     /// Records in the control group that a backup which began at `started_ms` is stored. An older time than the recorded one has no effect.
     ///
     /// # Errors
-    /// [`Error::Refused`] below data format 4; [`Error::NotProposed`], [`Error::Unknown`] (safe to retry), [`Error::Stopping`].
+    /// [`Error::TooNew`] below data format 4; [`Error::NotProposed`], [`Error::Unknown`] (safe to retry), [`Error::Stopping`].
     pub fn record_backup(&self, started_ms: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            if !self.allows(Version::FOURTH) {
-                let why =
-                    "recording the time of a backup needs data format 4; run `magpie ctl upgrade`";
-                return Err(Error::Refused(why.to_owned()));
-            }
             let control = &self.inner.control;
             let command = ControlCommand::RecordBackup { started_ms };
             let (index, answer) = control.propose(command).await?;

@@ -6,8 +6,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use magpie_access::Scope::{Admin, Read};
-use magpie_access::{Action, Change, Changed, RULES_MAX, Rule, RuleId};
-use magpie_state::Version;
+use magpie_access::{Change, Changed, RULES_MAX, Rule, RuleId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -146,7 +145,6 @@ async fn add(
 }
 
 async fn add_one(state: &SharedState, rule: Rule) -> Result<AclRule, ApiError> {
-    check_format(state, std::slice::from_ref(&rule))?;
     match state
         .change_access(Change::AddRule { rule: rule.clone() })
         .await?
@@ -158,17 +156,10 @@ async fn add_one(state: &SharedState, rule: Rule) -> Result<AclRule, ApiError> {
 
 async fn add_all(state: &SharedState, rules: Vec<Value>) -> Result<Vec<AclRule>, ApiError> {
     let rules = rules_of(rules)?;
-    check_format(state, &rules)?;
     match &rules[..] {
         [] => return Ok(Vec::new()),
         [rule] => return Ok(vec![add_one(state, rule.clone()).await?]),
         _ => {}
-    }
-    if !state.cluster()?.allows(Version::THIRD) {
-        return Err(ApiError::new(
-            StatusCode::CONFLICT,
-            "several rules at once need data format 3: run magpie ctl upgrade, and add them again",
-        ));
     }
     let change = Change::AddRules {
         rules: rules.clone(),
@@ -180,21 +171,6 @@ async fn add_all(state: &SharedState, rules: Vec<Value>) -> Result<Vec<AclRule>,
         }
         _ => Err(without_id()),
     }
-}
-
-/// Refuses rules that a node of an older release could not read.
-fn check_format(state: &SharedState, rules: &[Rule]) -> Result<(), ApiError> {
-    let has_history = rules.iter().any(|rule| rule.action == Action::History);
-    if has_history && !state.cluster()?.allows(Version::FOURTH) {
-        let error = "the action history needs data format 4: run `magpie ctl upgrade` once all nodes have this release";
-        return Err(ApiError::new(StatusCode::CONFLICT, error).field("action"));
-    }
-    let has_prefix = rules.iter().any(|rule| rule.who.is_prefix());
-    if has_prefix && !state.cluster()?.allows(Version::FIFTH) {
-        let error = "a rule for a prefix needs data format 5: run `magpie ctl upgrade` once all nodes have this release";
-        return Err(ApiError::new(StatusCode::CONFLICT, error).field("prefix"));
-    }
-    Ok(())
 }
 
 fn without_id() -> ApiError {

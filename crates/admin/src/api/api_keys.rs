@@ -5,9 +5,8 @@ use axum::http::header::CACHE_CONTROL;
 use axum::http::{HeaderName, StatusCode};
 use axum::{Extension, Json};
 use magpie_access::Scope::{self, Admin};
-use magpie_access::{API_KEYS_MAX, Change};
+use magpie_access::{API_KEYS_MAX, Change, Changed};
 use magpie_failpoint::wall_ms;
-use magpie_state::Version;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -142,12 +141,9 @@ async fn add(
     getrandom::fill(&mut random).map_err(|error| ApiError::unavailable(&error))?;
     let secret = magpie_access::ApiKey::secret_from(&random);
     let key = new.check(&secret)?;
-    if !state.formed_cluster()?.allows(Version::FOURTH) {
-        let why = "API keys need data format 4: upgrade all nodes, then run `magpie ctl upgrade`";
-        return Err(ApiError::new(StatusCode::CONFLICT, why));
-    }
     let stored = ApiKey::from(&key);
-    state.change_access(Change::AddApiKey { key }).await?;
+    let cluster = state.formed_cluster()?;
+    cluster.change_access(Change::AddApiKey { key }).await?;
     let details =
         json!({ "scope": stored.scope, "topics": stored.topics, "expires_ms": stored.expires_ms });
     let parts = (
@@ -167,12 +163,12 @@ async fn remove(
     Path(name): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     let absent = ApiError::not_found(format!("there is no API key \"{name}\""));
-    // There are no keys yet, and a node of an older release would stop at the command.
-    if !state.formed_cluster()?.allows(Version::FOURTH) {
-        return Err(absent);
+    let cluster = state.formed_cluster()?;
+    match cluster.change_access(Change::RemoveApiKey { name }).await {
+        // An older data format has no keys.
+        Ok(Changed::Absent) | Err(magpie_cluster::Error::TooNew(_)) => Err(absent),
+        removed => Ok(removed.map(|_| StatusCode::NO_CONTENT)?),
     }
-    let changed = state.change_access(Change::RemoveApiKey { name }).await?;
-    changed.map(|_| StatusCode::NO_CONTENT).ok_or(absent)
 }
 
 async fn whoami(Extension(identity): Extension<Identity>) -> Json<Caller> {

@@ -275,7 +275,7 @@ async fn apply(
     let cluster = state.formed_cluster()?;
     let outcomes = cluster.change_memberships(changes, CONFIRMED_WITHIN).await;
     let outcomes = outcomes.map_err(|error| match error {
-        magpie_cluster::Error::Refused(_) => error.into(),
+        magpie_cluster::Error::Refused(_) | magpie_cluster::Error::TooNew(_) => error.into(),
         error => {
             metrics::counter!("magpie_membership_requests_unconfirmed_total").increment(1);
             ApiError::unavailable(&format!("{error}; repeat the request"))

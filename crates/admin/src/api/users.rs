@@ -8,7 +8,6 @@ use magpie_access::{
     Change, Limits, PASSWORD_BYTES_MAX, PasswordHash, SALT_BYTES, SCRAM_ITERATIONS, ScramVerifier,
     UserIs, check_name,
 };
-use magpie_state::Version;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -249,7 +248,7 @@ async fn put(
     expect: UserIs,
 ) -> Result<Extension<Details>, ApiError> {
     check_name(&name).map_err(|error| ApiError::bad_request(&error).field("name"))?;
-    check_limits(state, new.limits)?;
+    check_limits(new.limits)?;
     let (is_superuser, has_scram) = (new.superuser, new.scram);
     let (password, scram) = match (new.password, new.password_hash) {
         (Some(password), None) => hashed(state, password, has_scram).await?,
@@ -260,15 +259,7 @@ async fn put(
         }
         (None, Some(hash)) => {
             let hash = PasswordHash::try_from(hash).map_err(|error| ApiError::bad_request(&error));
-            let hash = hash.map_err(|error| error.field("password_hash"))?;
-            let format = Version(hash.data_format());
-            if !state.cluster()?.allows(format) {
-                let what = format!(
-                    "this hash needs data format {format}: upgrade all nodes, then run `magpie ctl upgrade`"
-                );
-                return Err(ApiError::new(StatusCode::CONFLICT, what).field("password_hash"));
-            }
-            (hash, None)
+            (hash.map_err(|error| error.field("password_hash"))?, None)
         }
         _ => {
             return Err(ApiError::bad_request(
@@ -331,15 +322,13 @@ async fn set_limits(
     Path(name): Path<String>,
     Body(NewLimits(limits)): Body<NewLimits>,
 ) -> Result<(StatusCode, Extension<Details>), ApiError> {
-    check_limits(&state, limits)?;
+    check_limits(limits)?;
     let known = state.policy()?.user(&name).map(|user| user.limits);
     if known != Some(limits) {
         let change = Change::SetLimits {
             name: name.clone(),
             limits,
         };
-        // An older version does not know the change, not even to usual limits.
-        needs_third(&state)?;
         let changed = state.change_access(change).await?;
         changed.ok_or_else(|| absent(&name))?;
     }
@@ -347,23 +336,10 @@ async fn set_limits(
     Ok((StatusCode::NO_CONTENT, Extension(Details(details))))
 }
 
-fn check_limits(state: &SharedState, limits: Limits) -> Result<(), ApiError> {
-    if let Some((field, what)) = limits.problem() {
-        return Err(ApiError::bad_request(&what).field(field));
-    }
-    match limits.are_usual() {
-        true => Ok(()),
-        false => needs_third(state),
-    }
-}
-
-fn needs_third(state: &SharedState) -> Result<(), ApiError> {
-    match state.cluster()?.allows(Version::THIRD) {
-        true => Ok(()),
-        false => Err(ApiError::new(
-            StatusCode::CONFLICT,
-            "limits of a user need data format 3: see magpie ctl upgrade",
-        )),
+fn check_limits(limits: Limits) -> Result<(), ApiError> {
+    match limits.problem() {
+        Some((field, what)) => Err(ApiError::bad_request(&what).field(field)),
+        None => Ok(()),
     }
 }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use magpie_access::{Change, Policy};
 use magpie_auth::{By, Identity, Request};
 use magpie_cluster::Cluster;
-use magpie_state::Version;
 use tracing::debug;
 
 use crate::auth::access::Access;
@@ -19,7 +18,7 @@ pub(crate) fn upgrade_hash(
     request: &Request,
     identity: &Identity,
 ) {
-    if identity.by != By::Users || !cluster.allows(Version::THIRD) {
+    if identity.by != By::Users {
         return;
     }
     let name = identity.subject.username.as_deref().unwrap_or_default();

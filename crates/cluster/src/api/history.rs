@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, try_join_all};
 use magpie_codec::{MessageId, TopicFilter};
 use magpie_state::control::{ControlAnswer, ControlCommand};
-use magpie_state::{HistoryChange, HistoryRule, PartitionId, Position, Version};
+use magpie_state::{HistoryChange, HistoryRule, PartitionId, Position};
 
 use super::Cluster;
 use crate::history::read::{self, HISTORY_SELECTIONS_MAX};
@@ -91,13 +91,9 @@ impl Cluster {
     /// Sets or removes a history rule, and returns when the change is in force in every partition.
     ///
     /// # Errors
-    /// [`Error::Refused`] with the reason; [`Error::NotProposed`]; [`Error::Unknown`], after which the change may still take effect.
+    /// [`Error::Refused`] with the reason; [`Error::TooNew`]; [`Error::NotProposed`]; [`Error::Unknown`], after which the change may still take effect.
     pub fn change_history(&self, change: HistoryChange) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            if !self.allows(Version::FOURTH) {
-                let why = "history needs data format 4: run `magpie ctl upgrade` once all nodes have this version";
-                return Err(Error::Refused(why.to_owned()));
-            }
             let control = &self.inner.control;
             let index = match control.propose(ControlCommand::History(change)).await? {
                 (_, ControlAnswer::Refused(why)) => return Err(Error::Refused(why)),

@@ -4,10 +4,10 @@ use futures::future::{BoxFuture, join_all};
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_failpoint::wall_ms;
 use magpie_sink::Destination;
-use magpie_state::control::{ControlAnswer, ControlCommand};
+use magpie_state::control::{ControlAnswer, ControlCommand, Requirement};
 use magpie_state::{
     SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, Sink, SinkChange, SinkDestination,
-    SinkStart, Version,
+    SinkStart,
 };
 
 use super::Cluster;
@@ -94,9 +94,9 @@ impl Cluster {
     /// # Errors
     /// See [`SinkError`].
     pub fn check_sink(&self, new: &NewSink) -> Result<(), SinkError> {
-        if !self.allows(Version::FOURTH) {
-            let why = "sinks need data format 4: run `magpie ctl upgrade` once all nodes have this version";
-            return Err(Error::Refused(why.to_owned()).into());
+        // The caller tries the destination before it proposes the sink.
+        if !self.allows(Requirement::SINKS.version) {
+            return Err(Error::TooNew(Requirement::SINKS).into());
         }
         check_name(&new.name)?;
         let filters = parse_filters(&new.filters)?;

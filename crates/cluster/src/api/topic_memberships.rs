@@ -44,7 +44,7 @@ impl Cluster {
     /// connections of every node that is not down. The outcomes are in the order of the changes.
     ///
     /// # Errors
-    /// [`Error::Refused`] below data format 4. After any other error, including the timeout `within`, some changes may still take effect;
+    /// [`Error::TooNew`] below data format 4. After any other error, including the timeout `within`, some changes may still take effect;
     /// retrying is safe.
     pub fn change_memberships<'a>(
         &'a self,
@@ -52,10 +52,6 @@ impl Cluster {
         within: Duration,
     ) -> BoxFuture<'a, Result<Vec<MembershipOutcome>, Error>> {
         Box::pin(async move {
-            if !self.allows(Version::FOURTH) {
-                let why = "memberships need data format 4: run `magpie ctl upgrade` once all nodes have this release";
-                return Err(Error::Refused(why.to_owned()));
-            }
             if self.is_split_off() {
                 return Err(Error::NotProposed("a seed belongs to another cluster"));
             }

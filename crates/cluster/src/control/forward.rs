@@ -30,10 +30,7 @@ impl ControlPlane {
         command: ControlCommand,
     ) -> Result<(u64, ControlAnswer), Error> {
         // The leader checks too, but an older release does not. A leader that refuses after this check only lags, so that is retried.
-        let mut requirements = command.requirements().into_iter();
-        if let Some(unmet) = requirements.find(|it| !self.allows(it.version)) {
-            return Err(Error::TooNew(unmet));
-        }
+        self.check_format(&command)?;
         let deadline = self.inner.config.publish_deadline;
         let was_sent = AtomicBool::new(false);
         let attempts = async {

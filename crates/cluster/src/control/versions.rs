@@ -73,6 +73,13 @@ impl ControlPlane {
         self.format().get() >= version
     }
 
+    /// Fails with [`Error::TooNew`] if the cluster's data format lacks something that `command` uses.
+    pub(crate) fn check_format(&self, command: &ControlCommand) -> Result<(), Error> {
+        let mut requirements = command.requirements().into_iter();
+        let unmet = requirements.find(|it| !self.allows(it.version));
+        unmet.map_or(Ok(()), |it| Err(Error::TooNew(it)))
+    }
+
     /// The cluster's data format, against which this node's Raft groups and streams check what they write.
     pub(crate) fn format(&self) -> &ClusterFormat {
         &self.inner.versions.current

@@ -5,7 +5,7 @@ pub mod offline;
 use axum::Json;
 use axum::extract::State;
 use magpie_access::Scope::Admin;
-use magpie_access::{Policy, Rule, RuleId};
+use magpie_access::{Change, Policy, Rule, RuleId};
 use magpie_broker::{AnonymousAccess, Loser, Loss};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -137,7 +137,9 @@ async fn show(
     Body(RuleChange { add, remove }): Body<RuleChange>,
 ) -> Result<Json<AclPreview>, ApiError> {
     let add = super::rules_of(add)?;
-    super::check_format(&state, &add)?;
+    for rule in add.iter().cloned() {
+        state.cluster()?.check_format(Change::AddRule { rule })?;
+    }
     let changes = PreviewQuery { add, remove };
     if !scope.is_all() {
         return changes.answer(&state).await.map(Json);
