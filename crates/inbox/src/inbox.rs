@@ -20,6 +20,7 @@ use crate::request::{LogRead, Page, ReadRequest, ReadResult, SharedRead};
 use crate::retained::PendingRetained;
 use crate::retained_read::RetainedRead;
 use crate::subscriptions::Subscriptions;
+use crate::unchecked::Unchecked;
 use crate::weight::{Weight, compact};
 
 /// A lane is read only when the queue has this much free capacity.
@@ -114,9 +115,9 @@ impl Inbox {
         &mut self,
         queue: &impl QueueLock,
         accepts: impl FnOnce(QoS) -> bool,
-    ) -> Option<Delivery> {
+    ) -> Option<Unchecked> {
         if let Some(retained) = self.retained.as_mut().filter(|it| it.has_priority()) {
-            return retained.next_if(accepts);
+            return retained.next_if(accepts).map(Unchecked);
         }
         // Inspect it in place. Moving it out first makes the compiler split and reassemble the struct, which stalls the CPU.
         let next = self.batch.front().filter(|next| accepts(next.qos))?;
@@ -125,7 +126,7 @@ impl Inbox {
             // Record this immediately, because other tasks ask the queue which assignments the client may have received.
             queue.with_queue(|queue| queue.shared.as_mut().map(|shared| shared.note_sent(id)));
         }
-        self.batch.pop_front()
+        self.batch.pop_front().map(Unchecked)
     }
 
     /// Splits a delivery into one copy per Subscription Identifier. A persistent session needs data format 4 for this.

@@ -28,6 +28,7 @@ mod retained;
 mod retained_read;
 mod stored;
 mod subscriptions;
+mod unchecked;
 mod weight;
 
 pub use assignments::{ShareDone, ShareProgress};
@@ -40,6 +41,7 @@ pub use replays::{Kept, ReplayPage, ReplayPart, ReplayRead};
 pub use request::{LogRead, Page, ReadRequest, ReadResult, SharedRead};
 pub use retained_read::{PageQuery, RetainedRead};
 pub use stored::Resends;
+pub use unchecked::Unchecked;
 pub use weight::{Compactor, SLICE_BYTES_MIN, Weight};
 
 #[cfg(test)]

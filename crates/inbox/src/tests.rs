@@ -270,7 +270,7 @@ impl World {
     fn take(&mut self, most: usize) -> Vec<u64> {
         let next = || {
             self.inbox.exchange(self.queue.get_mut(), true);
-            let delivery = self.inbox.poll_delivery(&self.queue, |_| true)?;
+            let delivery = self.inbox.poll_delivery(&self.queue, |_| true)?.0;
             self.open.push(delivery);
             self.open.last().map(number)
         };

@@ -31,15 +31,20 @@ impl Driver {
             let is_paced = self.ack_window.is_full();
             let accepts =
                 |qos| self.session.can_accept(qos) && (qos == QoS::AtMostOnce || !is_paced);
-            let Some(mut delivery) = self.inbox.poll_delivery(&*self.handle.mailbox, accepts)
-            else {
+            let Some(next) = self.inbox.poll_delivery(&*self.handle.mailbox, accepts) else {
                 break;
             };
             fail_point!("deliver", self.handle.about());
             has_any = true;
-            if self.discards_erased(&delivery) {
-                continue;
-            }
+            let cluster = &self.node.cluster;
+            let mut delivery =
+                match next.check(|of, at, message| cluster.is_erased(of, at, message)) {
+                    Ok(delivery) => delivery,
+                    Err(token) => {
+                        token.into_iter().for_each(|it| self.finish_delivery(it));
+                        continue;
+                    }
+                };
             if !delivery.subscription_ids.is_empty() && self.can_record_copies() {
                 if self.splits(&delivery) {
                     self.deliver_copies(&delivery, now);
@@ -65,21 +70,6 @@ impl Driver {
             }
         }
         has_any
-    }
-
-    /// Completes a delivery without sending it if its message was erased while it waited, and reports whether it did.
-    #[inline]
-    fn discards_erased(&mut self, delivery: &Delivery) -> bool {
-        let origin = Origin::from(delivery.token);
-        let is_erased = origin.in_log().is_some_and(|(partition, position)| {
-            self.node
-                .cluster
-                .is_erased(partition, position, &delivery.message)
-        });
-        if is_erased && (delivery.qos > QoS::AtMostOnce || matches!(origin, Origin::Shared(_))) {
-            self.finish_delivery(delivery.token);
-        }
-        is_erased
     }
 
     fn can_record_copies(&self) -> bool {

@@ -25,7 +25,8 @@ impl Mailbox {
     /// The deliveries that the connection would get now.
     pub(crate) fn take_all(&self, inbox: &mut Inbox) -> Vec<Delivery> {
         self.with_queue(|queue| inbox.exchange(queue, true));
-        std::iter::from_fn(|| inbox.poll_delivery(self, |_| true)).collect()
+        let all = std::iter::from_fn(|| inbox.poll_delivery(self, |_| true));
+        all.flat_map(|it| it.check(|_, _, _| false)).collect()
     }
 }
 
