@@ -80,7 +80,7 @@ pub use magpie_task::OpaqueArc;
 pub use operator::fan_out::NodeReply;
 pub use operator::inspect::WaitingMessages;
 pub use operator::scan::OfflineSubscription;
-pub use partitions::archive::{entry_of, history_dir};
+pub use partitions::archive::{entry_of, erasure_filter, history_dir};
 pub use partitions::groups::{CONTROL, group_of};
 pub use queued::fetch::{Fetch, Fetched};
 pub use retained::read::{RetainedItem, RetainedPage};

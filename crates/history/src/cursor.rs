@@ -4,13 +4,15 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::block::Slot;
+use crate::filter::Filter;
 use crate::memtable::Memtable;
 use crate::run::{Opened, Run};
-use crate::{BlockWriter, Entry, Error, Selection, Span};
+use crate::{BlockWriter, Entry, Error, Found, Selection, Span};
 
 /// A position in one run or memtable.
 pub(crate) struct Cursor<'a> {
     selection: Selection<'a>,
+    filter: &'a Filter,
     /// The run, and the number of its next block. A memtable is one block.
     run: Option<(&'a Run, Arc<Opened>, usize)>,
     block: Vec<u8>,
@@ -19,11 +21,16 @@ pub(crate) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    pub(crate) fn of_run(run: &'a Run, selection: Selection<'a>) -> Result<Self, Error> {
+    pub(crate) fn of_run(
+        run: &'a Run,
+        selection: Selection<'a>,
+        filter: &'a Filter,
+    ) -> Result<Self, Error> {
         let opened = run.open()?;
         let first = opened.blocks_upto(selection.start()).saturating_sub(1);
         Ok(Self {
             selection,
+            filter,
             run: Some((run, opened, first)),
             block: Vec::new(),
             slot: Slot::default(),
@@ -31,13 +38,18 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    pub(crate) fn of_memtable(memtable: &Memtable, selection: Selection<'a>) -> Self {
+    pub(crate) fn of_memtable(
+        memtable: &Memtable,
+        selection: Selection<'a>,
+        filter: &'a Filter,
+    ) -> Self {
         let mut block = BlockWriter::default();
         for entry in memtable.select(&selection) {
             block.push(&entry);
         }
         Self {
             selection,
+            filter,
             run: None,
             block: block.finish(),
             slot: Slot::default(),
@@ -49,10 +61,11 @@ impl<'a> Cursor<'a> {
     pub(crate) fn of_damaged(
         runs: impl Iterator<Item = &'a Arc<Run>>,
         span: Span,
+        filter: &'a Filter,
     ) -> Result<Vec<Self>, Error> {
         let mut cursors = Vec::new();
         for run in runs {
-            match Self::of_run(run, Selection::of(span)) {
+            match Self::of_run(run, Selection::of(span), filter) {
                 Ok(cursor) => cursors.push(Self {
                     skips_damage: true,
                     ..cursor
@@ -119,7 +132,7 @@ impl<'a> Cursor<'a> {
 /// Visits the entries of all cursors by topic and position, until `visit` breaks. An entry that several have is visited once.
 pub(crate) fn merge<B>(
     all: Vec<Cursor<'_>>,
-    mut visit: impl FnMut(&Entry<'_>) -> ControlFlow<B>,
+    mut visit: impl FnMut(&Found<'_>) -> ControlFlow<B>,
 ) -> Result<Option<B>, Error> {
     // The cursors that have an entry, in descending order. The last one usually stays the last, as a topic's entries are adjacent.
     let mut cursors: Vec<Box<Cursor<'_>>> = Vec::with_capacity(all.len());
@@ -131,7 +144,9 @@ pub(crate) fn merge<B>(
         let is_duplicate = cursors
             .last()
             .is_some_and(|next| next.entry().position == entry.position);
-        if !is_duplicate && let ControlFlow::Break(result) = visit(&entry) {
+        if !is_duplicate
+            && let ControlFlow::Break(result) = visit(&Found::new(&entry, cursor.filter))
+        {
             return Ok(Some(result));
         }
         requeue(&mut cursors, cursor)?;

@@ -12,12 +12,14 @@
 //! A *hole* is a span that this replica lacks, after a snapshot or because a file is damaged. Reads that touch one fail, until the caller
 //! [fills](Series::fill) it from another replica.
 //!
-//! The crate knows neither Raft nor MQTT, and reads no clock. Its calls block. Which entries are visible is the caller's decision.
+//! The crate knows neither Raft nor MQTT, and reads no clock. Its calls block. The caller says once [which entries are erased](StoreFiles::filtered_by);
+//! no read returns those, and no new run has them.
 
 mod block;
 mod cursor;
 mod entry;
 mod error;
+mod filter;
 mod memtable;
 mod run;
 mod series;
@@ -27,9 +29,10 @@ mod view;
 pub use block::{BlockWriter, entries};
 pub use entry::{Entry, Order, Selection, Span, Topics};
 pub use error::Error;
+pub use filter::Found;
 pub use run::Summary;
 pub use series::{Fill, MergeLimits, Series, Suspects};
-pub use store::Store;
+pub use store::{Store, StoreFiles};
 pub use view::{View, newest_first, scan, scan_damaged};
 
 #[cfg(test)]

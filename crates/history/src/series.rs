@@ -12,24 +12,25 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use crate::filter::FilterSource;
 use crate::memtable::Memtable;
 use crate::run::{Run, RunWriter};
 use crate::{Entry, Error, Selection, Span, View};
 pub use maintenance::{Fill, MergeLimits, Suspects};
 
 /// The history of one rule on one replica.
-#[derive(Debug)]
 pub struct Series {
     id: u64,
     dir: PathBuf,
     contents: Mutex<Contents>,
+    filter: FilterSource,
     /// Numbers the temporary files.
     writers: AtomicU64,
     is_closed: AtomicBool,
 }
 
-#[derive(Debug)]
 struct Contents {
+    /// Its filter is a placeholder that hides everything.
     view: View,
     /// Damaged runs that overlap a hole. If no replica can fill it, their intact blocks are salvaged.
     damaged: Vec<Arc<Run>>,
@@ -37,29 +38,41 @@ struct Contents {
 
 impl Series {
     /// `runs` are ascending and disjoint.
-    pub(crate) fn new(id: u64, dir: PathBuf, runs: Vec<Arc<Run>>) -> Self {
+    pub(crate) fn new(
+        id: u64,
+        dir: &Path,
+        runs: Vec<Arc<Run>>,
+        filter: &FilterSource,
+    ) -> Arc<Self> {
         let end = runs.last().map_or(0, |run| run.summary.span.upto);
         let view = View {
+            filter: Arc::new(|_| true),
             floor: 0,
             runs,
             memtable: Arc::new(Memtable::after(end)),
         };
-        Self {
+        Arc::new(Self {
             id,
-            dir,
+            dir: dir.to_owned(),
+            filter: Arc::clone(filter),
             contents: Mutex::new(Contents {
                 view,
                 damaged: Vec::new(),
             }),
             writers: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
-        }
+        })
     }
 
-    /// The series as it is now.
+    /// The series as it is now. Do not hold a lock that the [filter](crate::StoreFiles::filtered_by) takes.
     #[must_use]
     pub fn view(&self) -> View {
-        self.contents.lock().view.clone()
+        // The filter comes first. An erasure is forgotten once no new view has its entries, but an older view may still have them.
+        let filter = (self.filter)();
+        View {
+            filter,
+            ..self.contents.lock().view.clone()
+        }
     }
 
     /// The positions that are only in memory. The log must keep them, and the next append continues behind them.
@@ -95,11 +108,11 @@ impl Series {
         memtable.span.upto = known.max(upto);
     }
 
-    /// Writes the buffered entries that `keep` accepts into a run, durably.
+    /// Writes the buffered entries into a run, durably.
     ///
     /// # Errors
     /// [`Error::Io`], [`Error::Closed`]. The entries stay buffered.
-    pub fn flush(&self, keep: &dyn Fn(&Entry<'_>) -> bool) -> Result<(), Error> {
+    pub fn flush(&self) -> Result<(), Error> {
         let view = self.view();
         let buffered = view.memtable.span;
         let next = Memtable::after(buffered.upto);
@@ -117,7 +130,7 @@ impl Series {
         let above = absorbed.map_or(buffered.above, |run| run.summary.span.above);
         let mut writer = self.writer(Span { above, ..buffered })?;
         let entries = view.memtable.select(&Selection::of(visible));
-        for entry in entries.iter().filter(|entry| keep(entry)) {
+        for entry in entries.iter().filter(|entry| !(view.filter)(entry)) {
             writer.push(entry)?;
         }
         self.install(writer, Some(next))
@@ -127,9 +140,9 @@ impl Series {
     ///
     /// # Errors
     /// As [`flush`](Self::flush).
-    pub fn skip_to(&self, position: u64, keep: &dyn Fn(&Entry<'_>) -> bool) -> Result<(), Error> {
+    pub fn skip_to(&self, position: u64) -> Result<(), Error> {
         if self.buffered().upto < position {
-            self.flush(keep)?;
+            self.flush()?;
             self.contents.lock().view.memtable = Arc::new(Memtable::after(position));
         }
         Ok(())

@@ -9,27 +9,44 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use crate::filter::FilterSource;
 use crate::run::{Run, remove_file};
 use crate::series::{create_dir, sync_dir};
-use crate::{Error, Series, Span};
+use crate::{Entry, Error, Series, Span};
+
+/// An open directory. It cannot be read until it has its filter:
+///
+/// ```no_run
+/// # let files: magpie_history::StoreFiles = unimplemented!();
+/// let view = files.filtered_by(|| |entry| entry.sender == b"ann").series(1).view();
+/// ```
+///
+/// ```compile_fail,E0599
+/// # let files: magpie_history::StoreFiles = unimplemented!();
+/// let view = files.series(1).view();
+/// ```
+pub struct StoreFiles {
+    dir: PathBuf,
+    runs: BTreeMap<u64, Vec<Arc<Run>>>,
+    names: Vec<String>,
+}
 
 /// The series of one replica. The directory is created with the first run.
-#[derive(Debug)]
 pub struct Store {
     dir: PathBuf,
     series: Mutex<BTreeMap<u64, Arc<Series>>>,
+    filter: FilterSource,
     erased: Mark,
     discarded: Mark,
 }
 
 /// A position that only rises. An empty file has it in its name.
-#[derive(Debug)]
 struct Mark {
     prefix: &'static str,
     position: AtomicU64,
 }
 
-impl Store {
+impl StoreFiles {
     /// Opens a directory, and deletes what a crash has left: unfinished files, and runs that a merge has replaced.
     ///
     /// # Errors
@@ -56,19 +73,30 @@ impl Store {
                 .or_default()
                 .push(Arc::new(Run::load(path, span)?));
         }
-        let series = runs
-            .into_iter()
-            .map(|(id, runs)| (id, Arc::new(Series::new(id, dir.clone(), runs))));
-        let series = Mutex::new(series.collect());
         let names = file_names(&dir)?;
-        Ok(Self {
-            dir,
-            series,
-            erased: Mark::find("erased-", &names),
-            discarded: Mark::find("discarded-", &names),
-        })
+        Ok(Self { dir, runs, names })
     }
 
+    /// The store, without erased entries. `current` returns a test for whether an entry is erased, by the erasures that are known at the time
+    /// of the call. Every [view](Series::view) and every write of a run begins with that call.
+    pub fn filtered_by<F>(self, current: impl Fn() -> F + Send + Sync + 'static) -> Store
+    where
+        F: Fn(&Entry<'_>) -> bool + Send + Sync + 'static,
+    {
+        let Self { dir, runs, names } = self;
+        let filter: FilterSource = Arc::new(move || Arc::new(current()));
+        let series = |(id, runs)| (id, Series::new(id, &dir, runs, &filter));
+        Store {
+            series: Mutex::new(runs.into_iter().map(series).collect()),
+            dir,
+            filter,
+            erased: Mark::find("erased-", &names),
+            discarded: Mark::find("discarded-", &names),
+        }
+    }
+}
+
+impl Store {
     /// The position up to which the replica has completed all erasures; 0 if it has completed none.
     #[must_use]
     pub fn erased(&self) -> u64 {
@@ -102,7 +130,7 @@ impl Store {
     /// The series with this id, which is empty if it is new.
     #[must_use]
     pub fn series(&self, id: u64) -> Arc<Series> {
-        let new = || Arc::new(Series::new(id, self.dir.clone(), Vec::new()));
+        let new = || Series::new(id, &self.dir, Vec::new(), &self.filter);
         Arc::clone(self.series.lock().entry(id).or_insert_with(new))
     }
 

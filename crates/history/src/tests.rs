@@ -12,8 +12,8 @@ use proptest::test_runner::RngSeed;
 use tempfile::TempDir;
 
 use crate::{
-    BlockWriter, Entry, Error, MergeLimits, Selection, Series, Span, Store, Suspects, Topics, View,
-    entries, newest_first, scan,
+    BlockWriter, Entry, Error, Found, MergeLimits, Selection, Series, Span, Store, StoreFiles,
+    Suspects, Topics, View, entries, newest_first, scan,
 };
 
 const TOPICS: [&str; 6] = ["a", "a/1", "a/10", "a/2", "b", "b/1"];
@@ -79,7 +79,7 @@ struct Replica {
 impl Replica {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let series = Store::open(dir.path().into()).unwrap().series(7);
+        let series = open(&dir).series(7);
         Self { dir, series }
     }
 
@@ -100,12 +100,12 @@ impl Replica {
     }
 
     fn flush(&self) {
-        self.series.flush(&|_| true).unwrap();
+        self.series.flush().unwrap();
     }
 
     fn restart(&mut self) {
         let floor = self.series.view().span().above;
-        self.series = Store::open(self.dir.path().into()).unwrap().series(7);
+        self.series = open(&self.dir).series(7);
         self.series.raise_floor(floor);
     }
 
@@ -134,6 +134,11 @@ impl Replica {
     }
 }
 
+fn open(dir: &TempDir) -> Store {
+    let files = StoreFiles::open(dir.path().into()).unwrap();
+    files.filtered_by(|| |_| false)
+}
+
 fn messages(above: u64, upto: u64) -> Vec<Message> {
     (above + 1..=upto).map(Message::at).collect()
 }
@@ -149,9 +154,9 @@ fn block(messages: &[Message]) -> Vec<u8> {
     block.finish()
 }
 
-fn collect(into: &mut Vec<Message>) -> impl FnMut(&Entry<'_>) -> ControlFlow<Infallible> {
-    |entry| {
-        into.push(Message::of(entry));
+fn collect(into: &mut Vec<Message>) -> impl FnMut(&Found<'_>) -> ControlFlow<Infallible> {
+    |found| {
+        into.extend(found.entry().map(Message::of));
         ControlFlow::Continue(())
     }
 }
@@ -203,7 +208,7 @@ proptest! {
         for step in steps {
             match step {
                 Step::Append(more) | Step::AppendAndFlush(more) => end += more,
-                Step::Merge => drop(replica.series.merge(UNLIMITED, &|_| true).unwrap()),
+                Step::Merge => drop(replica.series.merge(UNLIMITED).unwrap()),
                 Step::Restart => replica.restart(),
                 Step::RaiseFloor(by) => {
                     floor = end.min(floor + by);
@@ -213,7 +218,7 @@ proptest! {
                 }
                 Step::Snapshot(more) => {
                     end += more;
-                    replica.series.skip_to(end, &|_| true).unwrap();
+                    replica.series.skip_to(end).unwrap();
                     prop_assert!(matches!(replica.all(), Err(Error::Incomplete)));
                     donor.append_upto(end);
                     replica.copy_from(&donor);
@@ -252,7 +257,7 @@ proptest! {
         std::fs::write(path, bytes).unwrap();
         replica.restart();
         let suspects = Suspects { senders: vec![b"ann"], ..Suspects::default() };
-        prop_assert!(replica.all().is_err() || replica.series.erase(&suspects, &|_| true).is_err());
+        prop_assert!(replica.all().is_err() || replica.series.erase(&suspects).is_err());
         prop_assert!(matches!(replica.all(), Err(Error::Incomplete)));
         replica.copy_from(&donor);
         replica.restart();
@@ -303,7 +308,7 @@ fn overlapping_series_yield_each_message_once() {
 #[test]
 fn merges_keep_the_number_of_files_small_and_respect_their_limits() {
     let replica = Replica::with_runs(8);
-    let merge = |limits| replica.series.merge(limits, &|_| true).unwrap();
+    let merge = |limits| replica.series.merge(limits).unwrap();
     assert!(!merge(MergeLimits {
         bytes: 2000,
         ..UNLIMITED
@@ -359,7 +364,7 @@ fn expired_entries_leave_a_run_that_ends_above_the_floor() {
 fn a_cut_leaves_only_the_entries_above_the_floor_in_the_files() {
     let replica = Replica::with_runs(3);
     replica.series.raise_floor(14);
-    replica.series.cut_at_floor(&|_| true).unwrap();
+    replica.series.cut_at_floor().unwrap();
     let stored = Vec::from_iter(replica.series.view().runs().map(|run| run.messages));
     assert_eq!((stored, replica.files().len()), (vec![6, 10], 2));
     assert_eq!(replica.all().unwrap(), sorted(messages(14, 30)));
@@ -367,7 +372,7 @@ fn a_cut_leaves_only_the_entries_above_the_floor_in_the_files() {
     let inode = |path: &PathBuf| std::os::unix::fs::MetadataExt::ino(&path.metadata().unwrap());
     let inodes = || Vec::from_iter(replica.files().iter().map(inode));
     let before = inodes();
-    replica.series.cut_at_floor(&|_| true).unwrap();
+    replica.series.cut_at_floor().unwrap();
     assert_eq!(inodes(), before, "a second cut rewrites nothing");
 }
 
@@ -376,7 +381,7 @@ fn a_crash_in_a_merge_leaves_each_message_once() {
     let mut replica = Replica::with_runs(8);
     let read = |path: PathBuf| (std::fs::read(&path).unwrap(), path);
     let inputs: Vec<_> = replica.files().into_iter().map(read).collect();
-    assert!(replica.series.merge(UNLIMITED, &|_| true).unwrap());
+    assert!(replica.series.merge(UNLIMITED).unwrap());
     for (bytes, path) in &inputs[..5] {
         std::fs::write(path, bytes).unwrap();
     }
@@ -387,18 +392,41 @@ fn a_crash_in_a_merge_leaves_each_message_once() {
 }
 
 #[test]
-fn erased_entries_leave_every_file() {
-    let replica = Replica::with_runs(4);
+fn erased_entries_are_hidden_and_leave_every_file() {
+    let mut replica = Replica::with_runs(4);
+    let is_erased = |entry: &Entry<'_>| entry.topic == b"a/1" || entry.sender == b"ben";
+    let files = StoreFiles::open(replica.dir.path().into()).unwrap();
+    replica.series = files.filtered_by(move || is_erased).series(7);
+    // These entries reach the files by a flush and by a copy.
+    replica.append_upto(60);
+    replica.series.skip_to(80).unwrap();
+    replica.copy_from(&Replica::with_runs(8));
+    let (erased, kept): (Vec<_>, Vec<_>) = sorted(messages(0, 80))
+        .into_iter()
+        .partition(|it| is_erased(&it.entry()));
+    assert_eq!(replica.all().unwrap(), kept);
+    assert_eq!(
+        backwards(&[replica.series.view()], "a/1", Span::ALL).unwrap(),
+        []
+    );
+    let stored = replica
+        .series
+        .view()
+        .runs()
+        .skip(4)
+        .map(|run| run.messages)
+        .sum::<u64>();
+    assert_eq!(
+        stored,
+        kept.iter().filter(|it| it.position > 40).count() as u64
+    );
     let suspects = Suspects {
         topics: vec![b"a/1"],
         senders: vec![b"ben"],
     };
-    let keep = |entry: &Entry<'_>| entry.topic != b"a/1" && entry.sender != b"ben";
-    replica.series.erase(&suspects, &keep).unwrap();
-    let (kept, erased): (Vec<_>, Vec<_>) = messages(0, 40)
-        .into_iter()
-        .partition(|it| keep(&it.entry()));
-    assert_eq!(replica.all().unwrap(), sorted(kept));
+    replica.series.erase(&suspects).unwrap();
+    replica.restart();
+    assert_eq!(replica.all().unwrap(), kept);
     let on_disk: Vec<u8> = replica
         .files()
         .iter()
@@ -424,10 +452,7 @@ fn without_another_replica_only_the_damaged_block_is_lost() {
     bytes[1000] ^= 1;
     std::fs::write(path, bytes).unwrap();
     assert!(matches!(replica.all(), Err(Error::Damaged { .. })));
-    let saved = replica
-        .series
-        .salvage(Span { above: 0, upto: 50 }, &|_| true)
-        .unwrap();
+    let saved = replica.series.salvage(Span { above: 0, upto: 50 }).unwrap();
     assert!((42..50).contains(&saved), "{saved}");
     replica.restart();
     let left = replica.all().unwrap();
@@ -438,7 +463,7 @@ fn without_another_replica_only_the_damaged_block_is_lost() {
 #[test]
 fn a_fill_refuses_entries_that_are_out_of_order_or_outside_its_hole() {
     let replica = Replica::with_runs(1);
-    replica.series.skip_to(20, &|_| true).unwrap();
+    replica.series.skip_to(20).unwrap();
     assert!(matches!(
         replica.series.fill(Span { above: 5, upto: 20 }),
         Err(Error::Malformed)
@@ -462,12 +487,12 @@ fn a_fill_refuses_entries_that_are_out_of_order_or_outside_its_hole() {
 #[test]
 fn a_removed_series_leaves_no_file_and_takes_no_write() {
     let replica = Replica::with_runs(2);
-    let store = Store::open(replica.dir.path().into()).unwrap();
+    let store = open(&replica.dir);
     let (series, other) = (store.series(7), store.series(0x77));
     other.append([], 5);
-    other.flush(&|_| true).unwrap();
+    other.flush().unwrap();
     store.remove(7).unwrap();
     series.append([], 30);
-    assert!(matches!(series.flush(&|_| true), Err(Error::Closed)));
+    assert!(matches!(series.flush(), Err(Error::Closed)));
     assert_eq!((store.ids(), replica.files().len()), (vec![0x77], 1));
 }

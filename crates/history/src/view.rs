@@ -5,13 +5,17 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::cursor::{Cursor, merge};
+use crate::filter::Filter;
 use crate::memtable::Memtable;
 use crate::run::Run;
-use crate::{Entry, Error, Selection, Span, Summary, entries};
+use crate::{Entry, Error, Found, Selection, Span, Summary, entries};
 
-/// A series at one moment. A read fails with [`Error::Damaged`] if a merge has deleted one of its files meanwhile: take a new view then.
-#[derive(Clone, Debug)]
+/// A series at one moment, with the erasures that were known just before.
+///
+/// A read fails with [`Error::Damaged`] if a merge has deleted one of its files meanwhile: take a new view then.
+#[derive(Clone)]
 pub struct View {
+    pub(crate) filter: Filter,
     pub(crate) floor: u64,
     /// Ascending and disjoint.
     pub(crate) runs: Vec<Arc<Run>>,
@@ -75,16 +79,14 @@ impl View {
     ///
     /// # Errors
     /// [`Error::Damaged`] for the first run that fails a check; [`Error::Io`].
-    pub fn verify(&self, mut visit: impl FnMut(&Entry<'_>)) -> Result<(), Error> {
+    pub fn verify(&self, mut visit: impl FnMut(&Found<'_>)) -> Result<(), Error> {
         for run in &self.runs {
             run.may_have(&[])?;
-            merge::<()>(
-                vec![Cursor::of_run(run, Selection::of(Span::ALL))?],
-                |entry| {
-                    visit(entry);
-                    ControlFlow::Continue(())
-                },
-            )?;
+            let all = Cursor::of_run(run, Selection::of(Span::ALL), &self.filter)?;
+            merge::<()>(vec![all], |found| {
+                visit(found);
+                ControlFlow::Continue(())
+            })?;
         }
         Ok(())
     }
@@ -123,7 +125,7 @@ impl View {
 pub fn scan<B>(
     views: &[View],
     selection: Selection<'_>,
-    visit: impl FnMut(&Entry<'_>) -> ControlFlow<B>,
+    visit: impl FnMut(&Found<'_>) -> ControlFlow<B>,
 ) -> Result<Option<B>, Error> {
     let mut cursors = Vec::new();
     for view in views {
@@ -132,9 +134,9 @@ pub fn scan<B>(
         };
         let selection = Selection { span, ..selection };
         for run in view.runs_for(selection) {
-            cursors.push(Cursor::of_run(run, selection)?);
+            cursors.push(Cursor::of_run(run, selection, &view.filter)?);
         }
-        cursors.push(Cursor::of_memtable(&view.memtable, selection));
+        cursors.push(Cursor::of_memtable(&view.memtable, selection, &view.filter));
     }
     merge(cursors, visit)
 }
@@ -146,13 +148,14 @@ pub fn scan<B>(
 pub fn scan_damaged<B>(
     views: &[View],
     span: Span,
-    visit: impl FnMut(&Entry<'_>) -> ControlFlow<B>,
+    visit: impl FnMut(&Found<'_>) -> ControlFlow<B>,
 ) -> Result<Option<B>, Error> {
-    let runs = views.iter().flat_map(|view| &view.runs);
-    merge(
-        Cursor::of_damaged(runs.filter(|run| run.is_damaged()), span)?,
-        visit,
-    )
+    let mut cursors = Vec::new();
+    for view in views {
+        let damaged = view.runs.iter().filter(|run| run.is_damaged());
+        cursors.extend(Cursor::of_damaged(damaged, span, &view.filter)?);
+    }
+    merge(cursors, visit)
 }
 
 /// Visits the entries of one topic from the newest back, each once, until `visit` breaks. Each series must hold all of the topic's messages
@@ -164,7 +167,7 @@ pub fn newest_first<B>(
     views: &[View],
     topic: &[u8],
     mut span: Span,
-    mut visit: impl FnMut(&Entry<'_>) -> ControlFlow<B>,
+    mut visit: impl FnMut(&Found<'_>) -> ControlFlow<B>,
 ) -> Result<Option<B>, Error> {
     // Each series serves the positions that those before it did not cover.
     let mut views: Vec<&View> = views.iter().collect();
@@ -176,11 +179,9 @@ pub fn newest_first<B>(
         span.upto = readable.above;
         let selection = Selection::of_topic(topic, readable);
         let mut visit_all = |entries: Vec<Entry<'_>>| {
-            let mut selected = entries
-                .iter()
-                .rev()
-                .filter(|entry| selection.includes(entry));
-            selected.try_for_each(&mut visit).break_value()
+            let selected = entries.iter().filter(|entry| selection.includes(entry));
+            let visit = |entry| visit(&Found::new(entry, &view.filter));
+            selected.rev().try_for_each(visit).break_value()
         };
         if let Some(result) = visit_all(view.memtable.select(&selection)) {
             return Ok(Some(result));

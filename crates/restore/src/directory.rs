@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magpie_backup::Group;
-use magpie_cluster::{StoredIdentity, entry_of, history_dir};
-use magpie_history::{Entry, Span, Store};
+use magpie_cluster::{StoredIdentity, entry_of, erasure_filter, history_dir};
+use magpie_history::{Entry, Span, Store, StoreFiles};
 use magpie_raft::{StoppedReplica, StoredRow};
 use magpie_state::partition::{PartitionCommand, PartitionState, Queueable, Skip, queueable};
 use magpie_state::{
@@ -73,9 +73,14 @@ impl Directory {
         }))
     }
 
-    /// The node's history files of a partition.
-    pub(crate) fn history(&self, partition: PartitionId) -> Result<Store, Error> {
-        Ok(Store::inspect(history_dir(&self.path, partition))?)
+    /// The node's history files of a partition, without the messages that `state` has erased.
+    pub(crate) fn history(
+        &self,
+        partition: PartitionId,
+        state: &PartitionState,
+    ) -> Result<Store, Error> {
+        let files = StoreFiles::inspect(history_dir(&self.path, partition))?;
+        Ok(filtered(files, state))
     }
 
     fn unreadable(&self, group: Group, error: io::Error) -> Error {
@@ -123,7 +128,7 @@ impl Replica<'_> {
     }
 
     /// As [`state`](Self::state), with all messages that the partition may still need as rows, as a snapshot would have them. Each such row
-    /// is passed to `message`, some of them twice.
+    /// is passed to `message`, some of them twice. Erased messages are among them, because the state has their erasures.
     pub(crate) fn partition(
         &self,
         message: &mut dyn FnMut(StoredRow) -> Result<(), Error>,
@@ -165,17 +170,21 @@ impl Replica<'_> {
         }
     }
 
-    /// Passes the messages of a [logged](Self::logged) span to `each` in chunks, as history stores them: by topic and position.
+    /// Passes the messages of a [logged](Self::logged) span to `each` in chunks, as history stores them: by topic and position. Erased
+    /// ones are left out.
     pub(crate) fn for_each_chunk(
         &self,
         state: &PartitionState,
         span: Span,
         mut each: impl FnMut(Span, &[Entry<'_>]) -> Result<(), Error>,
     ) -> Result<(), Error> {
+        // Later entries may have been overruled.
+        let erasures = state.erasures_between(Position::START, Position(span.upto));
         let mut above = span.above;
         let mut end_chunk = |records: Vec<(Position, Bytes)>, upto: u64| {
             let archived = records
                 .iter()
+                .filter(|(at, record)| !erasures.hides_record(record, *at))
                 .filter_map(|(at, record)| Some(entry_of(Archived::of_record(record)?, *at)));
             let mut entries: Vec<_> = archived.collect();
             entries.sort_by_key(|entry| entry.topic);
@@ -223,6 +232,12 @@ impl Replica<'_> {
     fn checked<T>(&self, result: io::Result<T>) -> Result<T, Error> {
         result.map_err(|error| self.directory.unreadable(self.group, error))
     }
+}
+
+/// A store that neither returns nor writes the messages that `state` has erased.
+pub(crate) fn filtered(files: StoreFiles, state: &PartitionState) -> Store {
+    let is_erased = erasure_filter(state);
+    files.filtered_by(move || is_erased.clone())
 }
 
 /// The positions and records of the QoS 1 and 2 messages that count in an entry of the log.

@@ -12,16 +12,16 @@ use std::path::Path;
 use magpie_backup::{Contents, Group, Piece};
 use magpie_cluster::history_dir;
 use magpie_failpoint::wall_ms;
-use magpie_history::{Entry, Span, Store, View};
+use magpie_history::{Entry, Span, StoreFiles, View};
 use magpie_state::control::ControlState;
 use magpie_state::partition::{
     HistoryCommand, HistoryFloor, HistoryGap, PartitionCommand, PartitionState, Restore,
     SeriesSpec, SinkProgress, Split,
 };
-use magpie_state::{Erasures, PartitionId, Position, StateMachine as _};
+use magpie_state::{PartitionId, Position, StateMachine as _};
 
 use crate::backup_file::BackupFile;
-use crate::directory::{Directory, Replica};
+use crate::directory::{Directory, Replica, filtered};
 use crate::{Choice, Coverage, Error, Plan};
 use series::NewSeries;
 
@@ -31,7 +31,6 @@ pub(crate) struct Wanted {
     /// It has the messages above this position.
     pub(crate) floor: u64,
     spec: SeriesSpec,
-    erasures: Erasures,
 }
 
 /// Where the sources lack a part of a rule's history or a sink's backlog.
@@ -70,7 +69,6 @@ impl Wanted {
             id: spec.id,
             floor: Position::end_of(spec.floor).0,
             spec,
-            erasures: state.erasures().clone(),
         };
         state.series().into_iter().map(wanted).collect()
     }
@@ -81,14 +79,6 @@ impl Wanted {
             .ok()
             .and_then(|it| it.try_into().ok());
         topic.is_some_and(|topic| self.spec.takes(Position(entry.position).index(), &topic))
-    }
-
-    /// Whether a collected message is neither dropped nor erased.
-    pub(crate) fn keeps(&self, entry: &Entry<'_>) -> bool {
-        entry.position > self.floor
-            && !self
-                .erasures
-                .hides(entry.topic, entry.sender, Position(entry.position))
     }
 }
 
@@ -111,9 +101,9 @@ impl<'a> NewHistory<'a> {
         for ((id, state), (_, choice)) in (0..).map(PartitionId).zip(states).zip(&plan.groups[1..])
         {
             state.apply(index, &rules);
-            let stores = split
-                .children(id)
-                .map(|child| Store::open(history_dir(dir, child)));
+            let stores = split.children(id).map(|child| {
+                StoreFiles::open(history_dir(dir, child)).map(|it| filtered(it, state))
+            });
             let stores = stores.collect::<Result<Vec<_>, _>>()?;
             let last = choice.as_ref().map_or(0, |it| it.index);
             let begin = |wanted| NewSeries::begin(wanted, dir, &stores, (split, id), last, index);
@@ -270,7 +260,7 @@ impl Parent<'_> {
         let is_chosen = |replica: &Replica<'_>| replica.directory.path == choice.source;
         replicas.sort_by_key(|it| (is_chosen(it), it.last()));
         for replica in replicas.iter().rev() {
-            let store = replica.directory.history(self.id)?;
+            let store = replica.directory.history(self.id, state)?;
             let is_current = store.is_clear_of(self.erased.0);
             self.has_outdated_source |= !is_current && !store.ids().is_empty();
             for series in self.series.iter_mut().filter(|_| is_current) {

@@ -83,13 +83,13 @@ fn add_history(
     state: &PartitionState,
     contents: &mut Contents,
 ) -> Result<usize, Error> {
-    let (store, (term, last)) = (replica.directory.history(partition)?, replica.last());
+    let (store, (term, last)) = (replica.directory.history(partition, state)?, replica.last());
     let (logged, mut holes) = (replica.logged(state, term), 0);
     for wanted in Wanted::all(state) {
         let (series, mut count) = (store.series(wanted.id), 0);
         series.raise_floor(wanted.floor);
         let view = series.view();
-        view.verify(|entry| count += usize::from(wanted.keeps(entry)))?;
+        view.verify(|it| count += usize::from(it.position > wanted.floor && it.entry().is_some()))?;
         let unflushed = Span {
             above: view.span().upto,
             upto: Position::end_of(last).0,
@@ -99,10 +99,7 @@ fn add_history(
         holes += view.holes(Span::ALL).len() + usize::from(is_lost);
         if let Some(span) = unflushed.intersect(logged) {
             replica.for_each_chunk(state, span, |_, entries| {
-                count += entries
-                    .iter()
-                    .filter(|it| wanted.matches(it) && wanted.keeps(it))
-                    .count();
+                count += entries.iter().filter(|it| wanted.matches(it)).count();
                 Ok(())
             })?;
         }

@@ -49,7 +49,7 @@ impl ControlPlane {
     async fn start_replica(&self, partition: PartitionId) -> Result<(), Fatal> {
         let inner = &self.inner;
         let dir = history_dir(&inner.config.data_dir, partition);
-        let history = on_disk(move || magpie_history::Store::open(dir)).await?;
+        let history = on_disk(move || magpie_history::StoreFiles::open(dir)).await?;
         let (observer, hold) = (inner.feed_of)(partition);
         let group = RaftGroup::start(GroupParts {
             group: group_of(partition),

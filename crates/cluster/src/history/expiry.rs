@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use magpie_history::{Entry, Error, Selection, Span, View, scan};
+use magpie_history::{Error, Found, Selection, Span, View, scan};
 use magpie_state::Position;
 use magpie_state::partition::{DISORDER_MS_MAX, HistoryExtent, HistoryFloor};
 
@@ -96,13 +96,13 @@ fn for_each(
     view: &View,
     span: Span,
     from_ms: u64,
-    mut visit: impl FnMut(&Entry<'_>),
+    mut visit: impl FnMut(&Found<'_>),
 ) -> Result<(), Error> {
     let selection = Selection {
         from_ms,
         ..Selection::of(span)
     };
-    let visit = |entry: &Entry<'_>| {
+    let visit = |entry: &Found<'_>| {
         visit(entry);
         ControlFlow::<()>::Continue(())
     };
@@ -113,13 +113,14 @@ fn for_each(
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use magpie_history::Store;
+    use magpie_history::{Entry, StoreFiles};
 
     use super::*;
 
     /// The index and time of the floor, if the log entries 1, 2 and so on have one message each, with these times in seconds.
     fn floor_of(times_s: &[u64], expired_s: u64) -> (u64, u64) {
-        let series = Store::inspect("/nonexistent".into()).unwrap().series(1);
+        let files = StoreFiles::inspect("/nonexistent".into()).unwrap();
+        let series = files.filtered_by(|| |_| false).series(1);
         for (index, time_s) in (1..).zip(times_s) {
             let entry = Entry {
                 topic: b"a",

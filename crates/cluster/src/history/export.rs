@@ -2,22 +2,17 @@
 //!
 //! A replica keeps nothing between two pages. So a backup holds back neither merges nor expiry, and can continue on another replica.
 
-use std::ops::ControlFlow;
-
 use magpie_failpoint::wall_ms;
-use magpie_history::{BlockWriter, Selection, Span, scan};
+use magpie_history::Span;
 use magpie_state::Position;
 use magpie_state::partition::HistoryGap;
 use tonic::Status;
 
-use super::repair::cursor_at;
-use super::{archive_of, blocking, follow, unavailable};
+use super::repair::read_page;
+use super::{archive_of, follow, unavailable};
 use crate::partitions::archive::RuleSeries;
 use crate::partitions::groups::Groups;
 use crate::proto;
-
-/// The size of one reply, unless a single message is larger.
-const PAGE_BYTES: usize = 1 << 20;
 
 /// Lists the series of the local replica, or serves one page. Fails if the replica has a hole there.
 pub(crate) async fn serve(
@@ -39,7 +34,6 @@ pub(crate) async fn serve(
         reply.series = listed.collect();
         return Ok(reply);
     };
-    let keep = archive.keep();
     let find = || archive.all().into_iter().find(|it| it.spec.id == id);
     // The floor is read after the view, whose own floor cannot be higher then.
     let (Some(view), Some(later)) = (find().map(|it| it.series.view()), find()) else {
@@ -67,28 +61,7 @@ pub(crate) async fn serve(
         span.upto = view.first_piece(span).map_or(span.upto, |piece| piece.upto);
         reply.upto = span.upto;
     }
-    let read = move || {
-        let selection = Selection {
-            after: request
-                .after
-                .as_ref()
-                .map(|it| (&it.topic[..], it.position)),
-            ..Selection::of(span)
-        };
-        // Erased messages count too, so that a page takes bounded time even if it skips them all.
-        let (mut block, mut erased_bytes) = (BlockWriter::default(), 0);
-        reply.next = scan(&[view], selection, |entry| {
-            match keep(entry) {
-                true => block.push(entry),
-                false => erased_bytes += entry.topic.len() + entry.body.len(),
-            }
-            match block.bytes().len() + erased_bytes >= PAGE_BYTES {
-                true => ControlFlow::Break(cursor_at(entry)),
-                false => ControlFlow::Continue(()),
-            }
-        })?;
-        reply.entries = block.finish().into();
-        Ok(reply)
-    };
-    blocking(read).await.map_err(unavailable)
+    let page = read_page(view, span, request.after).await;
+    (reply.entries, reply.next) = page.map_err(unavailable)?;
+    Ok(reply)
 }

@@ -99,8 +99,7 @@ impl HistoryTasks {
                     Arc::clone(&self.rewrites).acquire_owned().await,
                     Arc::clone(&it.series),
                 );
-                let keep = archive.keep();
-                blocking(move || (series.merge(limits, &keep), permit).0).await?;
+                blocking(move || (series.merge(limits), permit).0).await?;
             }
         }
         Ok(())

@@ -7,7 +7,7 @@ use std::time::Duration;
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_failpoint::wall_ms;
 use magpie_history::{
-    BlockWriter, Entry, Selection, Span, Topics, View, entries, newest_first, scan,
+    BlockWriter, Entry, Found, Selection, Span, Topics, View, entries, newest_first, scan,
 };
 use magpie_state::{LogMessage, PartitionId, Position};
 use tonic::Status;
@@ -211,7 +211,6 @@ pub(crate) async fn serve(
     let rules = archive.dated_rules().await.map_err(unavailable)?;
     let read = move || {
         let mut reader = Reader {
-            keep: Box::new(archive.keep()),
             rules,
             upto: Position::end_of(request.index).0,
             now_ms: wall_ms(),
@@ -229,8 +228,6 @@ pub(crate) async fn serve(
 
 /// The state of one request.
 struct Reader {
-    /// Rejects the erased messages.
-    keep: Box<dyn Fn(&Entry<'_>) -> bool>,
     rules: Vec<RuleSeries>,
     upto: u64,
     now_ms: u64,
@@ -273,14 +270,12 @@ impl Reader {
             return Ok(proto::HistoryPage::default());
         };
         let windows: Vec<_> = wanted.windows.iter().map(HistoryWindow::decode).collect();
-        let is_wanted = |entry: &Entry<'_>, topic: &str| {
+        let is_wanted = |entry: &Found<'_>, topic: &str| {
             (wanted.from_ms..wanted.until_ms).contains(&entry.time_ms)
                 && windows
                     .iter()
                     .any(|it| it.contains(Position(entry.position), entry.time_ms))
                 && filter.matches_text(topic)
-                && (self.keep)(entry)
-                && !archived_of(entry).has_expired(self.now_ms)
         };
         let is_kept = |entry: &Entry<'_>, topic: &str| {
             rules.iter().any(|it| {
@@ -291,30 +286,34 @@ impl Reader {
         };
         let (mut block, mut count, mut visits) = (BlockWriter::default(), 0, 0);
         let mut last = wanted.after.clone();
-        let visit = |entry: &Entry<'_>| {
+        let visit = |found: &Found<'_>| {
             visits += 1;
-            let topic = std::str::from_utf8(entry.topic).ok();
-            let topic = topic.filter(|topic| is_wanted(entry, topic));
-            if topic.is_some_and(|topic| is_kept(entry, topic)) {
+            let topic = std::str::from_utf8(found.topic).ok();
+            let topic = topic.filter(|topic| is_wanted(found, topic));
+            let entry = topic.and_then(|_| found.entry());
+            let entry = entry.filter(|it| !archived_of(it).has_expired(self.now_ms));
+            if let Some((entry, topic)) = entry.zip(topic)
+                && is_kept(entry, topic)
+            {
                 // Only a further message proves that another page follows.
                 let is_full = !wanted.only_count && block.bytes().len() >= self.bytes_left;
                 if count >= wanted.limit.min(HISTORY_LIMIT_MAX) || is_full {
                     return ControlFlow::Break(
                         last.take()
-                            .unwrap_or_else(|| before(entry, wanted.is_newest_first)),
+                            .unwrap_or_else(|| before(found, wanted.is_newest_first)),
                     );
                 }
                 count += 1;
-                last = Some(cursor_at(entry));
+                last = Some(cursor_at(found));
                 if !wanted.only_count {
                     block.push(entry);
                 }
-            } else if topic.is_some() {
+            } else if entry.is_some() {
                 // The replicated floor lags behind the retention period.
-                completeness.floor = completeness.floor.max(Position(entry.position));
+                completeness.floor = completeness.floor.max(Position(found.position));
             }
             match visits >= VISITS_MAX {
-                true => ControlFlow::Break(cursor_at(entry)),
+                true => ControlFlow::Break(cursor_at(found)),
                 false => ControlFlow::Continue(()),
             }
         };
@@ -365,12 +364,15 @@ impl Reader {
     }
 }
 
-/// The cursor from which a page continues with `entry`.
-fn before(entry: &Entry<'_>, is_newest_first: bool) -> proto::HistoryCursor {
-    let position = entry
+/// The cursor from which a page continues with `found`.
+fn before(found: &Found<'_>, is_newest_first: bool) -> proto::HistoryCursor {
+    let position = found
         .position
         .saturating_add_signed(if is_newest_first { 1 } else { -1 });
-    cursor_at(&Entry { position, ..*entry })
+    proto::HistoryCursor {
+        position,
+        ..cursor_at(found)
+    }
 }
 
 /// The range of topics in which a filter's matches are.

@@ -8,8 +8,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use magpie_failpoint::wall_ms;
-use magpie_history::{BlockWriter, Entry, Error, Selection, Span, scan};
+use magpie_history::{BlockWriter, Error, Found, Selection, Span, View, scan};
 use magpie_state::partition::{HistoryCommand, HistoryGap, PartitionCommand, SinkProgress};
 use magpie_state::{NodeId, PartitionId, Position, Version};
 use tonic::Status;
@@ -64,8 +65,8 @@ impl HistoryTasks {
                 break;
             }
             let permit = Arc::clone(&self.rewrites).acquire_owned().await;
-            let (series, keep) = (Arc::clone(&rule.series), archive.keep());
-            let saved = blocking(move || (series.salvage(hole, &keep), permit).0).await?;
+            let series = Arc::clone(&rule.series);
+            let saved = blocking(move || (series.salvage(hole), permit).0).await?;
             metrics::counter!("magpie_history_losses_total").increment(1);
             let (above, upto) = (Position(hole.above), Position(hole.upto));
             tracing::error!(%partition, filters = ?rule.spec.filters, %above, %upto, saved, "no replica has an intact copy of this history or sink backlog; the unreadable part is lost");
@@ -156,7 +157,6 @@ pub(crate) async fn serve(
         Position(request.upto).index().max(request.applied),
     )
     .await?;
-    let keep = archive.keep();
     let rule = archive
         .all()
         .into_iter()
@@ -174,37 +174,47 @@ pub(crate) async fn serve(
     let Some(piece) = view.first_piece(span) else {
         return Ok(proto::HistoryCopyReply::default());
     };
-    let read = move || {
+    let page = read_page(view, piece, request.after).await;
+    let (entries, next) = page.map_err(unavailable)?;
+    Ok(proto::HistoryCopyReply {
+        above: piece.above,
+        upto: piece.upto,
+        entries,
+        next,
+    })
+}
+
+/// Reads the block of entries that follows `after` within a span. Returns it with its end, unless the span ends there.
+pub(super) async fn read_page(
+    view: View,
+    span: Span,
+    after: Option<proto::HistoryCursor>,
+) -> Result<(Bytes, Option<proto::HistoryCursor>), Error> {
+    blocking(move || {
         let selection = Selection {
-            after: request
-                .after
-                .as_ref()
-                .map(|it| (&it.topic[..], it.position)),
-            ..Selection::of(piece)
+            after: after.as_ref().map(|it| (&it.topic[..], it.position)),
+            ..Selection::of(span)
         };
-        let mut block = BlockWriter::default();
-        let next = scan(&[view], selection, |entry| {
-            if keep(entry) {
-                block.push(entry);
+        // Erased messages count too, so that a page takes bounded time even if it skips them all.
+        let (mut block, mut erased_bytes) = (BlockWriter::default(), 0);
+        let next = scan(&[view], selection, |found| {
+            match found.entry() {
+                Some(entry) => block.push(entry),
+                None => erased_bytes += found.bytes(),
             }
-            match block.bytes().len() >= PAGE_BYTES {
-                true => ControlFlow::Break(cursor_at(entry)),
+            match block.bytes().len() + erased_bytes >= PAGE_BYTES {
+                true => ControlFlow::Break(cursor_at(found)),
                 false => ControlFlow::Continue(()),
             }
         })?;
-        Ok(proto::HistoryCopyReply {
-            above: piece.above,
-            upto: piece.upto,
-            entries: block.finish().into(),
-            next,
-        })
-    };
-    blocking(read).await.map_err(unavailable)
+        Ok((block.finish().into(), next))
+    })
+    .await
 }
 
-pub(super) fn cursor_at(entry: &Entry<'_>) -> proto::HistoryCursor {
+pub(super) fn cursor_at(found: &Found<'_>) -> proto::HistoryCursor {
     proto::HistoryCursor {
-        topic: entry.topic.to_vec().into(),
-        position: entry.position,
+        topic: found.topic.to_vec().into(),
+        position: found.position,
     }
 }

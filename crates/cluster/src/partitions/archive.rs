@@ -13,8 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magpie_history::{Entry, Error, Series, Span, Store};
-use magpie_state::partition::{HistoryExtent, PartitionCommand, SeriesSpec, Skip, queueable};
+use magpie_history::{Entry, Error, Series, Span, Store, StoreFiles};
+use magpie_state::partition::{
+    HistoryExtent, PartitionCommand, PartitionState, SeriesSpec, Skip, queueable,
+};
 use magpie_state::{Archived, HistoryRule, PartitionId, Position};
 
 use super::replica_task::Partition;
@@ -61,7 +63,9 @@ type Applied = (u64, Bytes, Vec<u32>);
 
 impl Archive {
     /// Starts archiving, until the replica stops.
-    pub(crate) fn start(group: Partition, store: Store) -> Arc<Self> {
+    pub(crate) fn start(group: Partition, files: StoreFiles) -> Arc<Self> {
+        let replica = group.clone();
+        let store = files.filtered_by(move || replica.with_state(erasure_filter));
         let archive = Arc::new(Self {
             group,
             store: Arc::new(store),
@@ -152,8 +156,7 @@ impl Archive {
             self.group.set_archived(flushed);
             let work: Box<dyn FnOnce() -> Result<(), Error> + Send> =
                 if self.is_flush_due(&rules, flushed, archived) {
-                    let keep = self.keep();
-                    Box::new(move || rules.iter().try_for_each(|it| it.series.flush(&keep)))
+                    Box::new(move || rules.iter().try_for_each(|it| it.series.flush()))
                 } else if archived >= upto {
                     return Ok(());
                 } else {
@@ -206,11 +209,9 @@ impl Archive {
             (first, Vec::from_iter(counted))
         });
         if first > next {
-            let (gone, keep) = (Position::end_of(first - 1).0, self.keep());
+            let gone = Position::end_of(first - 1).0;
             return Ok(Box::new(move || {
-                rules
-                    .iter()
-                    .try_for_each(|it| it.series.skip_to(gone, &keep))
+                rules.iter().try_for_each(|it| it.series.skip_to(gone))
             }));
         }
         if range.next == next {
@@ -227,6 +228,12 @@ impl Archive {
 #[must_use]
 pub fn history_dir(data_dir: &Path, partition: PartitionId) -> PathBuf {
     data_dir.join("history").join(partition.to_string())
+}
+
+/// Tests whether one of the erasures that are pending now hides an entry.
+pub fn erasure_filter(state: &PartitionState) -> impl Fn(&Entry<'_>) -> bool + Clone + use<> {
+    let erasures = state.erasures().clone();
+    move |entry| erasures.hides(entry.topic, entry.sender, Position(entry.position))
 }
 
 fn earliest(a: Span, b: Span) -> Span {

@@ -184,7 +184,7 @@ impl Groups {
         &self,
         partition: PartitionId,
         group: Partition,
-        history: magpie_history::Store,
+        history: magpie_history::StoreFiles,
     ) {
         let index = PartitionIndex::start(group.clone());
         let archive = Archive::start(group.clone(), history);

@@ -140,18 +140,14 @@ impl<'a> Delivery<'a> {
             }
         };
         let (read_at, mut done) = (Instant::now(), 0);
-        while done < page.events.len() {
+        while done < page.len() {
             if outlet.is_closed() || (done > 0 && read_at.elapsed() > PAGE_LIFETIME) {
                 return Some(Next::Continue);
             }
-            let count = self
-                .batch
-                .min(sender.batch_max())
-                .min(page.events.len() - done);
-            if page.has_erased(&self.archive, done..done + count) {
+            let count = self.batch.min(sender.batch_max()).min(page.len() - done);
+            let Some(events) = page.events(&self.archive, done..done + count) else {
                 return Some(Next::Continue);
-            }
-            let events = &page.events[done..done + count];
+            };
             match sender.send(events).await {
                 Outcome::Delivered => {
                     done += count;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use magpie_codec::{ClusterMark, MessageId, TopicName};
 use magpie_failpoint::wall_ms;
-use magpie_history::{Entry, Error, Selection, Span, Topics, View, scan};
+use magpie_history::{Entry, Error, Found, Selection, Span, Topics, View, scan};
 use magpie_sink::{BATCH_BYTES, Event};
 use magpie_state::partition::{SinkCursor, SinkWindow};
 use magpie_state::{PartitionId, Position, SinkStart};
@@ -23,7 +23,7 @@ const VISITS_MAX: u32 = 200_000;
 
 /// Consecutive messages of one window.
 pub(super) struct Page {
-    pub(super) events: Vec<Event>,
+    events: Vec<Event>,
     /// The cursor behind the page.
     pub(super) end: SinkCursor,
     /// Whether the cursor must be committed even without events, because the page has left out messages or was a part of history.
@@ -53,19 +53,16 @@ impl Page {
         )
     }
 
-    /// Whether one of these events was erased after the page was read.
-    pub(super) fn has_erased(&self, archive: &Archive, mut events: Range<usize>) -> bool {
+    pub(super) const fn len(&self) -> usize {
+        self.events.len()
+    }
+
+    /// Some events; `None` if one of them was erased after the page was read.
+    pub(super) fn events(&self, archive: &Archive, range: Range<usize>) -> Option<&[Event]> {
         let erasures = archive.group.with_state(|state| state.erasures().clone());
-        let is_erased = |at: usize| {
-            let message = &self.events[at].message;
-            let sender = message.sender.as_deref().unwrap_or_default();
-            erasures.hides(
-                message.topic.as_str().as_bytes(),
-                sender.as_bytes(),
-                self.positions[at],
-            )
-        };
-        !erasures.is_empty() && events.any(is_erased)
+        let is_erased =
+            |at: usize| erasures.hides_message(&self.events[at].message, self.positions[at]);
+        (erasures.is_empty() || !range.clone().any(is_erased)).then(|| &self.events[range])
     }
 
     const fn cursor_at(&self, topic: TopicName, position: Position) -> SinkCursor {
@@ -87,44 +84,36 @@ impl PageReader {
             cursor,
             ..
         } = self;
-        let keep = archive.keep();
         let found = archive.group.with_state(|state| {
             let progress = state.sink(outlet.sink.id)?;
             Some((progress.start, archive.store.series(progress.series_id())))
         });
         let (start, series) = found.ok_or(Error::Closed)?;
         if let (true, SinkStart::History { from_ms }) = (cursor.done < start, outlet.sink.start) {
-            return self.read_history(start, from_ms, &keep);
+            return self.read_history(start, from_ms);
         }
         let view = series.view();
         let upto = match &cursor.window {
             Some(window) => window.upto,
             None => window_end(&view, cursor.done),
         };
-        self.scan(&[view], upto, Selection::of(Span::ALL), &keep)
+        self.scan(&[view], upto, Selection::of(Span::ALL), |_| true)
     }
 
     /// All of history is one window, because merged runs may be large, and a part of one costs as much to read as the whole.
-    fn read_history(
-        &self,
-        start: u64,
-        from_ms: u64,
-        keep: &dyn Fn(&Entry<'_>) -> bool,
-    ) -> Result<Page, Error> {
+    fn read_history(&self, start: u64, from_ms: u64) -> Result<Page, Error> {
         let (filters, now_ms) = (&self.outlet.filters, wall_ms());
         let mut rules = self.archive.rules();
         rules.retain(|it| filters.iter().any(|filter| it.rule.filter.overlaps(filter)));
         let views: Vec<View> = rules.iter().map(|it| it.series.view()).collect();
-        let is_wanted = |entry: &Entry<'_>| {
+        let is_wanted = |entry: &Found<'_>| {
             let topic = std::str::from_utf8(entry.topic).unwrap_or_default();
             let keeps = |it: &RuleSeries| {
                 Position(entry.position).index() > it.extent.floor.index
                     && entry.time_ms >= expired_ms(&it.rule, now_ms)
                     && it.rule.filter.matches_text(topic)
             };
-            filters.iter().any(|it| it.matches_text(topic))
-                && rules.iter().any(keeps)
-                && keep(entry)
+            filters.iter().any(|it| it.matches_text(topic)) && rules.iter().any(keeps)
         };
         let selection = Selection {
             topics: match &filters[..] {
@@ -134,7 +123,7 @@ impl PageReader {
             from_ms,
             ..Selection::of(Span::ALL)
         };
-        let mut page = self.scan(&views, start, selection, &is_wanted)?;
+        let mut page = self.scan(&views, start, selection, is_wanted)?;
         page.has_skipped = true;
         Ok(page)
     }
@@ -145,7 +134,7 @@ impl PageReader {
         views: &[View],
         upto: u64,
         selection: Selection<'_>,
-        is_wanted: &dyn Fn(&Entry<'_>) -> bool,
+        is_wanted: impl Fn(&Found<'_>) -> bool,
     ) -> Result<Page, Error> {
         let SinkCursor { done, window } = &self.cursor;
         let selection = Selection {
@@ -167,9 +156,10 @@ impl PageReader {
         };
         let (events_max, now_ms) = (PAGE_MESSAGES.next_multiple_of(self.batch_max), wall_ms());
         let (mut bytes, mut visits) = (0, 0);
-        let end = scan(views, selection, |entry| {
-            let is_due = is_wanted(entry) && !archived_of(entry).has_expired(now_ms);
-            match is_due.then(|| self.event_of(entry)) {
+        let end = scan(views, selection, |found| {
+            let entry = is_wanted(found).then(|| found.entry()).flatten();
+            let due = entry.filter(|it| !archived_of(it).has_expired(now_ms));
+            match due.map(|entry| self.event_of(entry)) {
                 Some(Err(error)) => return ControlFlow::Break(Err(error)),
                 Some(Ok(event)) if !dead_letter::is_from(&self.outlet.sink, &event.message) => {
                     bytes += event.message.bytes();
@@ -177,7 +167,7 @@ impl PageReader {
                         return ControlFlow::Break(Ok(page.cursor_after(page.events.len() - 1)));
                     }
                     page.events.push(event);
-                    page.positions.push(Position(entry.position));
+                    page.positions.push(Position(found.position));
                 }
                 _ => page.has_skipped = true,
             }
@@ -185,9 +175,9 @@ impl PageReader {
             if page.events.len() < events_max && visits < VISITS_MAX {
                 return ControlFlow::Continue(());
             }
-            let topic = std::str::from_utf8(entry.topic).ok();
+            let topic = std::str::from_utf8(found.topic).ok();
             let topic = topic.and_then(|it| TopicName::try_from(it).ok());
-            let end = topic.map(|topic| page.cursor_at(topic, Position(entry.position)));
+            let end = topic.map(|topic| page.cursor_at(topic, Position(found.position)));
             ControlFlow::Break(end.ok_or(Error::Malformed))
         })?;
         if let Some(end) = end {

@@ -180,9 +180,7 @@ fn measure(view: &View, cursor: &SinkCursor) -> Backlog {
             Selection::of(Span { above, upto }),
             |entry| {
                 if entry.position > edge || Some((entry.topic, entry.position)) > last_done {
-                    let bytes =
-                        ENTRY_BYTES + entry.topic.len() + entry.sender.len() + entry.body.len();
-                    backlog.add(1, bytes as u64, entry.time_ms);
+                    backlog.add(1, (ENTRY_BYTES + entry.bytes()) as u64, entry.time_ms);
                 }
                 ControlFlow::Continue(())
             },

@@ -7,13 +7,14 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use magpie_history::{Entry, Selection, Span, Store, Suspects, newest_first, scan};
+use magpie_history::{Entry, Found, Selection, Span, Store, StoreFiles, Suspects, newest_first, scan};
 
 /// The path and the bytes of an intact run with three blocks.
 static INTACT: LazyLock<(PathBuf, Vec<u8>)> = LazyLock::new(|| {
     let dir = std::env::temp_dir().join("magpie-history-fuzz");
     Store::destroy(&dir).expect("a temporary directory");
-    let series = Store::open(dir.clone()).expect("an empty store").series(1);
+    let files = StoreFiles::open(dir.clone()).expect("an empty store");
+    let series = files.filtered_by(|| |_| false).series(1);
     let entries = (1..=70).map(|position| Entry {
         topic: [&b"a"[..], b"a/1", b"b"][position as usize % 3],
         position,
@@ -23,7 +24,7 @@ static INTACT: LazyLock<(PathBuf, Vec<u8>)> = LazyLock::new(|| {
         body: &[1; 1000],
     });
     series.append(entries, 70);
-    series.flush(&|_| true).expect("a temporary directory");
+    series.flush().expect("a temporary directory");
     let path = dir.join("1-0-46.run");
     let bytes = std::fs::read(&path).expect("the run was written");
     (path, bytes)
@@ -42,14 +43,15 @@ fuzz_target!(|input: &[u8]| {
         bytes[at] = value;
     }
     std::fs::write(path, bytes).expect("a temporary directory");
-    let store = Store::inspect(path.parent().expect("a file").into()).expect("damage is no error");
-    let series = store.series(1);
-    let visit = |_: &Entry<'_>| ControlFlow::<Infallible>::Continue(());
+    let dir = path.parent().expect("a file");
+    let files = StoreFiles::inspect(dir.into()).expect("damage is no error");
+    let series = files.filtered_by(|| |_| false).series(1);
+    let visit = |_: &Found<'_>| ControlFlow::<Infallible>::Continue(());
     let _ = newest_first(&[series.view()], b"a/1", Span::ALL, visit);
     let _ = scan(&[series.view()], Selection::of(Span::ALL), visit);
     let suspects = Suspects {
         topics: vec![b"b"],
         senders: vec![b"ann"],
     };
-    let _ = series.erase(&suspects, &|_| true);
+    let _ = series.erase(&suspects);
 });

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use super::Series;
 use crate::cursor::{Cursor, merge};
+use crate::filter::Filter;
 use crate::run::{Run, RunWriter};
-use crate::{Entry, Error, Order, Selection, Span, Summary, entries};
+use crate::{Entry, Error, Found, Order, Selection, Span, Summary, View, entries};
 
 /// The number of neighbours in a merge.
 const MERGE_WIDTH: usize = 8;
@@ -34,11 +35,11 @@ pub struct Suspects<'a> {
 }
 
 /// A run for a part of a hole, which is being copied from another replica.
-#[derive(Debug)]
 pub struct Fill {
     series: Arc<Series>,
     writer: RunWriter,
     order: Order,
+    is_erased: Filter,
 }
 
 impl Series {
@@ -72,7 +73,7 @@ impl Series {
             |run: &&Arc<Run>| run.summary.messages > 0 && run.summary.span.contains(view.floor + 1);
         match view.runs.first().filter(straddles) {
             Some(run) if run.last_position()? <= view.floor => {
-                self.rewrite(std::slice::from_ref(run), view.floor, &|_| false)
+                self.rewrite(std::slice::from_ref(run), &view)
             }
             _ => Ok(()),
         }
@@ -82,7 +83,7 @@ impl Series {
     ///
     /// # Errors
     /// As [`merge`](Self::merge).
-    pub fn cut_at_floor(&self, keep: &dyn Fn(&Entry<'_>) -> bool) -> Result<(), Error> {
+    pub fn cut_at_floor(&self) -> Result<(), Error> {
         self.collect_garbage()?;
         let view = self.view();
         let straddles =
@@ -95,7 +96,7 @@ impl Series {
                     .iter()
                     .any(|it| it.span.above < view.floor) =>
             {
-                self.rewrite(std::slice::from_ref(run), view.floor, keep)
+                self.rewrite(std::slice::from_ref(run), &view)
             }
             _ => Ok(()),
         }
@@ -112,50 +113,43 @@ impl Series {
         choose_merge(&Vec::from_iter(self.view().runs().copied()), limits).is_some()
     }
 
-    /// Merges one group of neighbouring runs of similar size, without the entries that `keep` rejects. Returns false if there is none.
+    /// Merges one group of neighbouring runs of similar size. Returns false if there is none.
     ///
     /// # Errors
     /// [`Error::Damaged`], [`Error::Io`], [`Error::Closed`].
-    pub fn merge(
-        &self,
-        limits: MergeLimits,
-        keep: &dyn Fn(&Entry<'_>) -> bool,
-    ) -> Result<bool, Error> {
+    pub fn merge(&self, limits: MergeLimits) -> Result<bool, Error> {
         let view = self.view();
         let summaries: Vec<Summary> = view.runs().copied().collect();
         let Some(chosen) = choose_merge(&summaries, limits) else {
             return Ok(false);
         };
-        self.rewrite(&view.runs[chosen], view.floor, keep)?;
+        self.rewrite(&view.runs[chosen], &view)?;
         Ok(true)
     }
 
-    /// Rewrites every run that has a suspected entry which `keep` rejects. Flush first. When this succeeds, no file of the series has one.
+    /// Rewrites every run that has a suspected entry which is erased. Flush first. When this succeeds, no file of the series has one.
     ///
     /// # Errors
     /// [`Error::Incomplete`] while a damaged file awaits its replacement; otherwise as [`merge`](Self::merge).
-    pub fn erase(
-        &self,
-        suspects: &Suspects<'_>,
-        keep: &dyn Fn(&Entry<'_>) -> bool,
-    ) -> Result<(), Error> {
+    pub fn erase(&self, suspects: &Suspects<'_>) -> Result<(), Error> {
         let view = self.view();
         for run in &view.runs {
-            let has_rejected = |selection| {
-                let check = |entry: &Entry<'_>| match keep(entry) {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(()),
+            let has_erased = |selection| {
+                let check = |found: &Found<'_>| match found.entry() {
+                    Some(_) => ControlFlow::Continue(()),
+                    None => ControlFlow::Break(()),
                 };
-                Ok::<_, Error>(merge(vec![Cursor::of_run(run, selection)?], check)?.is_some())
+                let cursor = Cursor::of_run(run, selection, &view.filter)?;
+                merge(vec![cursor], check).map(|erased| erased.is_some())
             };
             let mut is_affected = !suspects.senders.is_empty()
                 && run.may_have(&suspects.senders)?
-                && has_rejected(Selection::of(Span::ALL))?;
+                && has_erased(Selection::of(Span::ALL))?;
             for topic in &suspects.topics {
-                is_affected = is_affected || has_rejected(Selection::of_topic(topic, Span::ALL))?;
+                is_affected = is_affected || has_erased(Selection::of_topic(topic, Span::ALL))?;
             }
             if is_affected {
-                self.rewrite(std::slice::from_ref(run), view.floor, keep)?;
+                self.rewrite(std::slice::from_ref(run), &view)?;
             }
         }
         self.collect_garbage()?;
@@ -171,13 +165,15 @@ impl Series {
     /// [`Error::Malformed`] if it is not; [`Error::Io`], [`Error::Closed`].
     pub fn fill(self: &Arc<Self>, span: Span) -> Result<Fill, Error> {
         self.collect_garbage()?;
-        if self.view().holes(span) != [span] {
+        let view = self.view();
+        if view.holes(span) != [span] {
             return Err(Error::Malformed);
         }
         Ok(Fill {
             series: Arc::clone(self),
             writer: self.writer(span)?,
             order: Order::of(span),
+            is_erased: view.filter,
         })
     }
 
@@ -185,51 +181,38 @@ impl Series {
     ///
     /// # Errors
     /// As [`fill`](Self::fill).
-    pub fn salvage(
-        self: &Arc<Self>,
-        hole: Span,
-        keep: &dyn Fn(&Entry<'_>) -> bool,
-    ) -> Result<u64, Error> {
-        let Fill { mut writer, .. } = self.fill(hole)?;
+    pub fn salvage(self: &Arc<Self>, hole: Span) -> Result<u64, Error> {
+        let mut fill = self.fill(hole)?;
         let damaged = self.contents.lock().damaged.clone();
-        let saved = self.copy(Cursor::of_damaged(damaged.iter(), hole)?, &mut writer, keep)?;
-        self.install(writer, None)?;
-        self.collect_garbage()?;
-        Ok(saved)
+        let cursors = Cursor::of_damaged(damaged.iter(), hole, &fill.is_erased)?;
+        let saved = self.copy(cursors, &mut fill.writer)?;
+        fill.finish().map(|()| saved)
     }
 
-    /// Replaces adjacent runs by one.
-    fn rewrite(
-        &self,
-        runs: &[Arc<Run>],
-        floor: u64,
-        keep: &dyn Fn(&Entry<'_>) -> bool,
-    ) -> Result<(), Error> {
+    /// Replaces adjacent runs of a view by one.
+    fn rewrite(&self, runs: &[Arc<Run>], view: &View) -> Result<(), Error> {
         let mut writer = self.writer(Span {
             above: runs[0].summary.span.above,
             upto: runs[runs.len() - 1].summary.span.upto,
         })?;
         let visible = Selection::of(Span {
-            above: floor,
+            above: view.floor,
             ..Span::ALL
         });
-        let cursors = runs.iter().map(|run| Cursor::of_run(run, visible));
-        self.copy(cursors.collect::<Result<_, _>>()?, &mut writer, keep)?;
+        let cursors = runs
+            .iter()
+            .map(|run| Cursor::of_run(run, visible, &view.filter));
+        self.copy(cursors.collect::<Result<_, _>>()?, &mut writer)?;
         self.install(writer, None)
     }
 
     /// Returns the number of entries written.
-    fn copy(
-        &self,
-        from: Vec<Cursor<'_>>,
-        to: &mut RunWriter,
-        keep: &dyn Fn(&Entry<'_>) -> bool,
-    ) -> Result<u64, Error> {
+    fn copy(&self, from: Vec<Cursor<'_>>, to: &mut RunWriter) -> Result<u64, Error> {
         let mut written = 0;
-        let failure = merge(from, |entry| {
-            if !keep(entry) {
+        let failure = merge(from, |found| {
+            let Some(entry) = found.entry() else {
                 return ControlFlow::Continue(());
-            }
+            };
             written += 1;
             let pushed = self.check_open().and_then(|()| to.push(entry));
             pushed.map_or_else(ControlFlow::Break, ControlFlow::Continue)
@@ -239,7 +222,7 @@ impl Series {
 }
 
 impl Fill {
-    /// Appends a block of entries. They must lie in the span, and continue the order of topic and position.
+    /// Appends a block of entries, except the erased ones. They must lie in the span, and continue the order of topic and position.
     ///
     /// # Errors
     /// [`Error::Malformed`], [`Error::Io`].
@@ -255,7 +238,10 @@ impl Fill {
     /// [`Error::Malformed`], [`Error::Io`].
     pub fn push_entry(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
         self.order.check(entry)?;
-        self.writer.push(entry)
+        match (self.is_erased)(entry) {
+            true => Ok(()),
+            false => self.writer.push(entry),
+        }
     }
 
     /// Makes the run durable and visible.

@@ -4,7 +4,9 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
-use magpie_history::{Entry, Fill, Selection, Series, Span, Store, View, scan, scan_damaged};
+use magpie_history::{
+    Entry, Fill, Found, Selection, Series, Span, Store, View, scan, scan_damaged,
+};
 use magpie_state::partition::{HistoryFloor, HistoryGap, Split};
 use magpie_state::{PartitionId, Position};
 
@@ -50,7 +52,7 @@ impl<'a> NewSeries<'a> {
         let children: Vec<_> = stores.iter().map(|store| store.series(wanted.id)).collect();
         for child in &children {
             child.raise_floor(wanted.floor);
-            child.skip_to(jump.upto, &|_| true)?;
+            child.skip_to(jump.upto)?;
         }
         Ok(Self {
             wanted,
@@ -116,7 +118,7 @@ impl<'a> NewSeries<'a> {
         {
             let views = std::slice::from_ref(view);
             match self.fill(piece, |push| {
-                broken(scan(views, Selection::of(piece), |it| flow(push(it))))
+                broken(scan(views, Selection::of(piece), |it| pass(it, push)))
             }) {
                 // The view leaves that run out from now on.
                 Err(Error::History(magpie_history::Error::Damaged { .. })) => {}
@@ -146,7 +148,7 @@ impl<'a> NewSeries<'a> {
             let hole = holes
                 .iter_mut()
                 .find(|(hole, _)| hole.contains(entry.position));
-            let Some((_, fills)) = hole.filter(|_| self.wanted.keeps(entry)) else {
+            let Some((_, fills)) = hole else {
                 return Ok(());
             };
             unchecked_bytes += entry.body.len();
@@ -184,7 +186,7 @@ impl<'a> NewSeries<'a> {
         }
         for hole in self.holes() {
             self.fill(hole, |push| {
-                broken(scan_damaged(views, hole, |it| flow(push(it))))
+                broken(scan_damaged(views, hole, |it| pass(it, push)))
             })?;
         }
         for child in &self.children {
@@ -196,8 +198,9 @@ impl<'a> NewSeries<'a> {
     }
 }
 
-fn flow(result: Result<(), Error>) -> ControlFlow<Error> {
-    result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+fn pass(found: &Found<'_>, push: Push<'_>) -> ControlFlow<Error> {
+    let pushed = found.entry().map_or(Ok(()), push);
+    pushed.map_or_else(ControlFlow::Break, ControlFlow::Continue)
 }
 
 /// The error of a scan, or the one at which its visitor broke.

@@ -2,20 +2,13 @@
 
 use std::sync::Arc;
 
-use magpie_history::{Entry, Error, Suspects};
+use magpie_history::{Error, Suspects};
 use magpie_state::Position;
 use tokio::sync::OwnedMutexGuard;
 
 use super::Archive;
 
 impl Archive {
-    /// Accepts the entries that are not erased. A reader takes it before its view of a series: by the time that an erasure is forgotten, no
-    /// new view has its messages.
-    pub(crate) fn keep(&self) -> impl Fn(&Entry<'_>) -> bool + Send + Sync + use<> {
-        let erasures = self.group.with_state(|state| state.erasures().clone());
-        move |entry| !erasures.hides(entry.topic, entry.sender, Position(entry.position))
-    }
-
     /// Removes the messages of the erasures up to `upto` from all series, in memory and on disk, and everything below their floors. The
     /// log must be purged up to there. The caller holds `exclusive` to keep merges and copies away.
     pub(crate) async fn erase(
@@ -26,31 +19,33 @@ impl Archive {
         self.follow(upto.index()).await?;
         let all = || Vec::from_iter(self.store.ids().into_iter().map(|id| self.store.series(id)));
         let guard = Arc::clone(&self.following).lock_owned().await;
-        let (series, keep) = (all(), self.keep());
+        let series = all();
         let flush = move || {
             let _guard = guard;
             let mut buffering = series.iter().filter(|it| it.buffered().above < upto.0);
-            buffering.try_for_each(|it| it.flush(&keep))
+            buffering.try_for_each(|it| it.flush())
         };
         let flushed = magpie_task::spawn_blocking(flush).await;
         flushed.map_err(|_| Error::Closed)??;
 
-        let (series, keep, above) = (all(), self.keep(), Position(self.store.erased()));
+        let (series, above) = (all(), Position(self.store.erased()));
         let erasures = self
             .group
             .with_state(|state| state.erasures_between(above, upto));
         let rewrite = move || {
             let _exclusive = exclusive;
             // Dropped history goes too. And a push event or dead letter that a sink has delivered may quote an erased message.
-            series.iter().try_for_each(|it| it.cut_at_floor(&keep))?;
+            series.iter().try_for_each(|it| it.cut_at_floor())?;
             let suspects = Suspects {
                 topics: erasures.topics(),
                 senders: erasures.senders(),
             };
-            series.iter().try_for_each(|it| it.erase(&suspects, &keep))
+            series.iter().try_for_each(|it| it.erase(&suspects))
         };
         let rewritten = magpie_task::spawn_blocking(rewrite).await;
-        rewritten.map_err(|_| Error::Closed)?
+        rewritten.map_err(|_| Error::Closed)??;
+        // The partition does not wait for a replica that has just joined. If it has forgotten an erasure meanwhile, this discards the files.
+        self.follow(upto.index()).await
     }
 
     /// Deletes all series if the partition has forgotten an erasure that this replica has not completed. That happens if it was no member

@@ -33,7 +33,7 @@ async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {
     };
     let blank = RaftGroup::start(blank).await.unwrap();
     let replaced = inner.groups.partition(partition).unwrap();
-    let history = magpie_history::Store::open("absent".into()).unwrap();
+    let history = magpie_history::StoreFiles::open("absent".into()).unwrap();
     inner.groups.insert(partition, blank, history);
     replaced.stop().await;
     disk
