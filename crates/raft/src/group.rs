@@ -401,6 +401,12 @@ impl<M: StateMachine> RaftGroup<M> {
         read_log::read(&self.inner.store, range, applied, snapshot_gap, bytes_max).await
     }
 
+    /// The indexes of the entries in the log, applied or not.
+    #[must_use]
+    pub fn log_range(&self) -> Range<u64> {
+        self.inner.store.range()
+    }
+
     /// A reader of this replica's log and checkpoint.
     #[must_use]
     pub fn stored(&self) -> Stored {

@@ -1,6 +1,7 @@
 //! Pins a replica's checkpoint, and reads it as a snapshot would. Backups use this.
 //!
 //! While the pin lasts, the replica writes no checkpoint, purges its log no further, and installs no snapshot. It still applies entries.
+//! So it cannot complete an erasure whose messages the pin has, and its state knows that erasure for as long as rows are read.
 
 use std::io;
 use std::time::Duration;
@@ -17,6 +18,8 @@ use super::stored::StoredRow;
 const REQUEST_EVERY: Duration = Duration::from_millis(20);
 
 type Chunk = io::Result<Option<Vec<StoredRow>>>;
+/// Removes the erased messages from a chunk.
+type Filter = Box<dyn Fn(&mut Vec<StoredRow>) + Send + Sync>;
 
 /// A pinned checkpoint. The pin ends when the last row has been read, this value is dropped, or the group stops.
 pub struct PinnedCheckpoint {
@@ -27,10 +30,12 @@ pub struct PinnedCheckpoint {
     /// Starts the reading, so that a pin which waits for its turn buffers no rows.
     start: Option<oneshot::Sender<()>>,
     chunks: mpsc::Receiver<Chunk>,
+    filter: Filter,
 }
 
 impl PinnedCheckpoint {
-    /// Returns the next chunk of rows, which may be empty, or `None` at the end.
+    /// Returns the next chunk of rows, which may be empty, or `None` at the end. Erased messages are left out, even if the erasure is
+    /// later than the checkpoint.
     ///
     /// # Errors
     /// The disk fails, or the group has stopped.
@@ -39,7 +44,9 @@ impl PinnedCheckpoint {
             // If the task has ended, the channel below reports that.
             let _ = start.send(());
         }
-        self.chunks.recv().await.unwrap_or_else(|| Err(stopped()))
+        let mut chunk = self.chunks.recv().await.ok_or_else(stopped)??;
+        chunk.iter_mut().for_each(&self.filter);
+        Ok(chunk)
     }
 }
 
@@ -67,11 +74,16 @@ impl<M: StateMachine> RaftGroup<M> {
         let stop = self.inner.stop.clone();
         let reading = read(rows, started, sender, stop.clone());
         magpie_task::spawn(stop.run_until_cancelled_owned(reading));
+        let shared = self.inner.shared.clone();
+        let filter = Box::new(move |rows: &mut Vec<StoredRow>| {
+            shared.with_state(|state| rows.retain(|(key, value)| !state.hides_row(key, value)));
+        });
         Ok(PinnedCheckpoint {
             index,
             term,
             start: Some(start),
             chunks,
+            filter,
         })
     }
 }

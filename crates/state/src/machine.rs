@@ -112,6 +112,12 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         let _ = (command, ordinal);
         None
     }
+
+    /// Whether a stored row is an erased message.
+    fn hides_row(&self, key: &[u8], value: &[u8]) -> bool {
+        let _ = (key, value);
+        false
+    }
 }
 
 /// Selects the records of the sender's log that a snapshot must include, as rows, in addition to its checkpoint. The receiver needs them because its

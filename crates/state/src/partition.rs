@@ -557,6 +557,10 @@ impl StateMachine for PartitionState {
         self.load_row(row)
     }
 
+    fn hides_row(&self, key: &[u8], value: &[u8]) -> bool {
+        Self::message_of_row(key).is_some_and(|at| self.erasures().hides_record(value, at))
+    }
+
     fn extract(command: &Bytes, ordinal: u32) -> Option<Bytes> {
         match PartitionCommand::decode(command) {
             Ok(PartitionCommand::Append(append)) => append.record_bytes(ordinal),

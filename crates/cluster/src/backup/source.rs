@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use magpie_raft::PinnedCheckpoint;
-use magpie_state::partition::PartitionState;
-use magpie_state::{Erasures, PartitionId};
+use magpie_state::PartitionId;
 use tokio::sync::OwnedMutexGuard;
 use tonic::Status;
 
@@ -73,12 +72,7 @@ impl Source {
                 (reply.index, reply.term) = (pinned.index, pinned.term);
                 let rows = pinned.next().await.map_err(|error| failed(&error))?;
                 reply.is_last = rows.is_none();
-                let erasures = erasures_of(&inner.groups, group);
-                let rows = rows.into_iter().flatten().filter(|(key, value)| {
-                    PartitionState::message_of_row(key)
-                        .is_none_or(|at| !erasures.hides_record(value, at))
-                });
-                let rows = rows.map(|(key, value)| BackupRow {
+                let rows = rows.into_iter().flatten().map(|(key, value)| BackupRow {
                     key: key.into(),
                     value,
                 });
@@ -118,14 +112,6 @@ fn current_replicas(groups: &Groups) -> Vec<BackupReplica> {
 /// The current replica of a group that is a partition.
 fn replica_of(groups: &Groups, group: u32) -> Option<Partition> {
     groups.current(PartitionId(u16::try_from(group.checked_sub(1)?).ok()?))
-}
-
-/// The erasures whose messages may still be in a pinned checkpoint or its log. Later ones than that checkpoint count, too.
-fn erasures_of(groups: &Groups, group: u32) -> Erasures {
-    let replica = replica_of(groups, group);
-    replica.map_or_else(Erasures::default, |it| {
-        it.with_state(|state| state.erasures().clone())
-    })
 }
 
 async fn pin(groups: &Groups, wanted: BackupPin) -> Result<(u32, PinnedCheckpoint), Status> {

@@ -223,7 +223,7 @@ fn what_waits_is_found_whatever_happens_to_the_log() {
                 19 => std::thread::sleep(std::time::Duration::from_millis(chance.below(30))),
                 _ => check(replicas.first(), &waiting, &mut chance),
             }
-            purged = purged.max(replicas.first().group.stored().range().start);
+            purged = purged.max(replicas.first().group.log_range().start);
         }
         check(replicas.first(), &waiting, &mut chance);
         let first = replicas.first();
@@ -261,7 +261,7 @@ fn a_snapshot_brings_the_messages_that_wait() {
         first.block_on(first.group.checkpoint());
         // Until the log is gone as far as it may.
         let deadline = std::time::Instant::now() + harness::SOON;
-        while first.group.stored().range().start < waiting.trimmed / 2 {
+        while first.group.log_range().start < waiting.trimmed / 2 {
             assert!(std::time::Instant::now() < deadline, "not purged");
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
@@ -277,7 +277,7 @@ fn a_snapshot_brings_the_messages_that_wait() {
     second.block_on(second.group.wait_applied(applied)).unwrap();
     assert_eq!(second.group.installs(), 1, "it came by a snapshot");
     assert!(
-        second.group.stored().range().start > waiting.trimmed,
+        second.group.log_range().start > waiting.trimmed,
         "without the log"
     );
     for _ in 0..5 {

@@ -320,7 +320,7 @@ pub(crate) async fn sweep(
 
 /// Discards old positions of skipped records, to bound their memory. A tail that is still that far behind gets a gap.
 async fn forget_skipped(group: &Partition, trims: &Trims) -> Option<()> {
-    let below = trims.forgettable_below(group.stored().range().start);
+    let below = trims.forgettable_below(group.log_range().start);
     if below > group.with_state(PartitionState::readable_from) {
         propose(group, &PartitionCommand::ForgetSkipped { below }).await?;
     }

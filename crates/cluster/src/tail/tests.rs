@@ -52,7 +52,7 @@ fn purged(feed: &Feed, before: u64, fed: u64) -> (Replicas, u64, u64) {
     first.propose(&trim);
     first.block_on(first.group.checkpoint());
     let deadline = Instant::now() + harness::SOON;
-    while first.group.stored().range().start <= first_fed {
+    while first.group.log_range().start <= first_fed {
         assert!(Instant::now() < deadline, "not purged");
         std::thread::sleep(Duration::from_millis(5));
     }
