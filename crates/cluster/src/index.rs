@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::TopicFilter;
-use magpie_raft::RaftGroup;
+use magpie_raft::{RaftGroup, RawAccess};
+use magpie_state::Position;
 use magpie_state::partition::PartitionState;
-use magpie_state::{Erasures, Position};
 use parking_lot::Mutex;
 
 use cache::Cache;
@@ -38,6 +38,8 @@ const APPLIED_WITHIN: Duration = Duration::from_millis(500);
 /// The index of one replica.
 pub(crate) struct PartitionIndex {
     group: RaftGroup<PartitionState>,
+    /// The index lists erased messages until they are deleted. Only [`read`](Self::read) returns records, and it filters them.
+    access: RawAccess,
     followed: Mutex<Followed>,
     /// Held by whoever brings it up to date.
     following: tokio::sync::Mutex<()>,
@@ -75,15 +77,21 @@ pub(crate) struct IndexSize {
 
 impl PartitionIndex {
     /// The index of a replica, which is built in the background until the replica stops.
-    pub(crate) fn start(group: RaftGroup<PartitionState>) -> Arc<Self> {
-        let index = Arc::new(Self::new(group));
+    pub(crate) fn start(group: RaftGroup<PartitionState>, access: RawAccess) -> Arc<Self> {
+        let index = Arc::new(Self::new(group, access));
         magpie_task::spawn(Arc::clone(&index).follow_on());
         index
     }
 
-    fn new(group: RaftGroup<PartitionState>) -> Self {
+    #[cfg(test)]
+    pub(crate) fn access(&self) -> RawAccess {
+        self.access
+    }
+
+    fn new(group: RaftGroup<PartitionState>, access: RawAccess) -> Self {
         Self {
             group,
+            access,
             followed: Mutex::default(),
             following: tokio::sync::Mutex::default(),
             cache: Arc::default(),
@@ -114,24 +122,20 @@ impl PartitionIndex {
         after: Position,
         bytes_max: usize,
     ) -> io::Result<Fetched> {
-        let erasures = self.erasures();
-        let applied = self.group.applied();
         let mut from = after;
         let mut is_whole = true;
         loop {
-            self.follow(applied).await?;
-            let (search, lost, end) = {
-                let followed = self.followed.lock();
+            let find = |followed: &Followed| {
                 is_whole &= followed.index.is_whole_above(from);
                 let search = followed.index.search(filters, from, bytes_max, PLACES);
                 let lost = followed.index.lost(filters, after);
-                (search, lost, followed.end())
+                let about = (search.found.len(), search.upto, lost, followed.end());
+                (search.found, about)
             };
-            let found = search.found.len();
-            let (records, erased) = self.read(search.found, &erasures).await?;
+            let (records, erased, (found, upto, lost, end)) = self.read(find).await?;
             // What is trimmed meanwhile, and needed by nobody, is left out.
             is_whole &= records.positions.len() + erased.len() == found;
-            match search.upto {
+            match upto {
                 Some(upto) if erased.len() == found => from = upto,
                 upto => {
                     return Ok(Fetched {
@@ -145,11 +149,6 @@ impl PartitionIndex {
             // A long search lets others in between.
             tokio::task::yield_now().await;
         }
-    }
-
-    /// The pending erasures. Take them before the applied index: by the time that one is forgotten, the index has none of its messages.
-    fn erasures(&self) -> Erasures {
-        self.group.with_state(|state| state.erasures().clone())
     }
 
     /// Those of the messages at these positions (ascending) that wait, from the first on: as many as fit into an answer.
@@ -170,22 +169,23 @@ impl PartitionIndex {
     }
 
     async fn fetch_at_once(&self, positions: &[Position]) -> io::Result<Fetched> {
-        let erasures = self.erasures();
-        self.follow(self.group.applied()).await?;
-        let mut found = self.followed.lock().index.at(positions);
-        let mut bytes = 0;
-        let fits = found.iter().take_while(|found| {
-            bytes += found.bytes as usize;
-            bytes <= AT_BYTES
-        });
-        let fits = fits.count().max(1);
-        let upto = if fits < found.len() {
-            found[fits - 1].position
-        } else {
-            positions.last().copied().unwrap_or_default()
+        let find = |followed: &Followed| {
+            let mut found = followed.index.at(positions);
+            let mut bytes = 0;
+            let fits = found.iter().take_while(|found| {
+                bytes += found.bytes as usize;
+                bytes <= AT_BYTES
+            });
+            let fits = fits.count().max(1);
+            let upto = if fits < found.len() {
+                found[fits - 1].position
+            } else {
+                positions.last().copied().unwrap_or_default()
+            };
+            found.truncate(fits);
+            (found, upto)
         };
-        found.truncate(fits);
-        let (records, _) = self.read(found, &erasures).await?;
+        let (records, _, upto) = self.read(find).await?;
         Ok(Fetched {
             records,
             upto,

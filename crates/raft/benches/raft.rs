@@ -89,7 +89,7 @@ async fn start(id: u64, dir: &std::path::Path, directory: &Directory) -> RaftGro
         observer: Arc::new(()),
         hold: Arc::new(AtomicU64::new(u64::MAX)),
     };
-    RaftGroup::start(parts).await.unwrap()
+    RaftGroup::start(parts).await.unwrap().0
 }
 
 /// User and system time of this process so far.

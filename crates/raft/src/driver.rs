@@ -25,7 +25,7 @@ use super::checkpoint::{self, Checkpoint, LatestMeta, Rows, Staging};
 use super::entry::{LogId, Reply, SnapshotMeta, StoredMembership, Types};
 use super::log_store::LogStore;
 use super::snapshot::SnapshotBody;
-use super::stored::ReadBack;
+use super::stored::{RawAccess, ReadBack};
 
 /// The most entries applied under one write lock.
 const APPLY_ENTRIES: usize = 512;
@@ -36,6 +36,9 @@ const FULL_DISK_WAIT: Duration = Duration::from_secs(5);
 
 /// Observes what a group applies. Its methods run on the apply task: they must be short, must not block, and must not wait for a proposal.
 pub trait Observer<M: StateMachine>: Send + Sync + 'static {
+    /// Lets the observer read the commands that it has not kept from the log. Called before the first [`applied`](Self::applied).
+    fn started(&self, _: RawAccess) {}
+
     /// Reports that the command at `index` was applied with `answer`. The state already includes it, but
     /// [`RaftGroup::applied`](super::RaftGroup::applied) does not yet.
     ///

@@ -35,7 +35,7 @@ use super::proposal::{self, Completion, ProposeError};
 use super::read_index::{ReadError, ReadQueue};
 use super::read_log::{self, LogRange};
 use super::service::Registry;
-use super::stored::Stored;
+use super::stored::{RawAccess, Stored};
 use super::transport::Transport;
 
 /// The minimum that a command counts towards [`Config::inflight_bytes_max`], which also bounds the number of small proposals.
@@ -150,7 +150,7 @@ impl<M: StateMachine> RaftGroup<M> {
     ///
     /// # Errors
     /// See [`StartError`]. No task is left running.
-    pub async fn start(parts: GroupParts<M>) -> Result<Self, StartError> {
+    pub async fn start(parts: GroupParts<M>) -> Result<(Self, RawAccess), StartError> {
         let span = span(parts.group);
         let GroupParts {
             group,
@@ -170,6 +170,7 @@ impl<M: StateMachine> RaftGroup<M> {
         })?;
         let config = Arc::new(config);
         let store = LogStore::new(log, group, config.append_bytes_max);
+        observer.started(RawAccess {});
         let driver = {
             let store = store.clone();
             magpie_task::spawn_blocking(move || Driver::open(key_value, group, store, observer))
@@ -225,7 +226,7 @@ impl<M: StateMachine> RaftGroup<M> {
             leadership.clone(),
             span.clone(),
         );
-        Ok(Self {
+        let group = Self {
             inner: OpaqueArc::new(RunningGroup {
                 group,
                 node,
@@ -242,7 +243,8 @@ impl<M: StateMachine> RaftGroup<M> {
                 fatal,
                 stop,
             }),
-        })
+        };
+        Ok((group, RawAccess {}))
     }
 
     /// The group's id.
@@ -394,7 +396,12 @@ impl<M: StateMachine> RaftGroup<M> {
     ///
     /// # Errors
     /// The log cannot read an entry.
-    pub async fn read_log(&self, range: Range<u64>, bytes_max: usize) -> io::Result<LogRange> {
+    pub async fn read_log(
+        &self,
+        _: RawAccess,
+        range: Range<u64>,
+        bytes_max: usize,
+    ) -> io::Result<LogRange> {
         // The order matters. A snapshot records the range that it skips before it raises the applied index, so we cannot miss that range.
         let applied = self.applied();
         let snapshot_gap = self.inner.shared.snapshot_gap();
@@ -409,7 +416,7 @@ impl<M: StateMachine> RaftGroup<M> {
 
     /// A reader of this replica's log and checkpoint.
     #[must_use]
-    pub fn stored(&self) -> Stored {
+    pub fn stored(&self, _: RawAccess) -> Stored {
         Stored {
             store: self.inner.store.clone(),
             rows: self.inner.shared.rows(),

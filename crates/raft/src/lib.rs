@@ -47,7 +47,7 @@ pub use proposal::ProposeError;
 pub use read_index::ReadError;
 pub use read_log::LogRange;
 pub use service::Registry;
-pub use stored::{Stored, StoredRow};
+pub use stored::{RawAccess, Stored, StoredRow};
 
 #[cfg(test)]
 mod tests;

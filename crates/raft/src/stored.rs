@@ -14,6 +14,29 @@ use super::checkpoint::Rows;
 use super::entry;
 use super::log_store::LogStore;
 
+/// The permission to read a replica's log and rows as they are stored, with their erased messages. Only the caller of
+/// [`start`](crate::RaftGroup::start) and the group's [`Observer`](crate::Observer) receive it. Keep it in a private field, and filter what
+/// leaves that module.
+///
+/// ```no_run
+/// # use magpie_raft::{RaftGroup, RawAccess};
+/// fn read(group: RaftGroup<impl magpie_state::StateMachine>, access: RawAccess) {
+///     let _ = group.stored(access).row(b"key");
+/// }
+/// ```
+///
+/// A handle to the group is not enough:
+///
+/// ```compile_fail,E0639
+/// # use magpie_raft::{RaftGroup, RawAccess};
+/// fn read(group: RaftGroup<impl magpie_state::StateMachine>) {
+///     let _ = group.stored(RawAccess {}).row(b"key");
+/// }
+/// ```
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct RawAccess {}
+
 /// Reads a replica's log and the rows of its last checkpoint. It is cheap to create. Create one per use, because installing a snapshot
 /// replaces the rows.
 pub struct Stored {

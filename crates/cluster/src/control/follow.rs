@@ -31,7 +31,7 @@ impl ControlPlane {
         for (node, counter, address) in self.recorded() {
             self.place(node, counter, &address);
         }
-        let group = RaftGroup::<ControlState>::start(GroupParts {
+        let (group, _) = RaftGroup::<ControlState>::start(GroupParts {
             group: CONTROL,
             node: self.node(),
             log: inner.log.clone(),

@@ -51,7 +51,7 @@ impl ControlPlane {
         let dir = history_dir(&inner.config.data_dir, partition);
         let history = on_disk(move || magpie_history::StoreFiles::open(dir)).await?;
         let (observer, hold) = (inner.feed_of)(partition);
-        let group = RaftGroup::start(GroupParts {
+        let (group, access) = RaftGroup::start(GroupParts {
             group: group_of(partition),
             node: self.node(),
             log: inner.log.clone(),
@@ -65,7 +65,9 @@ impl ControlPlane {
         })
         .await?;
         self.watch_failure(group.fatal());
-        inner.groups.insert(partition, group.clone(), history);
+        inner
+            .groups
+            .insert(partition, group.clone(), access, history);
         self.begin_duty(&group, clock::keep_time(group.clone()));
         self.begin_duty(&group, self.clone().tend(partition, group.clone()));
         tracing::debug!(%partition, "replica started");

@@ -13,7 +13,8 @@ const BYTES_MAX: u64 = 4 << 20;
 impl PartitionIndex {
     /// Checks the next kept messages above `after`. Returns the erased ones and where to continue; `None` if no message is left.
     ///
-    /// The index knows topics but no senders, so the records are read only if a sender is erased.
+    /// The index knows topics but no senders, so the records are read only if `erasures` name a sender. The result then includes
+    /// the messages of later erasures.
     pub(crate) async fn erased_kept(
         &self,
         erasures: &Erasures,
@@ -35,8 +36,7 @@ impl PartitionIndex {
             erased.map(|it| it.position).collect()
         } else {
             let positions: Vec<_> = kept.messages.iter().map(|it| it.position).collect();
-            let found = self.followed.lock().index.at(&positions);
-            self.read(found, erasures).await?.1
+            self.read(|it| (it.index.at(&positions), ())).await?.1
         };
         match self.group.installs() == installs {
             true => Ok(Some((erased, last))),

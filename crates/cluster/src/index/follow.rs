@@ -91,7 +91,10 @@ impl PartitionIndex {
                 self.load(installs).await?;
                 continue;
             };
-            let range = self.group.read_log(next..upto + 1, READ_BYTES).await?;
+            let range = self
+                .group
+                .read_log(self.access, next..upto + 1, READ_BYTES)
+                .await?;
             if range.first > next {
                 // Purged before it was read, which it is only when the checkpoint has what is needed of it.
                 self.followed.lock().installs = None;
@@ -129,7 +132,7 @@ impl PartitionIndex {
 
     /// Begins anew with the rows of the checkpoint; the log comes next.
     async fn load(&self, installs: u64) -> io::Result<()> {
-        let stored = self.group.stored();
+        let stored = self.group.stored(self.access);
         let log = stored.range();
         let applied = self.group.applied();
         if applied > 0 && log.end <= applied {

@@ -10,6 +10,7 @@ use magpie_state::{Erasures, Position};
 
 use super::PartitionIndex;
 use super::cache::Cache;
+use super::follow::Followed;
 use super::topic_index::Found;
 
 /// Bytes read from the log at once.
@@ -23,27 +24,32 @@ pub(crate) struct Records {
 }
 
 impl PartitionIndex {
-    /// The records of messages, in order. A message that nobody needs any more may be gone by now; it is left out. So are
-    /// the erased ones, whose positions are returned.
-    pub(super) async fn read(
+    /// Reads the records of the messages that `find` selects from the current index, in order. Erased messages are left out, and their
+    /// positions are returned. A message that no session needs may be gone by now, and is left out too.
+    pub(super) async fn read<T>(
         &self,
-        found: Vec<Found>,
-        erasures: &Erasures,
-    ) -> io::Result<(Records, Vec<Position>)> {
+        find: impl FnOnce(&Followed) -> (Vec<Found>, T),
+    ) -> io::Result<(Records, Vec<Position>, T)> {
+        // The erasures come first. One is forgotten once the index has none of its messages, but an earlier search may have found them.
+        let erasures = self.group.with_state(|state| state.erasures().clone());
+        self.follow(self.group.applied()).await?;
+        let (found, result) = find(&self.followed.lock());
         let Some(first) = found.first() else {
-            return Ok((Records::default(), Vec::new()));
+            return Ok((Records::default(), Vec::new(), result));
         };
-        let stored = self.group.stored();
+        let stored = self.group.stored(self.access);
         let first = first.position.index();
         let is_row = first < stored.range().start;
         let cache = Arc::clone(&self.cache);
-        if !is_row && !stored.needs_disk(first) {
-            return collect(&stored, &cache, &found, erasures);
-        }
-        let erasures = erasures.clone();
-        magpie_task::spawn_blocking(move || collect(&stored, &cache, &found, &erasures))
-            .await
-            .map_err(io::Error::other)?
+        let is_in_memory = !is_row && !stored.needs_disk(first);
+        let read = move || collect(&stored, &cache, &found, &erasures);
+        let (records, erased) = match is_in_memory {
+            true => read()?,
+            false => magpie_task::spawn_blocking(read)
+                .await
+                .map_err(io::Error::other)??,
+        };
+        Ok((records, erased, result))
     }
 }
 

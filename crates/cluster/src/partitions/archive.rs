@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magpie_history::{Entry, Error, Series, Span, Store, StoreFiles};
+use magpie_raft::RawAccess;
 use magpie_state::partition::{
     HistoryExtent, PartitionCommand, PartitionState, SeriesSpec, Skip, queueable,
 };
@@ -36,6 +37,8 @@ const BUFFER_BYTES_MIN: usize = 512 << 10;
 /// The history of one replica.
 pub(crate) struct Archive {
     pub(crate) group: Partition,
+    /// The archive copies the log as it is, because `store` filters all reads and writes of its files.
+    access: RawAccess,
     pub(crate) store: Arc<Store>,
     /// By the id of the sink.
     pub(crate) sink_notes: parking_lot::Mutex<BTreeMap<u64, SinkNotes>>,
@@ -63,11 +66,12 @@ type Applied = (u64, Bytes, Vec<u32>);
 
 impl Archive {
     /// Starts archiving, until the replica stops.
-    pub(crate) fn start(group: Partition, files: StoreFiles) -> Arc<Self> {
+    pub(crate) fn start(group: Partition, access: RawAccess, files: StoreFiles) -> Arc<Self> {
         let replica = group.clone();
         let store = files.filtered_by(move || replica.with_state(erasure_filter));
         let archive = Arc::new(Self {
             group,
+            access,
             store: Arc::new(store),
             sink_notes: parking_lot::Mutex::default(),
             following: Arc::default(),
@@ -188,7 +192,10 @@ impl Archive {
         if self.group.is_stopped() {
             return Err(Error::Closed);
         }
-        let range = self.group.read_log(next..upto + 1, READ_BYTES).await;
+        let range = self
+            .group
+            .read_log(self.access, next..upto + 1, READ_BYTES)
+            .await;
         let range = range.map_err(|source| Error::Io {
             path: "log".into(),
             source,

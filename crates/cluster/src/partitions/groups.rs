@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use magpie_raft::{GroupId, RaftGroup};
+use magpie_raft::{GroupId, RaftGroup, RawAccess};
 use magpie_state::PartitionId;
 use magpie_state::control::ControlState;
 use magpie_task::OpaqueArc;
@@ -184,10 +184,11 @@ impl Groups {
         &self,
         partition: PartitionId,
         group: Partition,
+        access: RawAccess,
         history: magpie_history::StoreFiles,
     ) {
-        let index = PartitionIndex::start(group.clone());
-        let archive = Archive::start(group.clone(), history);
+        let index = PartitionIndex::start(group.clone(), access);
+        let archive = Archive::start(group.clone(), access, history);
         let mut partitions = self.inner.partitions.write();
         partitions.insert(
             partition,

@@ -164,16 +164,11 @@ impl AssignmentTail {
         let mut wanted: Vec<Position> = assigned.iter().map(|assigned| assigned.position).collect();
         wanted.sort_unstable();
         wanted.dedup();
-        // The feed does not know of erasures, so messages that precede one are fetched.
         let replica = self.control.asking().groups.current(self.partition);
-        let erased = replica.map_or(Position(u64::MAX), |it| {
-            it.with_state(PartitionState::newest_erasure)
+        let feed = self.feeds.of(self.partition);
+        let mut items = replica.map_or_else(Vec::new, |it| {
+            feed.messages_at(self.partition, &it, &wanted)
         });
-        let newer = &wanted[wanted.partition_point(|position| *position < erased)..];
-        let mut items = self
-            .feeds
-            .of(self.partition)
-            .messages_at(self.partition, newer);
         if items.len() < wanted.len() {
             let found: Vec<Position> = items.iter().map(|item| item.position).collect();
             wanted.retain(|position| found.binary_search(position).is_err());

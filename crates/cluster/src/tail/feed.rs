@@ -4,18 +4,19 @@
 //! to hold back the purge of the log. Applying an entry never waits for a reader.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use magpie_raft::Observer;
+use magpie_raft::{Observer, RawAccess};
 use magpie_state::partition::{AppendAnswer, PartitionAnswer, PartitionState};
 use magpie_state::{LogMessage, PartitionId, Position};
 use parking_lot::Mutex;
 
 use super::decode;
 use super::reader::{Entry, Refused};
+use crate::partitions::replica_task::Partition;
 
 /// Maximum bytes of commands in a feed. A reader that is further behind reads the log.
 const FEED_BYTES: usize = 8 << 20;
@@ -32,6 +33,9 @@ pub(crate) struct Feed {
     positions: Mutex<HashMap<u64, u64>>,
     next_reader: AtomicU64,
     hold: Arc<AtomicU64>,
+    /// Set when the first replica starts. A tail is not filtered, because a message may be erased while it waits in a mailbox, and a node may
+    /// have no replica. Its messages go only to inboxes, which check each one when they release it.
+    pub(super) access: OnceLock<RawAccess>,
 }
 
 #[derive(Default)]
@@ -71,11 +75,16 @@ impl Default for Feed {
             positions: Mutex::default(),
             next_reader: AtomicU64::new(0),
             hold: Arc::new(AtomicU64::new(u64::MAX)),
+            access: OnceLock::new(),
         }
     }
 }
 
 impl Observer<PartitionState> for Feed {
+    fn started(&self, access: RawAccess) {
+        self.access.get_or_init(|| access);
+    }
+
     fn applied(&self, index: u64, command: &Bytes, answer: &PartitionAnswer) {
         let mut ring = self.ring.lock();
         if ring.complete_from == 0 {
@@ -140,14 +149,17 @@ impl Feed {
         }
     }
 
-    /// The messages at `positions` (ascending) that are still in memory, in order.
+    /// The messages at `positions` (ascending) that are still in memory, in order. Those that precede an erasure are left out: the feed cannot
+    /// tell whether they are erased, because it may outlast the erasure.
     pub(crate) fn messages_at(
         &self,
         partition: PartitionId,
+        replica: &Partition,
         positions: &[Position],
     ) -> Vec<LogMessage> {
         let mut found = Vec::new();
-        let mut rest = positions;
+        let erasure = replica.with_state(PartitionState::newest_erasure);
+        let mut rest = &positions[positions.partition_point(|it| *it < erasure)..];
         while let Some(first) = rest.first() {
             let here = rest.partition_point(|position| position.index() == first.index());
             let (wanted, later) = rest.split_at(here);

@@ -18,7 +18,7 @@ const READ_BYTES: usize = 1 << 20;
 pub(crate) struct Entry {
     pub(crate) index: u64,
     /// The encoded partition command.
-    pub(crate) command: Bytes,
+    pub(super) command: Bytes,
     pub(crate) refused: Refused,
     /// The original ordinals of the records, if the leader filtered the command for a remote tail. `None` if it is unfiltered.
     pub(crate) ordinals: Option<Vec<u32>>,
@@ -103,7 +103,10 @@ impl Reader {
 
     async fn read_log(&mut self, end: u64) -> Read {
         let from = self.position + 1;
-        let range = match self.group.read_log(from..end, READ_BYTES).await {
+        let Some(&access) = self.feed.access.get() else {
+            return Read::Stopped;
+        };
+        let range = match self.group.read_log(access, from..end, READ_BYTES).await {
             Ok(range) => range,
             Err(error) => {
                 tracing::error!(group = %self.group.group().0, %error, "cannot read the log");

@@ -28,6 +28,8 @@ fn tick() -> Bytes {
 /// A replica whose log begins behind all of these messages, and a feed that has those from `fed_from` on, but not what came before.
 fn purged(feed: &Feed, before: u64, fed: u64) -> (Replicas, u64, u64) {
     let mut replicas = Replicas::formed();
+    let access = replicas.first().access;
+    feed.started(access);
     let (mut first_fed, mut last) = (0, 0);
     for number in 0..before + fed {
         let (index, answer) = replicas.append(&[message()]);
@@ -38,7 +40,7 @@ fn purged(feed: &Feed, before: u64, fed: u64) -> (Replicas, u64, u64) {
             first_fed = index;
         }
         if number >= before {
-            let log = replicas.first().group.read_log(index..index + 1, 1);
+            let log = replicas.first().group.read_log(access, index..index + 1, 1);
             let command = replicas.first().block_on(log).unwrap().commands.remove(0).1;
             feed.applied(index, &command, &PartitionAnswer::Append(answer));
         }

@@ -39,7 +39,11 @@ fn commands_commit_on_the_leader_and_reach_all() {
     assert!(matches!(refused, ReadError::NotLeader { .. }));
     assert!(leader.group.metrics().since_quorum.unwrap() < SOON);
     let range = leader
-        .block_on(leader.group.read_log(0..u64::MAX, 1 << 20))
+        .block_on(
+            leader
+                .group
+                .read_log(crate::RawAccess {}, 0..u64::MAX, 1 << 20),
+        )
         .unwrap();
     assert_eq!(range.commands.len(), 100);
     assert_eq!(range.commands, *follower.seen.applied.lock());
@@ -287,7 +291,11 @@ fn a_tail_that_lags_holds_the_log_up_to_a_limit() {
     });
     let read = || {
         leader
-            .block_on(leader.group.read_log(2..u64::MAX, 64 << 10))
+            .block_on(
+                leader
+                    .group
+                    .read_log(crate::RawAccess {}, 2..u64::MAX, 64 << 10),
+            )
             .unwrap()
     };
     assert!(read().first <= 2);

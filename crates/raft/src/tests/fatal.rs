@@ -33,7 +33,7 @@ async fn a_failed_sync_ends_the_group_and_promises_nothing() {
         observer: Arc::new(()),
         hold: Arc::new(AtomicU64::new(u64::MAX)),
     };
-    let group = RaftGroup::start(parts).await.unwrap();
+    let (group, _) = RaftGroup::start(parts).await.unwrap();
     group
         .initialize(&BTreeSet::from([NodeId(1)]))
         .await

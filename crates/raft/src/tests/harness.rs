@@ -241,7 +241,7 @@ impl Nodes {
                 services,
                 std::future::pending(),
             ));
-            RaftGroup::start(parts).await.unwrap()
+            RaftGroup::start(parts).await.unwrap().0
         });
         let node = Node {
             id: NodeId(id),

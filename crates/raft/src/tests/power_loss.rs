@@ -36,7 +36,7 @@ async fn life(log: Log, store: MemoryStore, from: u64, count: u64) -> u64 {
         observer: Arc::new(()),
         hold: Arc::new(AtomicU64::new(u64::MAX)),
     };
-    let group = RaftGroup::start(parts).await.unwrap();
+    let (group, _) = RaftGroup::start(parts).await.unwrap();
     group
         .initialize(&BTreeSet::from([NodeId(1)]))
         .await

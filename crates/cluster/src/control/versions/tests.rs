@@ -1,6 +1,7 @@
 //! Nothing that is newer than the cluster's data format reaches a log.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use bytes::Bytes;
 use magpie_access::{Action, Change, Effect, Rule, Who};
 use magpie_codec::Text;
 use magpie_raft::ProposeError;
@@ -8,13 +9,22 @@ use magpie_state::{EncodedRecords, Epoch, PartitionId, Record, StateMachine};
 
 use super::*;
 use crate::node::{client, head, message, nodes_with};
+use crate::partitions::groups::Groups;
 use crate::stream::{Done, Records};
 
 /// Commits the no-op `barrier`, and returns the whole log up to it.
-async fn log_of<M: StateMachine>(group: &RaftGroup<M>, barrier: bytes::Bytes) -> Vec<bytes::Bytes> {
+async fn log_of(
+    groups: &Groups,
+    group: &RaftGroup<impl StateMachine>,
+    barrier: Bytes,
+) -> Vec<Bytes> {
+    let access = groups.index(PartitionId(0)).unwrap().access();
     let (last, _) = group.propose(barrier).await.unwrap();
     group.wait_applied(last).await.unwrap();
-    let log = group.read_log(0..last + 1, usize::MAX).await.unwrap();
+    let log = group
+        .read_log(access, 0..last + 1, usize::MAX)
+        .await
+        .unwrap();
     assert!(log.first <= 1 && log.next > last);
     log.commands.into_iter().map(|(_, it)| it).collect()
 }
@@ -42,7 +52,8 @@ async fn control_commands_that_are_too_new_are_refused() {
     assert_eq!((&*unmet.to_string(), unmet.field), (why, Some("prefix")));
     // The leader may only lag behind the node that has forwarded it, so it gives no answer, and that node retries.
     assert!(control.propose_here(new.encode()).await.answer.is_empty());
-    let log = log_of(control.inner.groups.control().unwrap(), old.encode()).await;
+    let groups = &control.inner.groups;
+    let log = log_of(groups, groups.control().unwrap(), old.encode()).await;
     assert!(log.contains(&old.encode()) && !log.contains(&new.encode()));
 }
 
@@ -68,7 +79,7 @@ async fn partition_commands_and_records_that_are_too_new_are_refused() {
         assert_eq!(done == Ok(Done::NotProposed), sender.is_some());
     }
     let mut records = Vec::new();
-    for entry in log_of(&group, raise(Version::THIRD)).await {
+    for entry in log_of(&cluster.inner.groups, &group, raise(Version::THIRD)).await {
         match PartitionCommand::decode(&entry).unwrap() {
             PartitionCommand::Append(batch) => {
                 records.extend(batch.records().map(|it| it.version()))

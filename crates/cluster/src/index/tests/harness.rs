@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
-use magpie_raft::{ClusterFormat, Config, GroupParts, RaftGroup, Registry};
+use magpie_raft::{ClusterFormat, Config, GroupParts, RaftGroup, RawAccess, Registry};
 use magpie_rpc::{Channels, Directory, Guard, Identity, Secret};
 use magpie_state::partition::{
     Append, AppendAnswer, PartitionAnswer, PartitionCommand, PartitionState,
@@ -46,6 +46,7 @@ fn eager() -> Config {
 /// One running replica.
 pub(crate) struct Replica {
     pub(crate) group: RaftGroup<PartitionState>,
+    pub(crate) access: RawAccess,
     pub(crate) index: Arc<PartitionIndex>,
     log: Log,
     runtime: Runtime,
@@ -154,7 +155,7 @@ impl Replicas {
             hold: Arc::new(AtomicU64::new(u64::MAX)),
         };
         let directory = self.directory.clone();
-        let (group, index) = runtime.block_on(async move {
+        let (group, access, index) = runtime.block_on(async move {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             directory.set(NodeId(id), listener.local_addr().unwrap().to_string());
             let services = Routes::new(registry.service(&guard));
@@ -164,11 +165,12 @@ impl Replicas {
                 services,
                 std::future::pending(),
             ));
-            let group = RaftGroup::start(parts).await.unwrap();
-            (group.clone(), PartitionIndex::start(group))
+            let (group, access) = RaftGroup::start(parts).await.unwrap();
+            (group.clone(), access, PartitionIndex::start(group, access))
         });
         let replica = Replica {
             group,
+            access,
             index,
             log,
             runtime,
@@ -198,6 +200,7 @@ impl Replicas {
             index,
             log,
             runtime,
+            ..
         } = self.running.remove(&id).unwrap();
         drop((group, index));
         runtime.shutdown_timeout(SOON);

@@ -39,7 +39,10 @@ impl Archive {
         let applied = self.group.wait_applied(of.extent.floor.index).await;
         applied.map_err(|_| Error::Closed)?;
         while next < end {
-            let range = self.group.read_log(next..end, READ_BYTES).await;
+            let range = self
+                .group
+                .read_log(self.access, next..end, READ_BYTES)
+                .await;
             let range = range.map_err(|source| Error::Io {
                 path: "log".into(),
                 source,

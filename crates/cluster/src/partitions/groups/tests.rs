@@ -31,10 +31,10 @@ async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {
         observer: inner.feeds.restart(partition),
         hold: Arc::new(u64::MAX.into()),
     };
-    let blank = RaftGroup::start(blank).await.unwrap();
+    let (blank, access) = RaftGroup::start(blank).await.unwrap();
     let replaced = inner.groups.partition(partition).unwrap();
     let history = magpie_history::StoreFiles::open("absent".into()).unwrap();
-    inner.groups.insert(partition, blank, history);
+    inner.groups.insert(partition, blank, access, history);
     replaced.stop().await;
     disk
 }
