@@ -221,6 +221,8 @@ impl ControlPlane {
         magpie_task::spawn(this.clone().ping_all());
         magpie_task::spawn(this.clone().place_replicas());
         magpie_task::spawn(this.clone().lead_control());
+        let LocalMember { groups, stop, .. } = &*this.inner;
+        groups.lead(stop, this.clone(), Self::lead_partition);
         magpie_task::spawn(this.clone().watch_readiness());
         magpie_task::spawn(this.clone().run_failover());
         magpie_task::spawn(this.clone().keep_format());

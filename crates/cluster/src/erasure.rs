@@ -34,10 +34,7 @@ pub(crate) struct Eraser {
 impl Eraser {
     /// Runs until `stop`.
     pub(crate) async fn run(self, stop: CancellationToken) {
-        let lead = |partition, group| self.clone().lead(partition, group);
-        tokio::join!(
-            stop.run_until_cancelled(self.scrub()),
-            self.groups.tend(&stop, lead)
-        );
+        self.groups.lead(&stop, self.clone(), Self::lead);
+        stop.run_until_cancelled(self.scrub()).await;
     }
 }

@@ -48,12 +48,9 @@ pub(crate) struct HistoryTasks {
 impl HistoryTasks {
     /// Runs for each replica on this node, until `stop`.
     pub(crate) async fn run(self, stop: CancellationToken) {
-        let lead = |partition, group| self.clone().lead(partition, group);
+        self.groups.lead(&stop, self.clone(), Self::lead);
         let maintain = |partition, _| self.clone().maintain(partition);
-        tokio::join!(
-            self.groups.tend(&stop, lead),
-            self.groups.tend(&stop, maintain)
-        );
+        self.groups.tend(&stop, maintain).await;
     }
 
     /// A partition's share of a budget.

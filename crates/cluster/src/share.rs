@@ -17,11 +17,8 @@ mod ordered;
 mod pending;
 mod sweep;
 
-use std::sync::Arc;
-
 use magpie_rpc::Channels;
 use magpie_state::NodeId;
-use tokio_util::sync::CancellationToken;
 
 use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
@@ -31,6 +28,7 @@ use crate::tail::Feeds;
 
 pub(crate) use assignments::serve_assignments;
 pub use assignments::{AssignedMessage, AssignmentTail};
+pub(crate) use dispatcher::lead;
 pub(crate) use sweep::serve_subscribed;
 
 /// The parts of a node that dispatchers use.
@@ -46,7 +44,6 @@ pub(crate) struct ShareParts {
     pub(crate) window: usize,
     /// The number of partitions in the cluster.
     pub(crate) partitions: u16,
-    pub(crate) stop: CancellationToken,
 }
 
 impl ShareParts {
@@ -58,11 +55,4 @@ impl ShareParts {
             channels: &self.channels,
         }
     }
-}
-
-/// Runs a dispatcher for each partition that this node leads, until the node stops.
-pub(crate) async fn run(parts: ShareParts) {
-    let parts = Arc::new(parts);
-    let run = |partition, group| dispatcher::run(Arc::clone(&parts), partition, group);
-    parts.groups.tend(&parts.stop, run).await;
 }

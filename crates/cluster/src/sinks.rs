@@ -53,25 +53,17 @@ impl Sinks {
             control,
             outlets,
         };
-        let lead = |partition, group| this.clone().tend(partition, group);
+        this.groups.lead(&stop, this.clone(), Self::lead);
         tokio::select! {
-            () = this.groups.tend(&stop, lead) => {}
+            () = stop.cancelled() => {}
             () = outlet::follow(&this.control, current) => {}
             () = budget::watch(&this.groups, &this.control) => {}
         }
     }
 
-    /// Leads in each of this node's terms. The end of a term cancels its requests.
-    async fn tend(self, partition: PartitionId, group: Partition) {
-        let mut leadership = group.watch_leadership();
-        loop {
-            let is_leader = leadership.borrow_and_update().is_here;
-            tokio::select! {
-                changed = leadership.changed() => if changed.is_err() { return },
-                () = self.copy_rules(&group), if is_leader => return,
-                () = self.deliver_all(partition, &group), if is_leader => return,
-            }
-        }
+    /// Leads for one term, whose end cancels the requests.
+    async fn lead(self, partition: PartitionId, group: Partition) {
+        tokio::join!(self.copy_rules(&group), self.deliver_all(partition, &group));
     }
 
     /// Copies the rules from the outlets and not from the control group, so that a partition with a revision has stopped the older senders.

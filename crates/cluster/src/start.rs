@@ -31,6 +31,7 @@ use crate::direct::link::retained_flush::RetainedFlush;
 use crate::direct::routes::Routes;
 use crate::erasure::Eraser;
 use crate::history::HistoryTasks;
+use crate::partitions::clock;
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
 use crate::partitions::read_index::{self, ReadIndexParts, ReadIndexes};
@@ -398,13 +399,10 @@ impl Parts {
             is_enabled_everywhere: false.into(),
             stop: self.stop.clone(),
         });
-        magpie_task::spawn(Arc::clone(&topic_memberships).run());
-        magpie_task::spawn(denied::run(
-            self.groups.clone(),
-            self.control.clone(),
-            streams.clone(),
-            self.stop.clone(),
-        ));
+        let (groups, stop) = (&self.groups, &self.stop);
+        groups.lead(stop, Arc::clone(&topic_memberships), TopicMemberships::lead);
+        let context = (self.control.clone(), streams.clone().into());
+        groups.lead(stop, context, denied::lead);
         let newest = streams.iter().zip(&read_indexes);
         let tails: Vec<_> = partitions().map(|partition| self.tail(partition)).collect();
         Formed {
@@ -447,7 +445,6 @@ impl Parts {
             control: self.control.clone(),
             window: self.config.share_window,
             partitions,
-            stop: self.stop.clone(),
         }
     }
 
@@ -504,6 +501,7 @@ async fn run(
         config: Arc::clone(&parts.config),
         groups: parts.groups.clone(),
         control: parts.control.clone(),
+        trims: Arc::default(),
     };
     magpie_task::spawn(retention.run(stop.clone()));
     let history = HistoryTasks {
@@ -520,13 +518,10 @@ async fn run(
     };
     magpie_task::spawn(history.run(stop.clone()));
     magpie_task::spawn(eraser.run(stop.clone()));
-    let (groups, control) = (parts.groups.clone(), parts.control.clone());
-    magpie_task::spawn(Sinks::run(groups, control, stop.clone()));
-    magpie_task::spawn(expiry::run(
-        parts.control.clone(),
-        parts.groups.clone(),
-        stop.clone(),
-    ));
+    let (groups, control) = (&parts.groups, &parts.control);
+    magpie_task::spawn(Sinks::run(groups.clone(), control.clone(), stop.clone()));
+    groups.lead(&stop, control.clone(), expiry::lead);
+    groups.lead(&stop, (), clock::keep_time);
     let follow = async {
         let mut settings = parts.control.settings();
         if let Ok(known) = settings.wait_for(Option::is_some).await
@@ -535,16 +530,16 @@ async fn run(
             for ignored in parts.config.ignored(known) {
                 tracing::warn!("{ignored}");
             }
-            magpie_task::spawn(share::run(parts.shares(known.partitions)));
-            magpie_task::spawn(queued_events::run(parts.shares(known.partitions)));
-            let config = Arc::clone(&parts.config);
-            magpie_task::spawn(push::run(parts.shares(known.partitions), config));
+            let shares = Arc::new(parts.shares(known.partitions));
+            groups.lead(&stop, Arc::clone(&shares), share::lead);
+            groups.lead(&stop, Arc::clone(&shares), queued_events::lead);
+            magpie_task::spawn(push::run(shares, Arc::clone(&parts.config), stop.clone()));
             // Cannot fail: this is the only place that sets it.
             let _ = cluster
                 .inner
                 .formed
                 .set(parts.form(known, &cluster.inner.log));
-            magpie_task::spawn(outbox::run(parts.outbox(&cluster)));
+            groups.lead(&stop, Arc::new(parts.outbox(&cluster)), outbox::lead);
             cluster.inner.is_formed.send_replace(true);
         }
         tokio::join!(

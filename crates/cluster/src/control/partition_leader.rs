@@ -1,7 +1,7 @@
 //! The periodic tasks of a partition's leader: it configures the state, keeps the Raft members in step with the placement, transfers
 //! leadership to the preferred node, and ends the streams of ended incarnations.
 //!
-//! The same loop runs on followers, where it initializes a new group and checks the replica's consistency. It handles no messages.
+//! A replica that does not lead initializes a new group. Both check the replica's consistency, and neither handles messages.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{ControlPlane, consistency_check};
 use crate::partitions::groups::group_of;
-use crate::partitions::replica_task::Partition;
+use crate::partitions::replica_task::{Partition, uncancelled};
 use crate::stream::{Done, Stopping};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -39,16 +39,15 @@ struct Term {
 }
 
 impl ControlPlane {
-    /// Runs the periodic tasks of one replica.
-    pub(super) async fn tend(self, partition: PartitionId, group: Partition) {
+    /// Records each new leader, and runs the periodic tasks of a replica that does not lead.
+    pub(super) async fn watch_replica(self, partition: PartitionId, group: Partition) {
         let started = Instant::now();
-        let mut term = None;
         let mut leadership = group.watch_leadership();
         loop {
             let is_follower = group.leader().is_some_and(|leader| leader != self.node());
             tokio::select! {
                 changed = leadership.changed() => if changed.is_err() { return },
-                () = magpie_task::tick(if is_follower { FOLLOWER_LOOK_EVERY } else { LOOK_EVERY }) => {}
+                () = magpie_task::tick(if is_follower { FOLLOWER_LOOK_EVERY } else { LOOK_EVERY }), if !group.is_leader() => {}
             }
             let now = *leadership.borrow_and_update();
             if let Some(leader) = now.leader {
@@ -56,14 +55,22 @@ impl ControlPlane {
                     .leaders
                     .follows(group_of(partition), leader, now.term);
             }
-            self.check_replica(partition, &group);
-            if !group.is_leader() {
-                term = None;
+            if !now.is_here {
+                self.check_replica(partition, &group);
                 self.found_partition(partition, &group, started).await;
-            } else if self.has_control() {
-                let term = term.get_or_insert_default();
-                self.lead_partition(partition, &group, term).await;
             }
+        }
+    }
+
+    /// Runs the leader's periodic tasks during one term.
+    pub(super) async fn lead_partition(self, partition: PartitionId, group: Partition) {
+        let mut term = Term::default();
+        loop {
+            self.check_replica(partition, &group);
+            if self.has_control() {
+                self.lead_round(partition, &group, &mut term).await;
+            }
+            magpie_task::tick(LOOK_EVERY).await;
         }
     }
 
@@ -90,7 +97,7 @@ impl ControlPlane {
         }
     }
 
-    async fn lead_partition(&self, partition: PartitionId, group: &Partition, term: &mut Term) {
+    async fn lead_round(&self, partition: PartitionId, group: &Partition, term: &mut Term) {
         // This comes first, so that a new partition has the cluster's data format by the time it serves clients.
         self.raise_partition(group).await;
         self.configure(partition, group).await;
@@ -210,8 +217,9 @@ impl ControlPlane {
                     .copied()
                     .find(|node| self.can_take(&metrics, *node));
                 if let Some(heir) = heir {
-                    let outcome = group.transfer_leader(heir, TRANSFER_WITHIN).await;
-                    tracing::debug!(%partition, %heir, ?outcome, "leadership handed over");
+                    tracing::debug!(%partition, %heir, "handing leadership over");
+                    // The next round or the next leader finds the outcome.
+                    let _ = group.transfer_leader(heir, TRANSFER_WITHIN).await;
                 }
                 return false;
             }
@@ -280,8 +288,13 @@ impl ControlPlane {
             return;
         }
         term.preferable = None;
-        let outcome = group.transfer_leader(preferred, TRANSFER_WITHIN).await;
-        tracing::info!(%partition, to = %preferred, ?outcome, "leadership transfer to the preferred node");
+        let group = group.clone();
+        uncancelled(async move {
+            let outcome = group.transfer_leader(preferred, TRANSFER_WITHIN).await;
+            tracing::info!(%partition, to = %preferred, ?outcome, "leadership transfer to the preferred node");
+            outcome.ok()
+        })
+        .await;
     }
 
     /// Ends the streams of ended incarnations, which releases everything that they hold.

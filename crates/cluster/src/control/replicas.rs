@@ -10,9 +10,8 @@ use tokio::time::Instant;
 
 use super::ControlPlane;
 use crate::partitions::archive::history_dir;
-use crate::partitions::clock;
 use crate::partitions::groups::{CONTROL, group_of};
-use crate::partitions::replica_task::{self, Partition};
+use crate::partitions::replica_task::until_stopped;
 use crate::{Config, Fatal};
 
 /// The longest interval between comparisons of the placement with the running replicas.
@@ -68,15 +67,10 @@ impl ControlPlane {
         inner
             .groups
             .insert(partition, group.clone(), access, history);
-        self.begin_duty(&group, clock::keep_time(group.clone()));
-        self.begin_duty(&group, self.clone().tend(partition, group.clone()));
+        let duty = self.clone().watch_replica(partition, group.clone());
+        magpie_task::spawn(until_stopped(inner.stop.clone(), group, duty));
         tracing::debug!(%partition, "replica started");
         Ok(())
-    }
-
-    fn begin_duty(&self, group: &Partition, duty: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.inner.stop.clone();
-        magpie_task::spawn(replica_task::until_stopped(stop, group.clone(), duty));
     }
 
     /// Starts and removes replicas until the node stops.

@@ -16,7 +16,7 @@ use super::Eraser;
 use crate::partitions::groups::Groups;
 use crate::partitions::leader_gauges::LeaderGauges;
 use crate::partitions::query::{QueryContext, partition_id};
-use crate::partitions::replica_task::{Partition, propose};
+use crate::partitions::replica_task::{Partition, propose, rounds};
 use crate::proto;
 use crate::queued::retention::{sweep, trim};
 use crate::queued::undelivered::UndeliveredQuery;
@@ -33,41 +33,27 @@ const OUTBOX_LOOK_EVERY: Duration = Duration::from_millis(20);
 const GAUGES: [&str; 2] = ["magpie_erasures_pending", "magpie_erasure_overdue_seconds"];
 
 impl Eraser {
-    /// Never returns.
+    /// Completes the partition's erasures during one term.
     pub(super) async fn lead(self, partition: PartitionId, group: Partition) {
-        let (mut gauges, mut due_since) = (None, None);
+        let mut next_round = rounds(ROUND_EVERY);
         loop {
-            if gauges.is_none() {
-                group
-                    .until(|it| it.newest_erasure() > it.erasure_progress().forgotten)
-                    .await;
-            }
-            magpie_task::tick(ROUND_EVERY).await;
-            let (pending, oldest_ms) = match group.is_leader() {
-                true => group.with_state(measure),
-                false => (0, None),
-            };
-            let Some(oldest_ms) = oldest_ms else {
-                (gauges, due_since) = (None, None);
-                continue;
-            };
-            let overdue_s = self.config.erasure_overdue_ms(oldest_ms).div_ceil(1000);
-            gauges
-                .get_or_insert_with(|| LeaderGauges::new(partition, &GAUGES))
-                .set([pending, overdue_s]);
-            // A later round, or the next leader, completes unfinished work.
-            let _ = self.forget_erasures(partition, &group).await;
-            if let Some(upto) = group.with_state(|state| self.config.due_erasures(state)) {
-                let since = *due_since.get_or_insert_with(Instant::now);
-                if self
-                    .release_erasures(partition, &group, upto, since)
-                    .await
-                    .is_none()
-                {
-                    continue;
+            group
+                .until(|it| it.newest_erasure() > it.erasure_progress().forgotten)
+                .await;
+            next_round().await;
+            let (gauges, mut due_since) = (LeaderGauges::new(partition, &GAUGES), None);
+            while let (pending, Some(oldest_ms)) = group.with_state(measure) {
+                let overdue_s = self.config.erasure_overdue_ms(oldest_ms).div_ceil(1000);
+                gauges.set([pending, overdue_s]);
+                // A later round, or the next leader, completes unfinished work.
+                let _ = self.forget_erasures(partition, &group).await;
+                let since = due_since.take().unwrap_or_else(Instant::now);
+                if let Some(upto) = group.with_state(|state| self.config.due_erasures(state)) {
+                    let released = self.release_erasures(partition, &group, upto, since);
+                    due_since = released.await.is_none().then_some(since);
                 }
+                next_round().await;
             }
-            due_since = None;
         }
     }
 

@@ -13,7 +13,7 @@ use super::expiry::{drop_expired, drop_runs};
 use super::{HistoryTasks, blocking, follow};
 use crate::Readiness;
 use crate::partitions::archive::RuleSeries;
-use crate::partitions::replica_task::{Partition, propose};
+use crate::partitions::replica_task::{Partition, propose, rounds, uncancelled};
 
 /// The interval between rounds. A change in the control group starts one at once.
 const ROUND_EVERY: Duration = Duration::from_secs(1);
@@ -23,19 +23,20 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 impl HistoryTasks {
     pub(super) async fn lead(self, partition: PartitionId, group: Partition) {
         let mut control = self.control.applied();
+        let mut next_round = rounds(ROUND_EVERY);
         loop {
+            tokio::select! {
+                Ok(()) = control.changed() => magpie_task::tick(ROUND_PAUSE).await,
+                () = next_round() => {}
+            }
             let revision = self.control.state(|state| state.history().revision);
             // The next round repeats a proposal that failed.
-            if revision > 0 && group.is_leader() {
+            if revision > 0 {
                 if revision > group.with_state(PartitionState::history_revision) {
                     let rules = self.control.state(|state| state.history().clone());
                     self.copy_rules(partition, &group, rules).await;
                 }
                 self.raise_floors(partition, &group).await;
-            }
-            tokio::select! {
-                Ok(()) = control.changed() => magpie_task::tick(ROUND_PAUSE).await,
-                () = magpie_task::tick(ROUND_EVERY) => {}
             }
         }
     }
@@ -146,11 +147,15 @@ impl HistoryTasks {
             },
             false => HistoryCommand::Floor { rule, floor },
         };
-        propose(group, &PartitionCommand::History(command)).await?;
-        if is_over_budget {
-            metrics::counter!("magpie_history_budget_drops_total").increment(1);
-        }
-        Some(())
+        let group = group.clone();
+        uncancelled(async move {
+            propose(&group, &PartitionCommand::History(command)).await?;
+            if is_over_budget {
+                metrics::counter!("magpie_history_budget_drops_total").increment(1);
+            }
+            Some(())
+        })
+        .await
     }
 
     /// The wall clock. A node whose clock is wrong is not ready, and must not expire anything.

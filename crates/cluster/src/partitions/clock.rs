@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use magpie_state::PartitionId;
 use magpie_state::partition::{PartitionCommand, PartitionState, TICK_MS_MAX};
 use tokio::time::Instant;
 
@@ -16,62 +17,43 @@ const JITTER: Duration = Duration::from_millis(25);
 /// After a longer gap, the clock does not catch up: while nothing could be committed, no client could reconnect either.
 const MADE_UP_MAX: Duration = Duration::from_secs(3);
 
-/// Time that has elapsed in one term and has not been proposed yet.
+/// Time that has elapsed in this term and has not been proposed yet. Earlier time does not count: other leaders may have proposed it.
 #[derive(Debug, Clone, Copy)]
 struct Measured {
-    /// The leader's term. Measuring restarts in each term, even on the same node, because other leaders may have ticked in between.
-    term: u64,
     since: Instant,
 }
 
-/// Proposes ticks while this node leads and the partition has timers.
-pub(crate) async fn keep_time(group: Partition) {
-    let mut leadership = group.watch_leadership();
-    let mut measured: Option<Measured> = None;
+/// Proposes ticks during one term, while the partition has timers.
+pub(crate) async fn keep_time((): (), _: PartitionId, group: Partition) {
+    let since = Instant::now();
+    let mut measured = Measured { since };
     loop {
-        let led = *leadership.borrow_and_update();
-        if led.is_here {
-            if group.with_state(PartitionState::has_timers) {
-                measured = tick(&group, led.term, measured).await;
-            } else {
-                measured = Some(Measured::without_timers(led.term));
-            }
-        } else {
-            measured = None;
-        }
-        tokio::select! {
-            changed = leadership.changed() => if changed.is_err() { return },
-            () = next_tick(measured) => {}
-        }
+        measured = match group.with_state(PartitionState::has_timers) {
+            true => tick(&group, measured).await,
+            false => Measured::without_timers(),
+        };
+        // All partitions that a node leads tick at the same time, so their entries share the wake-ups and a write to disk.
+        magpie_task::tick_after(measured.since + 2 * JITTER, TICK_EVERY).await;
     }
 }
 
-/// Proposes the time that has elapsed in this term.
-async fn tick(group: &Partition, term: u64, measured: Option<Measured>) -> Option<Measured> {
+/// Proposes the time that has elapsed.
+async fn tick(group: &Partition, measured: Measured) -> Measured {
     let now = Instant::now();
-    let (mut measured, elapsed_ms) = measured
-        .filter(|measured| measured.term == term)
-        .unwrap_or(Measured { term, since: now })
-        .take(now);
-    if elapsed_ms == 0 {
-        return Some(measured);
-    }
-    if group.leadership().term != term {
-        return None;
-    }
-    let told = propose(group, &PartitionCommand::Tick { elapsed_ms }).await;
-    if told.is_none() {
+    let (mut measured, elapsed_ms) = measured.take(now);
+    let command = PartitionCommand::Tick { elapsed_ms };
+    if elapsed_ms > 0 && propose(group, &command).await.is_none() {
         // The tick may have committed, so its time is not proposed again: timers must not fire early.
         measured.since = measured.since.max(now);
     }
-    Some(measured)
+    measured
 }
 
 impl Measured {
     /// No timer is running, so the time until now must not count towards a later one.
-    fn without_timers(term: u64) -> Self {
+    fn without_timers() -> Self {
         let since = Instant::now() - JITTER;
-        Self { term, since }
+        Self { since }
     }
 
     /// Takes the milliseconds for one tick, at most `TICK_MS_MAX`.
@@ -84,15 +66,7 @@ impl Measured {
         } else {
             self.since + Duration::from_millis(u64::from(told_ms))
         };
-        (Self { since, ..self }, told_ms)
-    }
-}
-
-/// All partitions that a node leads tick at the same time, so their entries share the wake-ups and a write to disk.
-async fn next_tick(measured: Option<Measured>) {
-    match measured {
-        Some(it) => magpie_task::tick_after(it.since + 2 * JITTER, TICK_EVERY).await,
-        None => std::future::pending().await,
+        (Self { since }, told_ms)
     }
 }
 
@@ -104,17 +78,14 @@ mod tests {
     async fn the_first_tick_is_a_whole_second_although_the_wake_up_before_it_was_late() {
         let next_tick = Instant::now() + TICK_EVERY;
         tokio::time::advance(JITTER / 2).await;
-        let measured = Measured::without_timers(1);
+        let measured = Measured::without_timers();
         assert_eq!(measured.take(next_tick).1, 1000);
     }
 
     #[test]
     fn what_one_tick_cannot_tell_the_next_one_does_within_bounds() {
         let start = Instant::now();
-        let measured = Measured {
-            term: 1,
-            since: start,
-        };
+        let measured = Measured { since: start };
         let after = |ms| start + Duration::from_millis(ms);
         let (measured, told) = measured.take(after(1300));
         assert_eq!((told, measured.since), (1000, after(1000)));

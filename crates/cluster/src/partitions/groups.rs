@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use magpie_raft::{GroupId, RaftGroup, RawAccess};
 use magpie_state::PartitionId;
 use magpie_state::control::ControlState;
@@ -168,6 +169,26 @@ impl Groups {
                 () = magpie_task::tick(LOOK_EVERY) => {}
             }
         }
+    }
+
+    /// Runs `task` for each partition in each term in which this node leads it, until `stop`. The end of the term or of the replica drops
+    /// the task at any await, so no state outlives a term. A task begins at the election, when earlier terms may not be applied yet.
+    pub(crate) fn lead<C, F>(
+        &self,
+        stop: &CancellationToken,
+        context: C,
+        task: fn(C, PartitionId, Partition) -> F,
+    ) where
+        C: Clone + Send + Sync + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (groups, stop) = (self.clone(), stop.clone());
+        let lead = move |partition, group: Partition| {
+            let (context, leadership) = (context.clone(), group.watch_leadership());
+            let task = move || task(context.clone(), partition, group.clone()).boxed();
+            replica_task::in_each_term(leadership, Box::new(task)).boxed()
+        };
+        magpie_task::spawn(async move { groups.tend(&stop, lead).await });
     }
 
     /// Registers the control group. Called once.

@@ -4,6 +4,7 @@
 //! matching subscriptions, so one command reports only a few topics. The command that removes the messages reports the first topics;
 //! further commands, which remove nothing, report the rest. The callers choose which messages to drop.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_state::partition::{PartitionCommand, PartitionState};
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::Config;
 use crate::index::Waiting;
-use crate::partitions::replica_task::{Partition, propose};
+use crate::partitions::replica_task::{Partition, propose, uncancelled};
 
 /// An eviction frees an extra 1/`LOSE_PART` of the size limit, so that not every new message needs a command.
 const LOSE_PART: u64 = 16;
@@ -46,19 +47,31 @@ impl Limit {
 }
 
 /// One round of eviction in a partition that this node leads.
-pub(super) struct Eviction<'a> {
+#[derive(Clone)]
+pub(super) struct Eviction {
     pub(super) partition: PartitionId,
     /// The cluster's partition count. Every partition receives each loss report.
     pub(super) partitions: u16,
-    pub(super) group: &'a Partition,
-    pub(super) config: &'a Config,
+    pub(super) group: Partition,
+    pub(super) config: Arc<Config>,
     pub(super) began: Instant,
 }
 
-impl Eviction<'_> {
-    /// Removes the messages of `lost`. `removal` builds the command from the topics that it is to report. Returns the number of messages,
-    /// or `None` if the command may not have committed.
+impl Eviction {
+    /// Removes the messages of `lost`. `removal` builds the command from the topics that it is to report. `log` gets the number of messages.
+    /// Returns `None` if the command may not have committed.
     pub(super) async fn remove(
+        &self,
+        limit: Limit,
+        lost: Vec<LostTopic>,
+        removal: impl FnOnce(Vec<LostTopic>) -> PartitionCommand + Send + 'static,
+        log: impl FnOnce(u64) + Send + 'static,
+    ) -> Option<()> {
+        let this = self.clone();
+        uncancelled(async move { this.commit(limit, lost, removal).await.map(log) }).await
+    }
+
+    async fn commit(
         &self,
         limit: Limit,
         lost: Vec<LostTopic>,
@@ -68,7 +81,7 @@ impl Eviction<'_> {
         let mut steps = steps_to_tell(lost).take_while(|step| self.has_room_for(step));
         let first = steps.next().unwrap_or_default();
         let left = messages - messages_of(&first);
-        propose(self.group, &removal(first)).await?;
+        propose(&self.group, &removal(first)).await?;
         count(self.partition, limit, messages);
         let untold = left - self.tell(steps).await;
         if untold > 0 {
@@ -85,7 +98,7 @@ impl Eviction<'_> {
         for lost in steps.take_while(|_| self.began.elapsed() < within) {
             let (positions, more) = (Vec::new(), messages_of(&lost));
             let command = PartitionCommand::Evict { positions, lost };
-            if propose(self.group, &command).await.is_none() {
+            if propose(&self.group, &command).await.is_none() {
                 break;
             }
             messages += more;

@@ -13,12 +13,13 @@
 //! A partition that does not respond is assumed to need everything. Nothing is trimmed then, and the log grows up to `message_hold_bytes`.
 //! Above that, the oldest messages are dropped and counted as lost.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_state::partition::{PartitionCommand, PartitionState};
 use magpie_state::{PartitionId, Position};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -61,6 +62,7 @@ pub(crate) struct Retention {
     pub(crate) config: Arc<Config>,
     pub(crate) groups: Groups,
     pub(crate) control: ControlPlane,
+    pub(crate) trims: Arc<Mutex<HashMap<PartitionId, Trims>>>,
 }
 
 /// The state that a leader carries between rounds.
@@ -71,20 +73,9 @@ struct Round {
     sizes: LeaderGauges,
 }
 
-impl Round {
-    fn new(partition: PartitionId) -> Self {
-        eviction::begin_to_count(partition);
-        Self {
-            swept: Position::START,
-            ages: Ages::default(),
-            sizes: LeaderGauges::new(partition, &SIZES),
-        }
-    }
-}
-
 /// The history of trims. Followers record it too, so that a change of leader does not restart [`SKIPPED_KEPT_FOR`].
 #[derive(Default)]
-struct Trims {
+pub(crate) struct Trims {
     /// Trimmed indexes, each with the time when this replica first saw it.
     recent: VecDeque<(u64, Instant)>,
     /// The highest index that has been trimmed for [`SKIPPED_KEPT_FOR`].
@@ -114,12 +105,19 @@ impl Trims {
 impl Retention {
     /// Trims the log and enforces the limits on queued messages for each replica on this node, until `stop`.
     pub(crate) async fn run(self, stop: CancellationToken) {
-        let retain = |partition, group| self.clone().run_partition(partition, group);
-        let limit = |partition, group| self.clone().limit_session_bytes(partition, group);
-        tokio::join!(
-            self.groups.tend(&stop, retain),
-            self.groups.tend(&stop, limit)
-        );
+        let groups = &self.groups;
+        groups.lead(&stop, self.clone(), Self::lead);
+        groups.lead(&stop, self.clone(), Self::limit_session_bytes);
+        while !stop.is_cancelled() {
+            for (partition, group) in groups.partitions() {
+                let trimmed = group.with_state(PartitionState::trimmed);
+                let mut trims = self.trims.lock();
+                let trims = trims.entry(partition).or_default();
+                trims.note(trimmed, Instant::now());
+            }
+            stop.run_until_cancelled(magpie_task::tick(self.round_every()))
+                .await;
+        }
     }
 
     /// The interval between rounds of retention and of the per-session limit.
@@ -128,23 +126,31 @@ impl Retention {
         every.clamp(ROUND_MIN, ROUND_MAX)
     }
 
-    /// Runs retention rounds for one partition whenever this node leads it. Never returns.
-    async fn run_partition(self, partition: PartitionId, group: Partition) {
-        let every = self.round_every();
-        let mut round = None;
-        let mut trims = Trims::default();
+    /// Runs the retention rounds of one term.
+    async fn lead(self, partition: PartitionId, group: Partition) {
+        eviction::begin_to_count(partition);
+        let mut round = Round {
+            swept: Position::START,
+            ages: Ages::default(),
+            sizes: LeaderGauges::new(partition, &SIZES),
+        };
+        magpie_task::tick_after(Instant::now(), self.round_every()).await;
         loop {
-            tokio::time::sleep(every).await;
-            trims.note(group.with_state(PartitionState::trimmed), Instant::now());
-            if !group.is_leader() {
-                round = None;
-                continue;
-            }
-            let round = round.get_or_insert_with(|| Round::new(partition));
             // A later round, or the next leader, completes unfinished work.
-            let _ = self.run_round(partition, &group, round).await;
-            let _ = forget_skipped(&group, &trims).await;
+            let _ = self.run_round(partition, &group, &mut round).await;
+            let _ = self.forget_skipped(partition, &group).await;
+            tokio::time::sleep(self.round_every()).await;
         }
+    }
+
+    /// Discards old positions of skipped records, to bound their memory. A tail that is still that far behind gets a gap.
+    async fn forget_skipped(&self, partition: PartitionId, group: &Partition) -> Option<()> {
+        let first = group.log_range().start;
+        let below = self.trims.lock().get(&partition)?.forgettable_below(first);
+        if below > group.with_state(PartitionState::readable_from) {
+            propose(group, &PartitionCommand::ForgetSkipped { below }).await?;
+        }
+        Some(())
     }
 
     async fn run_round(
@@ -186,8 +192,8 @@ impl Retention {
         let evictor = Eviction {
             partition,
             partitions,
-            group,
-            config: &self.config,
+            group: group.clone(),
+            config: Arc::clone(&self.config),
             began: Instant::now(),
         };
         let held = enforce_hold_bytes(&evictor, &index, trimmed.is_none()).await;
@@ -232,7 +238,7 @@ pub(crate) async fn trim(
 /// Drops the oldest messages above `message_hold_bytes`. The log counts only while it cannot be trimmed (`is_stuck`), because no session
 /// needs most of it.
 async fn enforce_hold_bytes(
-    evictor: &Eviction<'_>,
+    evictor: &Eviction,
     index: &PartitionIndex,
     is_stuck: bool,
 ) -> Option<()> {
@@ -254,10 +260,10 @@ async fn enforce_hold_bytes(
     } else {
         return Some(());
     };
-    let removal = |lost| PartitionCommand::EvictUpTo { upto, lost };
-    let lost = evictor.remove(Limit::Room, topics, removal).await?;
-    tracing::warn!(partition = %evictor.partition, %upto, lost, limit, "queued messages exceed cluster.message_hold_bytes, oldest dropped");
-    Some(())
+    let removal = move |lost| PartitionCommand::EvictUpTo { upto, lost };
+    let partition = evictor.partition;
+    let log = move |lost| tracing::warn!(%partition, %upto, lost, limit, "queued messages exceed cluster.message_hold_bytes, oldest dropped");
+    evictor.remove(Limit::Room, topics, removal, log).await
 }
 
 /// Splits a range into trims that each keep a bounded number of bytes. Splits only between log entries.
@@ -314,15 +320,6 @@ pub(crate) async fn sweep(
             propose(group, &PartitionCommand::ForgetKept { positions }).await?;
         }
         *swept = last;
-    }
-    Some(())
-}
-
-/// Discards old positions of skipped records, to bound their memory. A tail that is still that far behind gets a gap.
-async fn forget_skipped(group: &Partition, trims: &Trims) -> Option<()> {
-    let below = trims.forgettable_below(group.log_range().start);
-    if below > group.with_state(PartitionState::readable_from) {
-        propose(group, &PartitionCommand::ForgetSkipped { below }).await?;
     }
     Some(())
 }

@@ -49,12 +49,12 @@ impl Ages {
 
 /// Removes at most one batch of messages for each exceeded limit. Returns `None` if a read or a proposal fails.
 pub(super) async fn enforce(
-    evictor: &Eviction<'_>,
+    evictor: &Eviction,
     index: &PartitionIndex,
     ages: &mut Ages,
 ) -> Option<()> {
     let now_ms = ages.now_ms(index.newest_ms(), wall_ms(), Instant::now());
-    for rule in rules(evictor.config, evictor.partition, evictor.partitions) {
+    for rule in rules(&evictor.config, evictor.partition, evictor.partitions) {
         let filter = rule.filter.as_ref();
         if let Some(age) = rule.age {
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
@@ -109,15 +109,15 @@ fn rules(config: &Config, partition: PartitionId, partitions: u16) -> Vec<Rule> 
     rules
 }
 
-async fn evict(evictor: &Eviction<'_>, old: &Waiting, limit: Limit) -> Option<()> {
+async fn evict(evictor: &Eviction, old: &Waiting, limit: Limit) -> Option<()> {
     if old.messages.is_empty() {
         return Some(());
     }
     let positions = old.messages.iter().map(|it| it.position).collect();
     let removal = |lost| PartitionCommand::Evict { positions, lost };
-    let lost = evictor.remove(limit, by_topic(old), removal).await?;
-    tracing::info!(partition = %evictor.partition, limit = limit.name(), lost, "queued messages exceed a retention limit, oldest dropped");
-    Some(())
+    let partition = evictor.partition;
+    let log = move |lost| tracing::info!(%partition, limit = limit.name(), lost, "queued messages exceed a retention limit, oldest dropped");
+    evictor.remove(limit, by_topic(old), removal, log).await
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use magpie_state::partition::{Loss, PartitionCommand};
 use tokio::time::Instant;
 
 use super::retention::Retention;
-use crate::partitions::replica_task::{Partition, propose};
+use crate::partitions::replica_task::{Partition, propose, rounds, uncancelled};
 use crate::queued::session_size::SessionSizeQuery;
 
 /// Sessions read per acquisition of the state lock.
@@ -18,14 +18,13 @@ const PAGE: usize = 128;
 const PAUSE_FACTOR: u32 = 3;
 
 impl Retention {
-    /// Enforces the limit on one partition's sessions whenever this node leads it. Never returns.
+    /// Enforces the limit on one partition's sessions during one term.
     pub(super) async fn limit_session_bytes(self, partition: PartitionId, group: Partition) {
+        let mut next_round = rounds(self.round_every());
         loop {
-            magpie_task::tick(self.round_every()).await;
-            if group.is_leader() {
-                // A later round, or the next leader, completes unfinished work.
-                let _ = self.limit_offline_sessions(partition, &group).await;
-            }
+            next_round().await;
+            // A later round, or the next leader, completes unfinished work.
+            let _ = self.limit_offline_sessions(partition, &group).await;
         }
     }
 
@@ -48,9 +47,7 @@ impl Retention {
             partitions,
         };
         let mut next = Some(0);
-        while let Some(from) = next
-            && group.is_leader()
-        {
+        while let Some(from) = next {
             let (sessions, more) = group.with_state(|state| state.offline_sessions(from, PAGE));
             next = more;
             let began = Instant::now();
@@ -68,7 +65,9 @@ impl Retention {
                     messages: excess.weight.messages,
                 });
             }
-            drop_excess(group, losses).await?;
+            if !losses.is_empty() {
+                uncancelled(drop_excess(group.clone(), losses)).await?;
+            }
             tokio::time::sleep(began.elapsed() * PAUSE_FACTOR).await;
         }
         Some(())
@@ -85,13 +84,10 @@ impl Retention {
     }
 }
 
-async fn drop_excess(group: &Partition, losses: Vec<Loss>) -> Option<()> {
-    if losses.is_empty() {
-        return Some(());
-    }
+async fn drop_excess(group: Partition, losses: Vec<Loss>) -> Option<()> {
     let (sessions, messages) = (losses.len(), losses.iter().map(|loss| loss.messages));
     let messages = messages.sum();
-    propose(group, &PartitionCommand::DropQueued { losses }).await?;
+    propose(&group, &PartitionCommand::DropQueued { losses }).await?;
     metrics::counter!("magpie_sessions_cut_total").increment(sessions as u64);
     metrics::counter!("magpie_session_messages_lost_total").increment(messages);
     Some(())

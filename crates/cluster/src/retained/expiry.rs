@@ -4,33 +4,24 @@
 use std::time::Duration;
 
 use magpie_failpoint::wall_ms;
-use magpie_state::Version;
 use magpie_state::partition::{PartitionCommand, PartitionState};
-use tokio_util::sync::CancellationToken;
+use magpie_state::{PartitionId, Version};
 
 use crate::Readiness;
 use crate::control::ControlPlane;
-use crate::partitions::groups::Groups;
 use crate::partitions::replica_task::{Partition, propose};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Runs the expiry task for each local replica, until `stop`.
-pub(crate) async fn run(control: ControlPlane, groups: Groups, stop: CancellationToken) {
-    let expire = |_, group| expire_retained(control.clone(), group);
-    groups.tend(&stop, expire).await;
-}
-
-/// Removes expired retained messages while this node leads the partition.
-async fn expire_retained(control: ControlPlane, group: Partition) {
+/// Removes expired retained messages during one term.
+pub(crate) async fn lead(control: ControlPlane, _: PartitionId, group: Partition) {
     let readiness = control.readiness();
     loop {
         // A clock that is ahead would remove live messages, but it also makes the node unready. The clock is read before the sleep, so that
         // the readiness check has time to notice a jump.
         let now_ms = wall_ms();
         magpie_task::tick(LOOK_EVERY).await;
-        while group.is_leader()
-            && control.allows(Version::FOURTH)
+        while control.allows(Version::FOURTH)
             && *readiness.borrow() == Readiness::Ready
             && group
                 .with_state(PartitionState::next_retained_expiry_ms)

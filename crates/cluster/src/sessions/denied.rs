@@ -11,34 +11,21 @@ use magpie_access::{Effect, Policy, Subject, Who};
 use magpie_codec::{QoS, Text};
 use magpie_state::partition::{PartitionState, StoredSession};
 use magpie_state::{ClientId, PartitionId, Record, Version};
-use tokio_util::sync::CancellationToken;
 
 use crate::control::ControlPlane;
-use crate::partitions::groups::Groups;
 use crate::partitions::replica_task::Partition;
 use crate::stream::Stream;
 
 /// The interval between checks while the rules do not change. They find sessions that have gone offline or joined a group since.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Checks the partitions that this node leads, until the node stops. `streams` is indexed by partition.
-pub(crate) async fn run(
-    groups: Groups,
-    control: ControlPlane,
-    streams: Vec<Stream>,
-    stop: CancellationToken,
+/// Checks a partition during one term. `streams` is indexed by partition.
+pub(crate) async fn lead(
+    (control, streams): (ControlPlane, Arc<[Stream]>),
+    partition: PartitionId,
+    group: Partition,
 ) {
-    let tend = |partition: PartitionId, group| {
-        tend(
-            control.clone(),
-            streams[usize::from(partition.0)].clone(),
-            group,
-        )
-    };
-    groups.tend(&stop, tend).await;
-}
-
-async fn tend(control: ControlPlane, stream: Stream, group: Partition) {
+    let stream = &streams[usize::from(partition.0)];
     let mut policies = control.policy();
     let mut has_named = (None, false);
     loop {
@@ -49,7 +36,7 @@ async fn tend(control: ControlPlane, stream: Stream, group: Partition) {
                 denied_names(&policy).next().is_some(),
             );
         }
-        if has_named.1 && group.is_leader() && control.allows(Version::THIRD) {
+        if has_named.1 && control.allows(Version::THIRD) {
             for record in suspensions(&group, &policy) {
                 // The record is refused if the client has connected meanwhile, which checks the ACL itself. The next round retries a failure.
                 let _ = stream.commit(&[record]).await;

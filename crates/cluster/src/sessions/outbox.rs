@@ -31,7 +31,7 @@ use crate::direct::forwarder::Forwarder;
 use crate::partitions::groups::{Groups, group_of};
 use crate::partitions::leaders::Leaders;
 use crate::partitions::query;
-use crate::partitions::replica_task::{Partition, propose};
+use crate::partitions::replica_task::{Partition, propose, uncancelled};
 use crate::stream::{Appended, propose_append};
 use crate::tail::barrier::TailBarrier;
 use crate::{Event, proto};
@@ -64,17 +64,9 @@ pub(crate) struct OutboxParts {
     pub(crate) stop: CancellationToken,
 }
 
-/// Runs an outbox task for each local replica, until the node stops.
-pub(crate) async fn run(parts: OutboxParts) {
-    let parts = Arc::new(parts);
-    let tend = |partition, group| tend(Arc::clone(&parts), partition, group);
-    parts.groups.tend(&parts.stop, tend).await;
-}
-
-/// Sends one replica's outbox while it leads, with one task per target.
-async fn tend(parts: Arc<OutboxParts>, source: PartitionId, group: Partition) {
+/// Sends a partition's outbox during one term, with one task per target.
+pub(crate) async fn lead(parts: Arc<OutboxParts>, source: PartitionId, group: Partition) {
     let mut applied = group.watch_applied();
-    let mut leadership = group.watch_leadership();
     let (mut sending, mut targets) = (JoinSet::new(), HashSet::new());
     loop {
         if sending.is_empty() {
@@ -83,25 +75,22 @@ async fn tend(parts: Arc<OutboxParts>, source: PartitionId, group: Partition) {
                 .await;
         }
         applied.mark_unchanged();
-        if leadership.borrow_and_update().is_here {
-            for (target, _) in group.with_state(PartitionState::outbox_targets) {
-                if targets.insert(target) {
-                    let outbox = Outbox {
-                        parts: Arc::clone(&parts),
-                        group: group.clone(),
-                        source,
-                        target,
-                    };
-                    sending.spawn(async move {
-                        outbox.send_all().await;
-                        target
-                    });
-                }
+        for (target, _) in group.with_state(PartitionState::outbox_targets) {
+            if targets.insert(target) {
+                let outbox = Outbox {
+                    parts: Arc::clone(&parts),
+                    group: group.clone(),
+                    source,
+                    target,
+                };
+                sending.spawn(async move {
+                    outbox.send_all().await;
+                    target
+                });
             }
         }
         tokio::select! {
-            _ = applied.changed(), if leadership.borrow().is_here => {}
-            _ = leadership.changed() => {}
+            _ = applied.changed() => {}
             // A batch may have been added just after the task found none, so check again.
             Some(Ok(target)) = sending.join_next() => {
                 targets.remove(&target);
@@ -115,6 +104,7 @@ async fn tend(parts: Arc<OutboxParts>, source: PartitionId, group: Partition) {
 }
 
 /// Sends the batches of one source partition to one target.
+#[derive(Clone)]
 struct Outbox {
     parts: Arc<OutboxParts>,
     /// The replica of the source.
@@ -145,11 +135,11 @@ struct Confirmed {
 }
 
 impl Outbox {
-    /// Sends until nothing is left for the target, or this node loses the leadership of the source.
+    /// Sends until nothing is left for the target.
     async fn send_all(&self) {
         // The last batch that the target has committed and that is still in the outbox, or 0.
         let mut committed = 0;
-        while self.group.is_leader() {
+        loop {
             if committed > 0 && !self.parts.pause.is_on() {
                 if !self.remove_upto(committed).await {
                     tokio::time::sleep(RETRY_AFTER).await;
@@ -169,7 +159,10 @@ impl Outbox {
                 continue;
             };
             let first = first.seq;
-            let confirmed = self.send(batches).await;
+            // Only the sender of an accepted batch delivers its QoS 0 wills to share groups; the next leader's copy is a duplicate.
+            let (this, stop) = (self.clone(), self.parts.stop.clone());
+            let sending = stop.run_until_cancelled_owned(async move { this.send(batches).await });
+            let confirmed = uncancelled(sending).await.unwrap_or_default();
             if confirmed.seq >= first {
                 // Wait for the subscribers first: a client that attaches after the batches are removed does not wait for them.
                 self.wake_attaches(&confirmed).await;

@@ -24,11 +24,13 @@ use magpie_codec::{Text, TopicFilter};
 use magpie_failpoint::wall_ms;
 use magpie_state::partition::{OpenRound, PartitionCommand, PartitionState, PushCursor, PushStep};
 use magpie_state::{ClientId, PartitionId, Position, Version};
+use tokio::sync::Mutex;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::Config;
 use crate::partitions::leader_gauges::LeaderGauges;
-use crate::partitions::replica_task::{Partition, propose};
+use crate::partitions::replica_task::{Partition, propose, rounds, uncancelled};
 use crate::share::ShareParts;
 use pace::Pace;
 use recipients::Place;
@@ -44,7 +46,7 @@ const PROGRESS_SLACK: Duration = Duration::from_secs(10);
 const FORMAT_KNOWN_AFTER: Duration = Duration::from_secs(10);
 
 /// Publishes the push events of the partitions that this node leads, until the node stops.
-pub(crate) async fn run(parts: ShareParts, config: Arc<Config>) {
+pub(crate) async fn run(parts: Arc<ShareParts>, config: Arc<Config>, stop: CancellationToken) {
     let filters = config.push_filters.iter();
     let filters: Vec<_> = filters
         .filter_map(|it| TopicFilter::try_from(it.as_str()).ok())
@@ -52,27 +54,42 @@ pub(crate) async fn run(parts: ShareParts, config: Arc<Config>) {
     if filters.is_empty() {
         return;
     }
+    let pace = |_| Pace::new(config.push_interval, config.push_delay, Instant::now());
     let push = Arc::new(Push {
+        paces: (0..parts.partitions).map(pace).map(Mutex::new).collect(),
         parts,
         config,
         filters,
     });
-    let ShareParts { groups, stop, .. } = &push.parts;
-    let tend = |partition, group| tend(Arc::clone(&push), partition, group);
-    let warning = stop.run_until_cancelled(push.warn_of_old_format());
-    tokio::join!(groups.tend(stop, tend), warning);
+    push.parts.groups.lead(&stop, Arc::clone(&push), lead);
+    let follow = futures::future::join(push.follow(), push.warn_of_old_format());
+    stop.run_until_cancelled(follow).await;
 }
 
 /// The settings and handles that all partitions share.
 struct Push {
-    parts: ShareParts,
+    parts: Arc<ShareParts>,
     config: Arc<Config>,
     filters: Vec<TopicFilter>,
+    /// Indexed by partition. A leader holds the lock for its whole term.
+    paces: Vec<Mutex<Pace>>,
 }
 
 impl Push {
     fn is_allowed(&self) -> bool {
         self.parts.control.allows(Version::FOURTH)
+    }
+
+    /// Keeps pace in the partitions that this node does not lead. Never returns.
+    async fn follow(&self) {
+        loop {
+            magpie_task::tick(LOOK_EVERY).await;
+            for (partition, group) in self.parts.groups.partitions() {
+                if let Ok(mut pace) = self.paces[usize::from(partition.0)].try_lock() {
+                    observe(&group, &mut pace);
+                }
+            }
+        }
     }
 
     async fn warn_of_old_format(&self) {
@@ -85,28 +102,32 @@ impl Push {
     }
 }
 
-async fn tend(push: Arc<Push>, partition: PartitionId, group: Partition) {
-    let (interval, delay) = (push.config.push_interval, push.config.push_delay);
-    let mut pace = Pace::new(interval, delay, Instant::now());
-    let mut leader = None;
+/// Publishes a partition's push events during one term.
+async fn lead(push: Arc<Push>, partition: PartitionId, group: Partition) {
+    let mut pace = push.paces[usize::from(partition.0)].lock().await;
+    let mut leader = Leader {
+        push: &push,
+        partition,
+        group: &group,
+        searched: Position::START,
+        lag: LeaderGauges::new(partition, &["magpie_push_lag_seconds"]),
+    };
+    let mut next_round = rounds(LOOK_EVERY);
     loop {
-        magpie_task::tick(LOOK_EVERY).await;
-        let cursor = group.with_state(|state| state.push_cursor().cloned());
-        pace.observe(cursor.as_ref(), group.applied(), Instant::now());
-        if !group.is_leader() || !push.is_allowed() {
-            leader = None;
-            continue;
+        next_round().await;
+        let cursor = observe(&group, &mut pace);
+        if push.is_allowed() {
+            // After a failure, the next attempt or the next leader continues from the cursor.
+            let _ = leader.advance(cursor, &mut pace).await;
         }
-        let leader = leader.get_or_insert_with(|| Leader {
-            push: &push,
-            partition,
-            group: &group,
-            searched: Position::START,
-            lag: LeaderGauges::new(partition, &["magpie_push_lag_seconds"]),
-        });
-        // After a failure, the next attempt or the next leader continues from the cursor.
-        let _ = leader.advance(cursor, &mut pace).await;
     }
+}
+
+/// Records the replica's state in `pace`, and returns its cursor.
+fn observe(group: &Partition, pace: &mut Pace) -> Option<PushCursor> {
+    let cursor = group.with_state(|state| state.push_cursor().cloned());
+    pace.observe(cursor.as_ref(), group.applied(), Instant::now());
+    cursor
 }
 
 /// The push events of one partition, while this node leads it.
@@ -152,7 +173,7 @@ impl Leader<'_> {
     /// Moves the cursor without events, so the interval does not restart.
     async fn skip(&self, from: Option<PushCursor>, after: Position, pace: &mut Pace) -> Option<()> {
         let to = PushCursor { after, round: None };
-        self.commit(from, &to, Vec::new()).await?;
+        commit(self.group, from, &to, Vec::new()).await?;
         pace.ignore(to);
         Some(())
     }
@@ -171,7 +192,7 @@ impl Leader<'_> {
                 let is_current = state.push_cursor() == Some(&cursor);
                 (is_current, state.can_emit_events())
             });
-            if !is_current || !self.group.is_leader() {
+            if !is_current {
                 return None;
             }
             let may_wait = Instant::now() < wait_until;
@@ -204,10 +225,15 @@ impl Leader<'_> {
                     }),
                 },
             };
-            let count = events.payloads.len() as u64;
-            self.commit(Some(cursor), &to, events.payloads).await?;
-            metrics::counter!("magpie_push_events_total").increment(count);
-            metrics::counter!("magpie_push_notifications_total").increment(events.clients);
+            let (group, next) = (self.group.clone(), to.clone());
+            uncancelled(async move {
+                let count = events.payloads.len() as u64;
+                commit(&group, Some(cursor), &next, events.payloads).await?;
+                metrics::counter!("magpie_push_events_total").increment(count);
+                metrics::counter!("magpie_push_notifications_total").increment(events.clients);
+                Some(())
+            })
+            .await?;
             if rest.is_empty() {
                 self.lag.set([0]);
                 return Some(());
@@ -215,23 +241,23 @@ impl Leader<'_> {
             cursor = to;
         }
     }
+}
 
-    /// Returns `None` unless the cursor has moved to `to`.
-    async fn commit(
-        &self,
-        from: Option<PushCursor>,
-        to: &PushCursor,
-        events: Vec<Bytes>,
-    ) -> Option<()> {
-        let step = PushStep {
-            from,
-            to: Some(to.clone()),
-            events,
-        };
-        propose(self.group, &PartitionCommand::Push(Box::new(step))).await?;
-        let has_moved = self.group.with_state(|it| it.push_cursor() == Some(to));
-        has_moved.then_some(())
-    }
+/// Returns `None` unless the cursor has moved to `to`.
+async fn commit(
+    group: &Partition,
+    from: Option<PushCursor>,
+    to: &PushCursor,
+    events: Vec<Bytes>,
+) -> Option<()> {
+    let step = PushStep {
+        from,
+        to: Some(to.clone()),
+        events,
+    };
+    propose(group, &PartitionCommand::Push(Box::new(step))).await?;
+    let has_moved = group.with_state(|it| it.push_cursor() == Some(to));
+    has_moved.then_some(())
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use tonic::Status;
 
 use crate::partitions::groups::Groups;
 use crate::partitions::query::partition_id;
-use crate::partitions::replica_task::Partition;
+use crate::partitions::replica_task::{Partition, rounds};
 use crate::proto;
 use crate::share::ShareParts;
 use crate::tail::{Entry, Read, Reader};
@@ -42,24 +42,15 @@ const TOPICS_KEPT: usize = 1 << 17;
 /// Timeout for a session leader's response.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Reports the new messages of the partitions that this node leads, until the node stops.
-pub(crate) async fn run(parts: ShareParts) {
-    let parts = Arc::new(parts);
-    let tend = |partition, group| tend(Arc::clone(&parts), partition, group);
-    parts.groups.tend(&parts.stop, tend).await;
-}
-
-async fn tend(parts: Arc<ShareParts>, partition: PartitionId, group: Partition) {
+/// Reports a partition's new messages during one term.
+pub(crate) async fn lead(parts: Arc<ShareParts>, partition: PartitionId, group: Partition) {
+    let mut next_round = rounds(EVERY);
     loop {
-        magpie_task::tick(EVERY).await;
-        if is_enabled(&group) {
+        next_round().await;
+        if group.with_state(PartitionState::emits_events) {
             report_while_enabled(&parts, partition, &group).await;
         }
     }
-}
-
-fn is_enabled(group: &Partition) -> bool {
-    group.is_leader() && group.with_state(PartitionState::emits_events)
 }
 
 /// The position of the newest message of each topic.
@@ -71,7 +62,7 @@ async fn report_while_enabled(parts: &ShareParts, partition: PartitionId, group:
     let mut reader = Reader::new(group.clone(), parts.feeds.of(partition), from);
     // The rounds that await their second report, oldest first.
     let mut rounds: VecDeque<(Instant, Topics)> = VecDeque::new();
-    while is_enabled(group) {
+    while group.with_state(PartitionState::emits_events) {
         let mut topics = Topics::new();
         let applied = group.applied();
         while reader.position() < applied {

@@ -42,22 +42,17 @@ const GAUGES: [&str; 2] = [
     "magpie_share_pending_messages",
 ];
 
-/// Runs a dispatcher whenever this replica is the leader and has share groups.
-pub(super) async fn run(parts: Arc<ShareParts>, partition: PartitionId, group: Partition) {
+/// Runs a dispatcher during one term, whenever the partition has share groups.
+pub(crate) async fn lead(parts: Arc<ShareParts>, partition: PartitionId, group: Partition) {
     let mut applied = group.watch_applied();
-    let mut leadership = group.watch_leadership();
     loop {
+        tokio::time::sleep(CHECK_EVERY).await;
         group.until(has_groups).await;
         applied.mark_unchanged();
-        if leadership.borrow_and_update().is_here && group.with_state(has_groups) {
-            let dispatcher = Dispatcher::new(Arc::clone(&parts), partition, group.clone());
-            dispatcher.run_while_leading().await;
-        }
-        tokio::select! {
-            _ = applied.changed(), if leadership.borrow().is_here => {}
-            _ = leadership.changed() => {}
-        }
-        tokio::time::sleep(CHECK_EVERY).await;
+        let dispatcher = Dispatcher::new(Arc::clone(&parts), partition, group.clone());
+        dispatcher.run().await;
+        // Fails only if the replica has stopped.
+        let _ = applied.changed().await;
     }
 }
 
@@ -125,11 +120,10 @@ impl Dispatcher {
         }
     }
 
-    /// Runs rounds until this node loses the leadership, no group is left, or a proposal fails.
-    async fn run_while_leading(mut self) {
+    /// Runs rounds until no group is left or a proposal fails.
+    async fn run(mut self) {
         let mut applied = self.group.watch_applied();
-        let mut leadership = self.group.watch_leadership();
-        while leadership.borrow_and_update().is_here {
+        loop {
             applied.mark_unchanged();
             self.sync_groups();
             if self.groups.is_empty() || self.read().await.is_none() {
@@ -145,7 +139,6 @@ impl Dispatcher {
             if assignments.is_empty() && ordered.is_empty() {
                 tokio::select! {
                     _ = applied.changed() => {}
-                    _ = leadership.changed() => {}
                     () = tokio::time::sleep(WAIT_MAX) => {}
                 }
                 continue;

@@ -1,18 +1,70 @@
-//! What a node serves while its replica of a partition is blank.
+//! Tests of a leader's tasks, and of a node with a blank replica.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use magpie_codec::{QoS, TopicFilter, TopicName};
-use magpie_raft::{Config, GroupParts, RaftGroup, Registry};
+use magpie_raft::{Config, GroupParts, Leadership, RaftGroup, Registry};
 use magpie_state::{PartitionId, Position};
 use magpie_storage::{Log, MemoryStore, Options, RealDisk};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
-use super::group_of;
+use super::{group_of, replica_task};
 use crate::node::sessions::attach;
 use crate::node::{Node, PATIENCE, assert_committed, client, delivered, nodes, publish, subscribe};
 use crate::{Fetch, ShareMember};
+
+/// A leader's task. It reports a channel that closes when the task is dropped.
+async fn report(started: mpsc::Sender<oneshot::Sender<()>>) {
+    let (task, alive) = oneshot::channel();
+    started.try_send(task).unwrap();
+    alive.await.unwrap();
+}
+
+#[test]
+fn each_term_of_this_node_has_its_own_task() {
+    let ((started, mut tasks), leadership) = (mpsc::channel(1), watch::Sender::default());
+    let task = Box::new(move || report(started.clone()).boxed());
+    let mut terms = replica_task::in_each_term(leadership.subscribe(), task).boxed();
+    let mut enter = |term, is_here| {
+        leadership.send_modify(|it: &mut Leadership| (it.term, it.is_here) = (term, is_here));
+        assert!((&mut terms).now_or_never().is_none());
+        tasks.try_recv().ok()
+    };
+    assert!(enter(1, false).is_none());
+    let first = enter(2, true).unwrap();
+    assert!(!first.is_closed());
+    // Another node has led term 3 unnoticed.
+    let second = enter(4, true).unwrap();
+    assert!(first.is_closed() && !second.is_closed());
+    assert!(enter(5, false).is_none() && second.is_closed());
+}
+
+#[tokio::test]
+async fn the_task_of_a_leader_ends_with_its_replica_and_at_stop() {
+    let node = crate::node::nodes_with(1, |it| it.partitions = 1)
+        .await
+        .remove(0);
+    let groups = &node.cluster.inner.groups;
+    let lead = async |stop| {
+        let (started, mut tasks) = mpsc::channel(1);
+        groups.lead(&stop, started, |started, _, _| report(started));
+        timeout(PATIENCE, tasks.recv()).await.unwrap().unwrap()
+    };
+    let stop = CancellationToken::new();
+    let (mut stopped, mut running) = (
+        lead(stop.clone()).await,
+        lead(CancellationToken::new()).await,
+    );
+    stop.cancel();
+    timeout(PATIENCE, stopped.closed()).await.unwrap();
+    assert!(!running.is_closed());
+    node.cluster.stop().await;
+    timeout(PATIENCE, running.closed()).await.unwrap();
+}
 
 /// Puts a blank replica in the place of the one that a node has. No leader finds it, so it stays blank.
 async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {

@@ -30,26 +30,11 @@ const USERS_MAX: usize = 2048;
 const GAUGES: [&str; 2] = ["magpie_memberships", "magpie_membership_users_unconfirmed"];
 
 impl TopicMemberships {
-    /// Confirms the changes in the partitions that this node leads, until the node stops.
-    pub(crate) async fn run(self: Arc<Self>) {
-        let tend = |partition, group| Arc::clone(&self).tend(partition, group);
-        self.groups.tend(&self.stop, tend).await;
-    }
-
-    async fn tend(self: Arc<Self>, partition: PartitionId, group: Partition) {
-        let mut leadership = group.watch_leadership();
-        while leadership.wait_for(|it| it.is_here).await.is_ok() {
-            tokio::select! {
-                () = self.lead(partition, &group) => return,
-                () = async { drop(leadership.wait_for(|it| !it.is_here).await) } => {}
-            }
-        }
-    }
-
-    async fn lead(&self, partition: PartitionId, group: &Partition) {
+    /// Confirms a partition's changes during one term.
+    pub(crate) async fn lead(self: Arc<Self>, partition: PartitionId, group: Partition) {
         let gauges = LeaderGauges::new(partition, &GAUGES);
         gauges.set([0, 0]);
-        self.until_used(group).await;
+        self.until_used(&group).await;
         let mut applied = group.watch_applied();
         let mut reported = [0, 0];
         loop {
@@ -66,7 +51,7 @@ impl TopicMemberships {
             }
             let [_, unconfirmed] = counts;
             if unconfirmed > 0 {
-                self.confirm(partition, group).await;
+                self.confirm(partition, &group).await;
                 continue;
             }
             tokio::time::sleep(LOOK_EVERY).await;
