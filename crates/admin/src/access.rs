@@ -16,7 +16,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
-use crate::audit::Caller;
+use crate::caller::Caller;
 use crate::config::Tokens;
 use crate::dashboard;
 use crate::error::ApiError;

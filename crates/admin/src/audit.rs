@@ -1,24 +1,17 @@
 //! Writes the API's entries of the audit log: each request that changes something, with its outcome.
 
-use std::net::SocketAddr;
-
 use axum::Extension;
 use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{RawPathParams, Request};
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
-use magpie_audit::{Audit, Change, Refusal, What};
+use magpie_audit::Change;
 use serde_json::Value;
 
 use crate::access::Identity;
-
-/// The origin of a request, and the log that records it.
-#[derive(Clone)]
-pub(crate) struct Caller {
-    pub(crate) remote: SocketAddr,
-    pub(crate) audit: Audit,
-}
+use crate::caller::Caller;
+use crate::error::Failed;
 
 /// A response extension with details for the audit log. It holds no secrets.
 #[derive(Clone)]
@@ -27,23 +20,6 @@ pub(crate) struct Details(pub(crate) Value);
 /// A response extension that names the changed object, if the path does not.
 #[derive(Clone)]
 pub(crate) struct Target(pub(crate) String);
-
-/// A response extension with the reason why the request failed.
-#[derive(Clone)]
-pub(crate) struct Failed(pub(crate) String);
-
-impl Caller {
-    pub(crate) fn refused(&self, why: &'static str, key: Option<&str>, path: &str) {
-        self.audit.refused(&Refusal {
-            what: What::Api,
-            why,
-            client: "",
-            user: key,
-            remote: Some(self.remote),
-            topic: Some(path),
-        });
-    }
-}
 
 /// Middleware that runs the handler and records the outcome.
 pub(crate) async fn record(

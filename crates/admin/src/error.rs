@@ -6,7 +6,9 @@ use axum::{Extension, Json};
 use magpie_cluster::Error;
 use serde::{Deserialize, Serialize};
 
-use crate::audit::Failed;
+/// A response extension with the reason why the request failed.
+#[derive(Clone)]
+pub(crate) struct Failed(pub(crate) String);
 
 /// The body of every error response.
 #[derive(Debug, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ mod alarms;
 pub mod api;
 mod audit;
 mod background;
+mod caller;
 mod config;
 mod connections;
 mod dashboard;

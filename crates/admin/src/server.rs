@@ -31,7 +31,7 @@ use tracing::{debug, warn};
 
 use crate::access::{self, Access};
 use crate::api;
-use crate::audit::Caller;
+use crate::caller::Caller;
 use crate::connections::{self, Connection, Connections};
 use crate::error::ApiError;
 use crate::reload::ReloadRequest;

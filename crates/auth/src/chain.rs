@@ -2,84 +2,20 @@
 
 mod admission;
 
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use bytes::Bytes;
-use magpie_access::{PasswordHash, Policy, Subject, User};
+use magpie_access::{PasswordHash, Policy, Subject};
 use magpie_codec::Text;
 use magpie_config::Problem;
 
 use crate::http::Hook;
+use crate::identity::{By, Decision, Identity, Request};
 use crate::jwt::Jwt;
 use crate::passwords::Passwords;
 use crate::web::Web;
-use crate::{AuthConfig, AuthFile, CertificateNames, Error, Extras, Kind, PasswordCache, Refusal};
+use crate::{AuthConfig, AuthFile, Error, Extras, Kind, PasswordCache, Refusal};
 pub use admission::{AnonymousAccess, Login};
-
-/// A client's credentials, from its CONNECT and its TLS handshake. `Debug` does not show the password.
-#[derive(Clone)]
-pub struct Request {
-    /// Its client id, or the one that it will get.
-    pub client_id: Text,
-    /// The User Name that the client claims; not verified yet.
-    pub username: Option<Text>,
-    /// The Password field: any bytes, which may also be a token.
-    pub password: Option<Bytes>,
-    /// The client's address.
-    pub remote: SocketAddr,
-    /// 3, 4 or 5, as CONNECT has it.
-    pub protocol_version: u8,
-    /// The names in its verified client certificate.
-    pub certificate: Option<Arc<CertificateNames>>,
-    /// Whether this listener accepts anonymous clients. `None`: only on loopback, and while no authentication is set up.
-    pub allow_anonymous: Option<bool>,
-    /// Whether only this machine can reach the listener.
-    pub is_loopback: bool,
-}
-
-/// An authenticated client.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
-    /// The client as ACL rules see it.
-    pub subject: Subject,
-    /// When its credentials expire, which ends the connection.
-    pub expires_at: Option<SystemTime>,
-    /// The authenticator that accepted it.
-    pub by: By,
-    /// Its automatic subscriptions and limits.
-    pub extras: Extras,
-    /// For a user of the cluster: the [`mark_of`](Self::mark_of) the user when it authenticated.
-    pub mark: u64,
-}
-
-/// How a client was authenticated.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum By {
-    /// Not at all.
-    Anonymous,
-    /// The cluster's users, by password.
-    Users,
-    /// The cluster's users, by SCRAM.
-    Scram,
-    /// A JSON Web Token that the client presented.
-    Jwt,
-    /// The HTTP authenticator.
-    Http,
-    /// The client's TLS certificate.
-    Certificate,
-}
-
-/// The result of one authenticator.
-#[derive(Debug, Clone)]
-pub(crate) enum Decision {
-    /// It does not know the client: try the next.
-    Ignore,
-    Allow(Identity),
-    Refuse(Refusal),
-}
 
 /// The chain of this node.
 #[derive(Debug)]
@@ -300,75 +236,6 @@ impl Authenticator {
             extras: Extras::default(),
             mark: 0,
         })
-    }
-}
-
-impl Identity {
-    /// The identity of an authenticated user of the cluster.
-    #[must_use]
-    pub fn of_user(by: By, username: Text, user: &User, client_id: Text) -> Self {
-        let mut subject = Subject::user(username, client_id);
-        subject.is_superuser = user.is_superuser;
-        Self {
-            subject,
-            expires_at: None,
-            by,
-            extras: Extras::limited(user.limits),
-            mark: Self::mark_of(user),
-        }
-    }
-
-    /// A number that changes with the user's password, SCRAM keys, superuser flag and limits. A change ends older connections.
-    #[must_use]
-    pub fn mark_of(user: &User) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        user.password.mark().hash(&mut hasher);
-        user.is_superuser.hash(&mut hasher);
-        if let Some(scram) = &user.scram {
-            scram.stored_key.hash(&mut hasher);
-        }
-        user.limits.hash(&mut hasher);
-        hasher.finish()
-    }
-
-    /// Whether the identity is still valid under a newer policy: a user of the cluster must exist and be unchanged.
-    #[must_use]
-    pub fn holds(&self, policy: &Policy) -> bool {
-        match self.by {
-            By::Users | By::Scram => self
-                .subject
-                .username
-                .as_ref()
-                .and_then(|name| policy.user(name))
-                .is_some_and(|user| Self::mark_of(user) == self.mark),
-            By::Anonymous | By::Jwt | By::Http | By::Certificate => true,
-        }
-    }
-}
-
-impl By {
-    /// The name in lower case, for output and metric labels.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Anonymous => "anonymous",
-            Self::Users => "users",
-            Self::Scram => "scram",
-            Self::Jwt => "jwt",
-            Self::Http => "http",
-            Self::Certificate => "certificate",
-        }
-    }
-}
-
-impl std::fmt::Debug for Request {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Request")
-            .field("client_id", &self.client_id)
-            .field("username", &self.username)
-            .field("has_password", &self.password.is_some())
-            .field("remote", &self.remote)
-            .finish_non_exhaustive()
     }
 }
 

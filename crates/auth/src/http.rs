@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tracing::{debug, info, warn};
 
-use crate::chain::Decision;
+use crate::identity::Decision;
 use crate::proven::{Key, Proven};
 use crate::turn::Turns;
 use crate::web::Web;

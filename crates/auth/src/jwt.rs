@@ -19,7 +19,7 @@ use magpie_codec::Text;
 use serde_json::{Map, Value};
 use tracing::debug;
 
-use crate::chain::Decision;
+use crate::identity::Decision;
 use crate::pool::Pool;
 use crate::web::Web;
 use crate::{AuthConfig, By, Error, Extras, Identity, Refusal, Request, own_rules};

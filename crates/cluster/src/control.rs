@@ -56,10 +56,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::control::identity_file::IdentityFile;
-use crate::partitions::groups::{Groups, group_of};
+use crate::interface::group_ids::group_of;
+use crate::interface::status::fatal_switch::FatalSwitch;
+use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
 use crate::partitions::query::QueryContext;
-use crate::status::fatal_switch::FatalSwitch;
 use crate::stream::Stream;
 use crate::{Config, Event, Readiness, StartError};
 use addresses::AddressBook;

@@ -1,9 +1,11 @@
-//! The plain data types that the broker and the cluster exchange: publishes, subscriptions, attachments and events.
+//! The plain data types that the broker and the cluster exchange: publishes, subscriptions, attachments, events and status reports.
 //!
 //! Every other module may use these types; they depend on no other module.
 
 pub(crate) mod attachment;
 pub(crate) mod error;
 pub(crate) mod event;
+pub(crate) mod group_ids;
 pub(crate) mod publish;
+pub(crate) mod status;
 pub(crate) mod subscribe;

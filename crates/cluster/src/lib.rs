@@ -18,8 +18,8 @@
 //! | `tail` | committed messages on their way out of a partition |
 //! | `control` | formation, failure detection, placement, readiness, upgrades |
 //! | `stream` | records on their way into a partition |
-//! | `partitions`, `index` | local replicas, leaders and queries; a replica's messages by topic |
-//! | `interface`, `status`, `config`, `proto` | plain data |
+//! | `partitions` | local replicas with their topic index and archive; leaders; queries |
+//! | `interface`, `config`, `proto` | plain data |
 
 /// For the nodes that tests of whole nodes share.
 #[cfg(test)]
@@ -32,7 +32,6 @@ mod control;
 mod direct;
 mod erasure;
 mod history;
-mod index;
 mod interface;
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
@@ -50,7 +49,6 @@ mod sessions;
 mod share;
 mod sinks;
 mod start;
-mod status;
 mod stream;
 mod tail;
 
@@ -70,8 +68,13 @@ pub use history::window::HistoryWindow;
 pub use interface::attachment::{Attach, Attached, Detach, Handover};
 pub use interface::error::{Error, Readiness};
 pub use interface::event::{Event, Events};
+pub use interface::group_ids::{CONTROL, group_of};
 pub use interface::publish::{
     Committed, Direct, DirectOutcome, Exception, ShareTarget, Submission, Submitted,
+};
+pub use interface::status::{
+    ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, MemberStatus, PartitionContents,
+    SecretMatch, SecretRefusals, StartError, Status, Upgrade, UpgradeBlocker, ZoneStatus,
 };
 pub use interface::subscribe::{ShareMember, Watch};
 pub use magpie_rpc::TlsFiles;
@@ -81,17 +84,12 @@ pub use operator::fan_out::NodeReply;
 pub use operator::inspect::WaitingMessages;
 pub use operator::scan::OfflineSubscription;
 pub use partitions::archive::{entry_of, erasure_filter, history_dir};
-pub use partitions::groups::{CONTROL, group_of};
 pub use queued::fetch::{Fetch, Fetched};
 pub use retained::read::{RetainedItem, RetainedPage};
 pub use retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
 pub use sessions::topic_memberships::MembershipOutcome;
 pub use share::{AssignedMessage, AssignmentTail};
 pub use sinks::status::SinkStatus;
-pub use status::{
-    ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, MemberStatus, PartitionContents,
-    SecretMatch, SecretRefusals, StartError, Status, Upgrade, UpgradeBlocker, ZoneStatus,
-};
 pub use tail::{Tail, TailBatch, TailLost, Tailed};
 
 /// Messages and services of `/proto/cluster.proto`.

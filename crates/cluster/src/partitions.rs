@@ -5,6 +5,7 @@
 pub(crate) mod archive;
 pub(crate) mod clock;
 pub(crate) mod groups;
+pub(crate) mod index;
 pub(crate) mod leader_gauges;
 pub(crate) mod leaders;
 pub(crate) mod query;

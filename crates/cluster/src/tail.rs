@@ -6,7 +6,7 @@
 //! missing messages are reported to the broker at their place in the log order.
 
 pub(crate) mod barrier;
-mod decode;
+mod entry;
 mod feed;
 mod interest;
 mod reader;
@@ -20,12 +20,14 @@ use magpie_state::{LogMessage, NodeId, NodeIncarnation, PartitionId};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::partitions::groups::{Groups, group_of};
+use crate::interface::group_ids::group_of;
+use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
 
+pub(crate) use entry::Entry;
 pub(crate) use feed::Feeds;
 pub(crate) use interest::Interest;
-pub(crate) use reader::{Entry, Read, Reader};
+pub(crate) use reader::{Read, Reader};
 use remote::RemoteTail;
 
 /// Delay before the leader is retried.
@@ -238,7 +240,7 @@ impl Tail {
 
     fn take(&mut self, entries: Vec<Entry>, upto: u64) {
         for entry in entries {
-            let items = decode::items(self.parts.partition, &entry);
+            let items = entry::items(self.parts.partition, &entry);
             if !items.is_empty() {
                 self.ready.push_back(Tailed::Batch(TailBatch {
                     partition: self.parts.partition,

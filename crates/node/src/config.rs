@@ -5,6 +5,7 @@
 
 mod cluster_settings;
 mod effective;
+mod entry;
 mod flags;
 mod keys;
 mod layers;

@@ -40,7 +40,7 @@ use prost::Message as _;
 pub(super) use self::rows::Rows;
 use self::rows::{part_count, part_key, prefixed};
 use super::entry::SnapshotMeta;
-use super::stored::StoredRow;
+use super::row::StoredRow;
 use super::{proto, wire};
 
 const SLOTS: &str = "raft";

@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 use super::any_driver::Raft;
 use super::config::Config;
 use super::driver::AppliedState;
-use super::group::RaftGroup;
 use super::log_store::LogStore;
 
 /// A group that has applied nothing since its checkpoint evaluates the policies so many times less often.
@@ -85,19 +84,5 @@ impl<M: StateMachine> Compaction<M> {
             // Purge only durable entries. On a full disk, a purge of entries that are still queued would wait behind them and free nothing.
             .min(self.store.durable_next().saturating_sub(1));
         (upto >= self.store.range().start).then_some(upto)
-    }
-}
-
-impl<M: StateMachine> RaftGroup<M> {
-    /// Asks for a checkpoint that includes the index `checkpoint`, and for a purge up to `purge` however short and new the log is. Returns
-    /// whether both are done, and no snapshot is being received or still has the rows that it replaced. Call it again until then.
-    pub async fn discard(&self, purge: u64, checkpoint: u64) -> bool {
-        let shared = &self.inner.shared;
-        shared.discarded.fetch_max(purge, Ordering::Relaxed);
-        if self.checkpointed() < checkpoint {
-            self.checkpoint().await;
-            return false;
-        }
-        self.inner.store.range().start > purge && shared.receiving.try_lock().is_ok()
     }
 }

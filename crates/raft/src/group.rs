@@ -29,6 +29,7 @@ use super::config::Config;
 use super::driver::{AppliedState, Driver, Observer};
 use super::entry::{Command, Types};
 use super::format::ClusterFormat;
+use super::leadership::Leadership;
 use super::log_store::LogStore;
 use super::metrics::{Metrics, Replication};
 use super::proposal::{self, Completion, ProposeError};
@@ -100,18 +101,6 @@ pub enum StartError {
         /// Which settings conflict, for the operator.
         reason: String,
     },
-}
-
-/// A group's leader, as far as this node knows.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Leadership {
-    /// The current term, which never decreases.
-    pub term: u64,
-    /// The leader of that term; `None` while there is none or it is not known.
-    pub leader: Option<NodeId>,
-    /// Whether this node is the leader. A partitioned leader may believe so wrongly; only a [`RaftGroup::read_index`] or a commit proves
-    /// it.
-    pub is_here: bool,
 }
 
 /// Handle to one Raft group; cheap to clone. The group runs until [`stop`](Self::stop).

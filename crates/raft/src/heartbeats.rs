@@ -11,7 +11,7 @@ use tokio::sync::{Notify, oneshot};
 use tonic::{Code, Status};
 
 use super::proto::{AppendReply, AppendRequest, Heartbeat, HeartbeatsRequest, LogId};
-use super::transport::Client;
+use super::wire::Client;
 
 /// How long a round waits for its heartbeats. Later ones are sent alone.
 const GATHER_WITHIN: Duration = Duration::from_millis(2);

@@ -12,7 +12,7 @@ use magpie_storage::{GroupId, KeyValue, Log, Purged, ReadOnlyLog};
 use super::checkpoint::{Checkpoint, Staging};
 use super::entry::{self, Membership, Payload, SnapshotMeta, StoredMembership, Vote};
 use super::log_store::{decode_committed, encode_vote};
-use super::stored::StoredRow;
+use super::row::StoredRow;
 
 /// Bytes of rows or entries that are read at a time.
 const READ_BYTES: usize = 1 << 20;

@@ -11,8 +11,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::group::RaftGroup;
+use super::row::StoredRow;
 use super::snapshot::AllRows;
-use super::stored::StoredRow;
 
 /// The interval at which a checkpoint is requested. A request has no effect while an earlier checkpoint is still being written.
 const REQUEST_EVERY: Duration = Duration::from_millis(20);

@@ -27,8 +27,8 @@ use super::any_driver::Raft;
 use super::config::Config;
 use super::driver::AppliedState;
 use super::entry::{LogId, Types, Vote};
-use super::group::Leadership;
 use super::heartbeats::Heartbeats;
+use super::leadership::Leadership;
 use super::proto::raft_server::{Raft as RaftRpcs, RaftServer};
 use super::proto::{
     AppendReply, AppendRequest, Heartbeat, HeartbeatResult, HeartbeatsReply, HeartbeatsRequest,

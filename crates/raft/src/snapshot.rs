@@ -22,9 +22,9 @@ use super::entry::{self, SnapshotMeta, Types, Vote};
 use super::log_store::LogStore;
 use super::proto::snapshot_part::Part;
 use super::proto::{SnapshotHead, SnapshotPart, SnapshotRows, SnapshotTail};
-use super::stored::StoredRow;
-use super::transport::Client;
+use super::row::StoredRow;
 use super::wire;
+use super::wire::Client;
 
 /// The approximate size of a chunk of rows.
 const CHUNK_BYTES: usize = 256 << 10;

@@ -13,6 +13,7 @@ use magpie_state::{Position, StateMachine};
 use super::checkpoint::Rows;
 use super::entry;
 use super::log_store::LogStore;
+use super::row::StoredRow;
 
 /// The permission to read a replica's log and rows as they are stored, with their erased messages. Only the caller of
 /// [`start`](crate::RaftGroup::start) and the group's [`Observer`](crate::Observer) receive it. Keep it in a private field, and filter what
@@ -43,9 +44,6 @@ pub struct Stored {
     pub(super) store: LogStore,
     pub(super) rows: Rows,
 }
-
-/// A row's key and value.
-pub type StoredRow = (Vec<u8>, Bytes);
 
 impl Stored {
     /// The indexes of the entries in the log, applied or not.

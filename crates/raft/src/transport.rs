@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
-use magpie_rpc::{Channels, MESSAGE_BYTES_MAX, PeerChannel, Purpose};
+use magpie_rpc::{Channels, MESSAGE_BYTES_MAX, Purpose};
 use magpie_state::{LogExcerpt, NodeId};
 use magpie_storage::GroupId;
 use openraft::alias::SnapshotOf;
@@ -38,11 +38,10 @@ use super::proto::raft_client::RaftClient;
 use super::proto::{AppendReply, AppendRequest};
 use super::snapshot::{self, SnapshotBody};
 use super::wire;
+use super::wire::Client;
 
 /// Metadata key of the group id, a decimal number.
 pub(super) const GROUP: &str = "magpie-group";
-
-pub(super) type Client = RaftClient<PeerChannel>;
 
 /// The backoff between attempts to reach a member. The last value repeats.
 const BACKOFF_MS: [u64; 4] = [50, 100, 200, 400];

@@ -11,6 +11,8 @@ use tonic::Status;
 use super::entry::{self, LogId, SnapshotMeta, StoredMembership, Types, Vote};
 use super::{members_codec, proto};
 
+pub(super) type Client = proto::raft_client::RaftClient<magpie_rpc::PeerChannel>;
+
 pub(super) fn vote(vote: &Vote) -> proto::Vote {
     proto::Vote {
         term: vote.leader_id.term,

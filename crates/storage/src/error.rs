@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::GroupId;
 use crate::disk::descriptors::is_out_of_descriptors;
-use crate::log::GroupId;
 use crate::permission;
 
 /// A failure of the log, the key-value store or the data directory.

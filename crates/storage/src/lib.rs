@@ -11,6 +11,7 @@ mod ballast;
 mod data_dir;
 mod disk;
 mod error;
+mod group_id;
 mod key_value;
 mod log;
 mod permission;
@@ -18,8 +19,8 @@ mod permission;
 pub use data_dir::{DataDir, StoppedDataDir, UnfinishedDataDir, holder};
 pub use disk::{Disk, DiskFile, RealDisk, SimulatedDisk};
 pub use error::Error;
+pub use group_id::GroupId;
 pub use key_value::{Batch, KeyValue, MemoryStore, SledStore, StoreUsage, Tree};
 pub use log::{
-    Entry, FsyncHistogram, GroupId, Log, Metrics, Options, Purged, ReadOnlyLog, Recovered, Space,
-    TornTail,
+    Entry, FsyncHistogram, Log, Metrics, Options, Purged, ReadOnlyLog, Recovered, Space, TornTail,
 };

@@ -44,7 +44,8 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 
-pub use group::{Entry, GroupId, Purged};
+use crate::GroupId;
+pub use group::{Entry, Purged};
 pub use metrics::{FsyncHistogram, Metrics};
 pub use read_only::ReadOnlyLog;
 pub use recovery::TornTail;

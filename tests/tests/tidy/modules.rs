@@ -29,7 +29,7 @@ fn cluster_has_few_top_level_modules() {
 fn cluster_has_no_import_cycle() {
     let graph = graph_of("cluster");
     assert!(
-        graph["api"].contains("membership"),
+        graph["api"].contains("control"),
         "the imports were not found"
     );
     let found: Vec<String> = cycles(&graph)

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use magpie_access::{ApiKey, Scope};
 use magpie_codec::TopicName;
 
-use crate::audit::Caller;
+use crate::caller::Caller;
 use crate::error::ApiError;
 
 /// A request extension of every authenticated request.

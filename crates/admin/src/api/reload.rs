@@ -7,7 +7,7 @@ use axum::{Extension, Json};
 use magpie_access::Scope::Admin;
 use serde::Serialize;
 
-use crate::audit::Failed;
+use crate::error::Failed;
 use crate::error::{ApiError, ErrorBody};
 pub use crate::reload::{FileProblem, ReloadRequest, Reloaded};
 use crate::route::Route;

@@ -3,10 +3,11 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use magpie_access::{
-    Action, Change, Effect, PasswordHash, Pattern, Rule, SALT_BYTES, Tables, UserIs, Who,
+    Action, Change, Effect, PasswordHash, Pattern, Rule, SALT_BYTES, Tables, User, UserIs, Who,
 };
 
 use super::*;
+use crate::CertificateNames;
 
 pub(crate) fn set_user(tables: &mut Tables, name: &str, user: User) {
     let change = Change::SetUser {

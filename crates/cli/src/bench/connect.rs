@@ -13,10 +13,10 @@ use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 
 use super::flow::histogram;
-use super::load::show_progress;
 use super::pace::Pace;
 use super::parse_duration;
 use super::process::{Usage, usage_of_all};
+use super::progress::show_progress;
 use super::report::{Latencies, mib};
 use super::target::{DISCONNECT, Established, Lifetime, Target, TargetArgs};
 use crate::interrupt::Interrupt;

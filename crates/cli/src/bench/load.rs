@@ -1,57 +1,29 @@
 //! A run of publishers against subscribers: connect, warm up, measure, drain, report.
 
 use std::convert::Infallible;
-use std::io::{IsTerminal, Write};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use clap::Args;
 use magpie_codec::{QoS, TopicName};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::flow::{Board, Flow};
 use super::frame::PublishFrames;
+use super::load_args::LoadArgs;
 use super::pace::Pace;
-use super::parse_duration;
-use super::process::{Usage, usage, usage_of_all};
+use super::process::{usage, usage_of_all};
+use super::progress::show_progress;
 use super::publisher::Publisher;
 use super::read_buf::ReadBuf;
-use super::report::{Counts, LoadReport};
+use super::report::{Counts, LoadReport, Sample};
 use super::stamp::Stamp;
 use super::subscriber::{Seen, Subscriber};
 use super::target::{Established, Lifetime, Target, TargetArgs};
-use crate::clients::parse_qos;
 use crate::interrupt::Interrupt;
-
-/// How much of what, and for how long.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct LoadArgs {
-    /// QoS of messages and subscriptions
-    #[arg(short = 'q', long, default_value = "0", value_parser = parse_qos)]
-    pub(super) qos: QoS,
-    /// Payload size in bytes, at least 20
-    #[arg(long, default_value_t = 64, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(20..))]
-    pub(super) size: u32,
-    /// Maximum number of messages in flight per publisher: unacknowledged and, without --rate, undelivered
-    #[arg(long, default_value_t = 100, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
-    pub(super) window: u16,
-    /// Total messages per second of all publishers [default: as many as --window allows]
-    #[arg(long, value_name = "PER_SECOND", value_parser = parse_rate)]
-    pub(super) rate: Option<f64>,
-    /// How long to measure
-    #[arg(long, default_value = "10s", value_parser = parse_duration)]
-    pub(super) duration: Duration,
-    /// Give the subscribers persistent sessions, which are deleted after the run
-    #[arg(long)]
-    pub(super) durable: bool,
-    /// How long to warm up before measuring
-    #[arg(long, default_value = "1s", value_parser = parse_duration)]
-    pub(super) warmup: Duration,
-}
 
 impl LoadArgs {
     const fn lifetime(&self) -> Lifetime {
@@ -164,17 +136,6 @@ impl Load {
             .filter(|listener| listener.hears.contains(&publisher))
             .count() as u64
     }
-}
-
-/// Counters at one moment.
-pub(super) struct Sample {
-    pub(super) at: Instant,
-    pub(super) sent: u64,
-    pub(super) delivered: u64,
-    pub(super) delivered_bytes: u64,
-    /// The usage of the servers' processes; `None` if none were named, or one has exited.
-    pub(super) servers: Option<Usage>,
-    pub(super) generator_cpu: Duration,
 }
 
 /// A load that runs.
@@ -416,23 +377,5 @@ pub(super) fn or_note<T>(
             failure.get_or_insert(error);
             None
         }
-    }
-}
-
-/// Replaces the line of progress; an empty text clears it.
-pub(super) fn show_progress(text: &str) {
-    let mut stderr = std::io::stderr().lock();
-    if stderr.is_terminal() {
-        // Progress that cannot be shown is no error.
-        let _ = write!(stderr, "\r\x1b[K{text}").and_then(|()| stderr.flush());
-    }
-}
-
-fn parse_rate(text: &str) -> Result<f64, String> {
-    let rate: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
-    if rate.is_finite() && rate > 0.0 {
-        Ok(rate)
-    } else {
-        Err("the rate must be above 0".to_owned())
     }
 }

@@ -14,9 +14,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
 use super::frame::{Incoming, PublishFrames, next_frame, put_ack};
-use super::load::{or_note, show_progress};
+use super::load::or_note;
 use super::parse_duration;
 use super::process::{Usage, usage_of_all};
+use super::progress::show_progress;
 use super::report::{early_end, mib};
 use super::sequence::Sequence;
 use super::stamp::Stamp;

@@ -1,13 +1,25 @@
 //! What a run found, for people and as JSON.
 
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::floor::Floor;
-use super::load::{LoadArgs, Sample};
+use super::load_args::LoadArgs;
+use super::process::Usage;
+
+/// Counters at one moment.
+pub(super) struct Sample {
+    pub(super) at: Instant,
+    pub(super) sent: u64,
+    pub(super) delivered: u64,
+    pub(super) delivered_bytes: u64,
+    /// The usage of the servers' processes; `None` if none were named, or one has exited.
+    pub(super) servers: Option<Usage>,
+    pub(super) generator_cpu: Duration,
+}
 
 /// Totals of a run, warm-up and drain included.
 #[derive(Clone, Copy, Debug, Default, Serialize)]

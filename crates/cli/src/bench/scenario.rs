@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::floor::{Beside, Floor};
-use super::load::{Listener, Load, LoadArgs};
+use super::load::{Listener, Load};
+use super::load_args::LoadArgs;
 use super::report::LoadReport;
 use super::target::{Target, TargetArgs};
 use crate::interrupt::Interrupt;

@@ -16,7 +16,7 @@ use magpie_codec::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
-use super::load::show_progress;
+use super::progress::show_progress;
 use crate::clients::{parse_version, password_hint};
 
 /// Which servers, and as whom.

@@ -16,7 +16,7 @@ use super::BackupError;
 use super::source_client::{SourceClient, Sources};
 use super::spool::{self, Spool};
 use crate::api::Cluster;
-use crate::partitions::groups::{CONTROL, group_of};
+use crate::interface::group_ids::{CONTROL, group_of};
 use crate::proto::backup_request::Step;
 use crate::proto::{BackupList, BackupPin, BackupPins, BackupReply};
 

@@ -16,7 +16,8 @@ use tokio::sync::OwnedMutexGuard;
 use tonic::Status;
 
 use crate::api::Cluster;
-use crate::partitions::groups::{CONTROL, Groups};
+use crate::interface::group_ids::CONTROL;
+use crate::partitions::groups::Groups;
 use crate::partitions::replica_task::Partition;
 use crate::proto::backup_request::Step;
 use crate::proto::{BackupPin, BackupReplica, BackupReply, BackupRow};

@@ -21,7 +21,7 @@ use super::formation::{NodeInfo, hello};
 use super::proto;
 use super::throttled_log::ThrottledLog;
 use crate::SecretMatch;
-use crate::partitions::groups::CONTROL;
+use crate::interface::group_ids::CONTROL;
 
 /// The initial and maximum pause between discovery rounds.
 const PAUSE_MIN: Duration = Duration::from_millis(100);

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::ControlPlane;
-use crate::partitions::groups::group_of;
+use crate::interface::group_ids::group_of;
 use crate::partitions::replica_task::propose;
 use crate::{ConsistencyCheck, Fatal};
 

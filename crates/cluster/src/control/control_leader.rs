@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::ControlPlane;
 use super::failure_detector::FailureDetector;
 use super::formation::voter_count;
-use crate::partitions::groups::{CONTROL, group_of};
+use crate::interface::group_ids::{CONTROL, group_of};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The timeout of a membership change. The next round checks its outcome.

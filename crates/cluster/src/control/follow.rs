@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::ControlPlane;
 use super::replicas::raft_config;
 use crate::Fatal;
-use crate::partitions::groups::CONTROL;
+use crate::interface::group_ids::CONTROL;
 
 impl ControlPlane {
     /// Whether the applied control state makes every CONNECT read its user's topic memberships.

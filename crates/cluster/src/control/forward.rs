@@ -13,7 +13,7 @@ use super::ControlPlane;
 use super::proto;
 use super::proto::membership_client::MembershipClient;
 use crate::Error;
-use crate::partitions::groups::CONTROL;
+use crate::interface::group_ids::CONTROL;
 
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(30);

@@ -17,7 +17,7 @@ use super::ControlPlane;
 use super::peers::CLOCK_DIFFERENCE_MAX;
 use super::readiness::Facts;
 use super::versions::SupportedVersions;
-use crate::partitions::groups::{CONTROL, group_of};
+use crate::interface::group_ids::{CONTROL, group_of};
 use magpie_codec::ClusterMark;
 
 use crate::{

@@ -13,7 +13,7 @@ use magpie_state::{NodeId, NodeIncarnation, PartitionId, Record, Version};
 use tokio::time::Instant;
 
 use super::{ControlPlane, consistency_check};
-use crate::partitions::groups::group_of;
+use crate::interface::group_ids::group_of;
 use crate::partitions::replica_task::{Partition, uncancelled};
 use crate::stream::{Done, Stopping};
 

@@ -17,7 +17,7 @@ use super::proto;
 use super::proto::membership_client::MembershipClient;
 use super::versions::SupportedVersions;
 use crate::Readiness;
-use crate::partitions::groups::{CONTROL, group_of};
+use crate::interface::group_ids::{CONTROL, group_of};
 
 /// The longest ping interval while the node is not ready.
 const NOT_READY_PING_EVERY: Duration = Duration::from_millis(100);

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::ControlPlane;
 use super::throttled_log::ThrottledLog;
-use crate::partitions::groups::{CONTROL, group_of};
+use crate::interface::group_ids::{CONTROL, group_of};
 use crate::{Event, Readiness};
 
 /// A node that resumes after a stall briefly looks isolated, so isolation must last this long to count.

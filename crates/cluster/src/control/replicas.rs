@@ -9,8 +9,8 @@ use magpie_state::PartitionId;
 use tokio::time::Instant;
 
 use super::ControlPlane;
+use crate::interface::group_ids::{CONTROL, group_of};
 use crate::partitions::archive::history_dir;
-use crate::partitions::groups::{CONTROL, group_of};
 use crate::partitions::replica_task::until_stopped;
 use crate::{Config, Fatal};
 

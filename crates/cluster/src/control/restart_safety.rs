@@ -10,7 +10,7 @@ use magpie_state::NodeId;
 
 use super::ControlPlane;
 use super::peers::Report;
-use crate::partitions::groups::{CONTROL, group_of, name_of};
+use crate::interface::group_ids::{CONTROL, group_of, name_of};
 
 impl ControlPlane {
     /// Why this node does not count towards its majorities yet. Once there is no reason, none returns until the next start: a replica that

@@ -9,7 +9,7 @@ use magpie_state::{NodeId, NodeIncarnation, PartitionId, Version};
 
 use super::ControlPlane;
 use crate::ZoneStatus;
-use crate::partitions::groups::{CONTROL, group_of};
+use crate::interface::group_ids::{CONTROL, group_of};
 
 impl ControlPlane {
     /// On the control group's leader: commits the zones that have changed. Returns false while a member that is up may be in another zone

@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use crate::control::ControlPlane;
 use crate::direct::link::{Links, Targets};
-use crate::partitions::groups::CONTROL;
+use crate::interface::group_ids::CONTROL;
 use crate::partitions::leaders::Leaders;
 use crate::{Direct, DirectOutcome, ShareTarget};
 

@@ -18,8 +18,9 @@ use super::window::HistoryWindow;
 use super::{archive_of, blocking, follow, unavailable};
 use crate::Error;
 use crate::control::ControlPlane;
+use crate::interface::group_ids::group_of;
 use crate::partitions::archive::{RuleSeries, archived_of};
-use crate::partitions::groups::{Groups, group_of};
+use crate::partitions::groups::Groups;
 use crate::partitions::query::RetryPause;
 use crate::proto;
 

@@ -17,7 +17,8 @@ use magpie_state::{
 use tonic::{Request, Status};
 
 use crate::api::Cluster;
-use crate::partitions::groups::{Groups, group_of};
+use crate::interface::group_ids::group_of;
+use crate::partitions::groups::Groups;
 use crate::partitions::query::partition_id;
 use crate::stream::Done;
 use crate::{Attach, Error, Fetch, Fetched, proto};

@@ -13,7 +13,7 @@ use magpie_state::{ClientId, NodeId, PartitionId, partition_of};
 
 use crate::Error;
 use crate::api::Cluster;
-use crate::partitions::groups::group_of;
+use crate::interface::group_ids::group_of;
 use crate::partitions::replica_task::Partition;
 
 /// Session summaries read per page.

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use magpie_raft::{GroupId, RaftGroup, RawAccess};
+use magpie_raft::{RaftGroup, RawAccess};
 use magpie_state::PartitionId;
 use magpie_state::control::ControlState;
 use magpie_task::OpaqueArc;
@@ -16,33 +16,17 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::index::PartitionIndex;
+use crate::interface::group_ids::group_of;
 use crate::partitions::archive::Archive;
+use crate::partitions::index::PartitionIndex;
 use crate::partitions::leaders::Leaders;
 use crate::partitions::replica_task::{self, Partition};
-
-/// The control group of every cluster.
-pub const CONTROL: GroupId = GroupId(0);
 
 /// The longest interval between checks for replicas without a task. The task of a replica's predecessor may take a while to end.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// A partition counts as leaderless when no leader has been confirmed for this long.
 pub(crate) const LED_WITHIN: Duration = Duration::from_secs(3);
-
-/// The Raft group of a partition.
-#[must_use]
-pub const fn group_of(partition: PartitionId) -> GroupId {
-    GroupId(1 + partition.0 as u32)
-}
-
-/// A group as messages to the operator name it.
-pub(crate) fn name_of(group: GroupId) -> String {
-    match group.0.checked_sub(CONTROL.0 + 1) {
-        Some(number) => format!("partition {number}"),
-        None => String::from("the control group"),
-    }
-}
 
 /// The local replicas, which change with the placement. Cheap to clone.
 #[derive(Clone, Default)]

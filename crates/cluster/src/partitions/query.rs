@@ -12,7 +12,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use crate::Error;
-use crate::partitions::groups::{Groups, group_of};
+use crate::interface::group_ids::group_of;
+use crate::partitions::groups::Groups;
 use crate::partitions::leaders::{Changes, Leaders};
 
 /// The pause before a retry, unless a leader changes first.

@@ -12,7 +12,7 @@ use magpie_state::{LostTopic, PartitionId, Position};
 use tokio::time::Instant;
 
 use crate::Config;
-use crate::index::Waiting;
+use crate::partitions::index::Waiting;
 use crate::partitions::replica_task::{Partition, propose, uncancelled};
 
 /// An eviction frees an extra 1/`LOSE_PART` of the size limit, so that not every new message needs a command.

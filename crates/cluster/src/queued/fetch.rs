@@ -12,8 +12,9 @@ use tonic::Status;
 
 use crate::Error;
 use crate::control::ControlPlane;
-use crate::index::{self, PartitionIndex, Records};
-use crate::partitions::groups::{Groups, group_of};
+use crate::interface::group_ids::group_of;
+use crate::partitions::groups::Groups;
+use crate::partitions::index::{self, PartitionIndex, Records};
 use crate::partitions::query::{ReadContext, here_or_leader, partition_id};
 use crate::proto;
 

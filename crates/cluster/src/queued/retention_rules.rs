@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::eviction::{Eviction, Limit, by_topic, excess};
 use crate::Config;
-use crate::index::{PartitionIndex, Waiting};
+use crate::partitions::index::{PartitionIndex, Waiting};
 
 /// The most messages and topics that one command removes.
 const MESSAGES_MAX: usize = 32_768;

@@ -10,8 +10,8 @@ use magpie_state::partition::StoredSession;
 use magpie_state::{PartitionId, Position, partition_of};
 use tonic::Status;
 
-use crate::index::{Cut, PartitionIndex, QueueSize, WaitingFor};
 use crate::partitions::groups::Groups;
+use crate::partitions::index::{Cut, PartitionIndex, QueueSize, WaitingFor};
 use crate::partitions::query::QueryContext;
 use crate::proto;
 use crate::proto::weigh_request::Measure;

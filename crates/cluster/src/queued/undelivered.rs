@@ -11,8 +11,8 @@ use magpie_state::partition::PartitionState;
 use magpie_state::{PartitionId, Position};
 use tonic::Status;
 
-use crate::index::Waiting;
 use crate::partitions::groups::Groups;
+use crate::partitions::index::Waiting;
 use crate::partitions::query::{QueryContext, partition_id};
 use crate::proto;
 

@@ -28,7 +28,8 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::direct::forwarder::Forwarder;
-use crate::partitions::groups::{Groups, group_of};
+use crate::interface::group_ids::group_of;
+use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
 use crate::partitions::query;
 use crate::partitions::replica_task::{Partition, propose, uncancelled};

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
 use crate::control::ControlPlane;
-use crate::partitions::groups::group_of;
+use crate::interface::group_ids::group_of;
 use crate::partitions::query::ReadContext;
 use crate::partitions::replica_task::Partition;
 use crate::proto;

@@ -11,7 +11,7 @@ use magpie_state::partition::{OrderedAssignments, ShareGroup, TopicAssignments};
 use magpie_state::{JoinId, PartitionId, Position};
 
 use super::pending::{AvailableMember, Pending};
-use crate::index::PartitionIndex;
+use crate::partitions::index::PartitionIndex;
 use crate::queued::fetch;
 
 /// The most queued messages that one plan examines. Planning holds the lock of the state.

@@ -23,7 +23,7 @@ use tonic::Streaming;
 use super::append::{Appended, PendingWill, propose_append};
 use super::overdue::Overdue;
 use super::{Done, Item, OnDone, StreamParts};
-use crate::partitions::groups::group_of;
+use crate::interface::group_ids::group_of;
 use crate::partitions::query::SILENT_AFTER;
 use crate::{Committed, Exception, proto};
 

@@ -14,8 +14,8 @@ use magpie_state::partition::{AppendAnswer, PartitionAnswer, PartitionState};
 use magpie_state::{LogMessage, PartitionId, Position};
 use parking_lot::Mutex;
 
-use super::decode;
-use super::reader::{Entry, Refused};
+use super::entry;
+use super::entry::{Entry, Refused};
 use crate::partitions::replica_task::Partition;
 
 /// Maximum bytes of commands in a feed. A reader that is further behind reads the log.
@@ -171,7 +171,7 @@ impl Feed {
                     .binary_search_by_key(&first.index(), |it| it.index);
                 at.ok().map(|at| ring.entries[at].clone())
             };
-            let items = entry.map_or_else(Vec::new, |entry| decode::items(partition, &entry));
+            let items = entry.map_or_else(Vec::new, |entry| entry::items(partition, &entry));
             found.extend(
                 items
                     .into_iter()

@@ -2,48 +2,15 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use magpie_raft::RaftGroup;
-use magpie_state::Position;
-use magpie_state::partition::{PartitionCommand, PartitionState, Queueable, Skip, queueable};
+use magpie_state::partition::{PartitionState, Skip};
 use tokio::sync::watch;
 
+use super::entry::{Entry, Refused};
 use super::feed::{Fed, Feed};
 
 /// Approximate size of one read.
 const READ_BYTES: usize = 1 << 20;
-
-/// A log entry with records.
-#[derive(Debug, Clone)]
-pub(crate) struct Entry {
-    pub(crate) index: u64,
-    /// The encoded partition command.
-    pub(super) command: Bytes,
-    pub(crate) refused: Refused,
-    /// The original ordinals of the records, if the leader filtered the command for a remote tail. `None` if it is unfiltered.
-    pub(crate) ordinals: Option<Vec<u32>>,
-}
-
-impl Entry {
-    /// The entry's messages that may be queued for sessions and share groups, with their positions.
-    pub(crate) fn queueable(&self) -> Vec<(Position, Queueable)> {
-        let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(&self.command) else {
-            return Vec::new();
-        };
-        let skip = match &self.refused.0[..] {
-            [] => Skip::Nothing,
-            refused => Skip::Records(refused),
-        };
-        let messages = queueable(&self.command, &append, skip).into_iter();
-        messages
-            .map(|message| (Position::at(self.index, message.ordinal), message))
-            .collect()
-    }
-}
-
-/// Ordinals of the records to skip.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Refused(pub(crate) Vec<u32>);
 
 /// The result of a read.
 pub(crate) enum Read {

@@ -8,8 +8,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
+use super::entry::{Entry, Refused};
 use super::interest::Interest;
-use super::reader::{Entry, Refused};
 use crate::proto;
 
 /// Timeout for opening the call, after which it is retried.

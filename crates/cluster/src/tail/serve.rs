@@ -12,8 +12,9 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
+use super::entry::Entry;
 use super::feed::{Feed, Feeds};
-use super::reader::{Entry, Read, Reader};
+use super::reader::{Read, Reader};
 use crate::proto;
 
 /// Capacity of the queue of outgoing chunks.

@@ -13,7 +13,7 @@ use magpie_state::{PartitionId, Record};
 use super::feed::{Fed, Feed};
 use super::reader::{Read, Reader};
 use super::{Source, Tail, TailParts};
-use crate::index::tests::harness::{self, Replicas, publish};
+use crate::partitions::index::tests::harness::{self, Replicas, publish};
 use crate::partitions::query::tests::SilentLeader;
 
 fn message() -> Record {

@@ -7,6 +7,7 @@ use figment::providers::Serialized;
 use figment::value::Value;
 use magpie_config::confusable;
 
+use super::entry::Entry;
 use super::problem::{Origin, Problem};
 use super::{Settings, keys, retired, toml_file};
 
@@ -31,16 +32,6 @@ pub struct Layers {
     pub variables: Vec<(String, String)>,
     /// Keys and values from the command line.
     pub flags: Vec<(String, String)>,
-}
-
-/// One value from one layer.
-#[derive(Debug)]
-pub(crate) struct Entry {
-    /// `section.name`.
-    pub(crate) key: String,
-    /// Interpretations of the value; the first that has the key's type is used. Text from the environment may be meant as a number or as a string.
-    pub(crate) candidates: Vec<Value>,
-    pub(crate) origin: Origin,
 }
 
 /// The merged settings, and where each was set.

@@ -6,7 +6,7 @@ use magpie_config::confusable;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::layers::Entry;
+use super::entry::Entry;
 use super::problem::{Origin, Problem};
 use super::{keys, retired};
 

@@ -13,7 +13,7 @@ use std::io;
 use bytes::{Buf as _, BufMut as _};
 use sha2::{Digest as _, Sha256};
 
-use crate::stored::StoredRow;
+use crate::row::StoredRow;
 
 /// The longest key that is stored as it is.
 const KEY_BYTES_MAX: usize = 2 << 10;

@@ -8,7 +8,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use magpie_storage::Tree;
 
 use super::{PART, PART_BYTES, ROW, long_keys};
-use crate::stored::StoredRow;
+use crate::row::StoredRow;
 
 /// Reads rows without the checkpoint's lock. Two rows may therefore come from different checkpoints, and so may the parts of a long row
 /// that is being overwritten.

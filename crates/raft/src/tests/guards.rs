@@ -24,8 +24,9 @@ use crate::log_store::LogStore;
 use crate::proto::raft_client::RaftClient;
 use crate::proto::snapshot_part::Part;
 use crate::proto::{AppendReply, AppendRequest, SnapshotHead, SnapshotPart, SnapshotTail};
-use crate::transport::{self, Client, MemberClient, Transport};
+use crate::transport::{self, MemberClient, Transport};
 use crate::wire;
+use crate::wire::Client;
 
 /// The vote of the mock as the leader of term 1.
 fn vote() -> Vote {

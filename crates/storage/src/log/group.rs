@@ -12,16 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::record::record_bytes;
 use super::slots::{Slot, Slots};
-
-/// The id of a Raft group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct GroupId(pub u32);
-
-impl fmt::Display for GroupId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
+use crate::GroupId;
 
 /// One entry of a group's log.
 #[derive(Clone, PartialEq, Eq)]

@@ -11,9 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::group::{Entry, GroupCell, GroupId, Purged, SegmentBytes};
+use super::group::{Entry, GroupCell, Purged, SegmentBytes};
 use super::record::{HEADER_BYTES, record_bytes};
 use super::slots::Slot;
+use crate::GroupId;
 use crate::error::Error;
 
 /// The assumed length of a commit index or other register value, which is only read when its record is written.

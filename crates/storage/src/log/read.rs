@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::group::{Entry, GroupCell, GroupId};
+use super::group::{Entry, GroupCell};
 use super::record::{HEADER_BYTES, Kind, decode_header, record_bytes};
 use super::segment::{Segment, Segments};
 use super::slots::Slot;
+use crate::GroupId;
 use crate::error::Error;
 
 /// Records closer than this are read together with what lies between them.

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hashbrown::HashMap;
 
-use super::group::{Entry, GroupCell, GroupId};
+use super::group::{Entry, GroupCell};
 use super::segment::{Segment, Segments};
 use super::{read, recovery};
+use crate::GroupId;
 use crate::disk::{Disk as _, RealDisk};
 use crate::error::Error;
 

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use jiff::Zoned;
 use jiff::fmt::strtime::{BrokenDownTime, Config, PosixCustom};
 use magpie_client::Incoming;
-use magpie_codec::{MessageProperties, PacketId, PayloadFormat};
+use magpie_codec::{MessageProperties, PacketId};
 
 use super::json::{self, Payload};
 
@@ -214,7 +214,7 @@ fn write_field(field: char, layout: Layout, incoming: &Incoming, now: &Zoned, li
         }
         'A' => layout.number(incoming.topic_alias, line),
         'E' => layout.number(properties.expiry_interval_s, line),
-        'F' => layout.number(properties.payload_format.map(indicator), line),
+        'F' => layout.number(properties.payload_format.map(json::indicator), line),
         'S' => layout.number(incoming.subscription_ids.first(), line),
         'D' => line.extend_from_slice(properties.correlation_data.as_deref().unwrap_or_default()),
         'P' => {
@@ -249,14 +249,6 @@ fn write_field(field: char, layout: Layout, incoming: &Incoming, now: &Zoned, li
 
 fn put(text: std::fmt::Arguments<'_>, line: &mut Vec<u8>) {
     line.write_fmt(text).expect("writing to a Vec cannot fail");
-}
-
-/// The Payload Format Indicator's value on the wire.
-pub(super) const fn indicator(format: PayloadFormat) -> u8 {
-    match format {
-        PayloadFormat::Unspecified => 0,
-        PayloadFormat::Utf8 => 1,
-    }
 }
 
 impl Layout {

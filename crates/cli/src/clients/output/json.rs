@@ -2,10 +2,8 @@
 
 use jiff::Zoned;
 use magpie_client::Incoming;
-use magpie_codec::PacketId;
+use magpie_codec::{PacketId, PayloadFormat};
 use serde::de::IgnoredAny;
-
-use super::format::indicator;
 
 /// How the payload is embedded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,6 +146,14 @@ pub(super) fn pretty(compact: &str) -> Vec<u8> {
         before = byte;
     }
     text
+}
+
+/// The Payload Format Indicator's value on the wire.
+pub(super) const fn indicator(format: PayloadFormat) -> u8 {
+    match format {
+        PayloadFormat::Unspecified => 0,
+        PayloadFormat::Utf8 => 1,
+    }
 }
 
 #[cfg(test)]

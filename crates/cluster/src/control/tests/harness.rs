@@ -18,10 +18,10 @@ use tonic::service::Routes;
 
 use crate::control::identity_file::IdentityFile;
 use crate::control::{ControlParts, ControlPlane};
+use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
 use crate::ports::free_ports;
-use crate::status::fatal_switch::FatalSwitch;
 use crate::{Config, Event, Fatal, Readiness, StartError};
 
 /// Nothing here takes longer, even on a busy machine.

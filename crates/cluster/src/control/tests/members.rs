@@ -8,7 +8,7 @@ use magpie_state::{NodeId, PartitionId, Version};
 
 use super::harness::{Nodes, PARTITIONS, are, eventually};
 use crate::Error;
-use crate::partitions::groups::group_of;
+use crate::interface::group_ids::group_of;
 
 /// Replicas that run on each node, by the node.
 fn replicas(nodes: &Nodes) -> BTreeMap<NodeId, usize> {

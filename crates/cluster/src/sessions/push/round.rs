@@ -8,7 +8,7 @@ use magpie_failpoint::wall_ms;
 use magpie_state::partition::{NewestMessage, OpenRound};
 use magpie_state::{ClientId, Position, Publish, Record};
 
-use crate::index::PartitionIndex;
+use crate::partitions::index::PartitionIndex;
 
 /// The size of one read from the topic index.
 const READ_BYTES: usize = 1 << 20;

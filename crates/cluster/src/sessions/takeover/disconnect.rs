@@ -19,7 +19,8 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::{CONFIRM_WITHIN, Takeover};
-use crate::partitions::groups::{LED_WITHIN, group_of};
+use crate::interface::group_ids::group_of;
+use crate::partitions::groups::LED_WITHIN;
 use crate::{Attach, Error, Event, proto};
 
 /// How often a waiting attach checks that the other node is still reachable.

@@ -9,7 +9,7 @@ use magpie_state::{ClientId, Epoch};
 use tonic::{Request, Status};
 
 use super::{Takeover, taken_over};
-use crate::partitions::groups::group_of;
+use crate::interface::group_ids::group_of;
 use crate::partitions::query::here_or_leader;
 use crate::{Error, proto};
 

@@ -13,7 +13,8 @@ use magpie_state::{ClientId, NodeId, PartitionId};
 use tonic::{Request, Status};
 
 use super::Takeover;
-use crate::partitions::groups::{Groups, group_of};
+use crate::interface::group_ids::group_of;
+use crate::partitions::groups::Groups;
 use crate::proto;
 
 /// After this time the local replicas are counted instead: an unresponsive leader must not lock users out.

@@ -13,7 +13,7 @@ use magpie_state::{ClientId, Epoch, NodeId, PartitionId};
 use tonic::{Code, Request, Status};
 
 use super::Takeover;
-use crate::partitions::groups::group_of;
+use crate::interface::group_ids::group_of;
 use crate::partitions::query::RetryPause;
 use crate::proto;
 use crate::stream::OutboxBatchId;

@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tonic::service::Routes;
 
-use crate::index::PartitionIndex;
+use crate::partitions::index::PartitionIndex;
 
 pub(crate) const SOON: Duration = Duration::from_secs(120);
 const GROUP: GroupId = GroupId(1);
@@ -94,7 +94,7 @@ impl Replica {
     }
 }
 
-pub(crate) fn publishes(records: &crate::index::Records) -> Vec<(Position, Publish)> {
+pub(crate) fn publishes(records: &crate::partitions::index::Records) -> Vec<(Position, Publish)> {
     let mut rest = records.bytes.clone();
     let decoded = records.positions.iter().map(|position| {
         let Record::Publish(publish) = Record::decode(&mut rest).unwrap() else {

@@ -7,7 +7,7 @@ pub(crate) mod fatal_switch;
 use magpie_state::Version;
 use serde::{Deserialize, Serialize};
 
-use crate::partitions::groups::name_of;
+use crate::interface::group_ids::name_of;
 
 /// One node's view of the cluster.
 #[derive(Debug, Clone, Serialize)]

@@ -1,0 +1,70 @@
+//! A log entry, and the messages that it holds for subscribers.
+
+use bytes::Bytes;
+use magpie_state::partition::{PartitionCommand, Queueable, Skip, queueable};
+use magpie_state::{LogMessage, PartitionId, Position, Record};
+
+/// A log entry with records.
+#[derive(Debug, Clone)]
+pub(crate) struct Entry {
+    pub(crate) index: u64,
+    /// The encoded partition command.
+    pub(super) command: Bytes,
+    pub(crate) refused: Refused,
+    /// The original ordinals of the records, if the leader filtered the command for a remote tail. `None` if it is unfiltered.
+    pub(crate) ordinals: Option<Vec<u32>>,
+}
+
+impl Entry {
+    /// The entry's messages that may be queued for sessions and share groups, with their positions.
+    pub(crate) fn queueable(&self) -> Vec<(Position, Queueable)> {
+        let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(&self.command) else {
+            return Vec::new();
+        };
+        let skip = match &self.refused.0[..] {
+            [] => Skip::Nothing,
+            refused => Skip::Records(refused),
+        };
+        let messages = queueable(&self.command, &append, skip).into_iter();
+        messages
+            .map(|message| (Position::at(self.index, message.ordinal), message))
+            .collect()
+    }
+}
+
+/// Ordinals of the records to skip.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Refused(pub(crate) Vec<u32>);
+
+/// The messages of an entry, without refused and retain-only records.
+pub(super) fn items(partition: PartitionId, entry: &Entry) -> Vec<LogMessage> {
+    let Ok(PartitionCommand::Append(append)) = PartitionCommand::decode(&entry.command) else {
+        return Vec::new();
+    };
+    let mut items = Vec::with_capacity((append.count as usize).min(append.records.len()));
+    for (ordinal, record) in (0..).zip(append.records()) {
+        let Record::Publish(publish) = record else {
+            continue;
+        };
+        if entry.refused.contains(ordinal) || publish.retain_only {
+            continue;
+        }
+        let place = match &entry.ordinals {
+            None => Some(ordinal),
+            Some(ordinals) => ordinals.get(ordinal as usize).copied(),
+        };
+        let Some(place) = place else {
+            // An ordinal is missing only if the node that sent the entry has a bug.
+            continue;
+        };
+        let position = Position::at(entry.index, place);
+        items.push(LogMessage::new(partition, position, publish));
+    }
+    items
+}
+
+impl Refused {
+    fn contains(&self, ordinal: u32) -> bool {
+        !self.0.is_empty() && self.0.contains(&ordinal)
+    }
+}
