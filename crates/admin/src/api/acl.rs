@@ -105,7 +105,7 @@ enum AddedRules {
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RemovedRule {
-    /// The number of rules that remain. Without any, every client may publish and subscribe to everything.
+    /// The number of rules that remain. Without any, every client may publish and subscribe to everything except `$events/`.
     pub left: usize,
 }
 

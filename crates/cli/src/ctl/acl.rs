@@ -190,7 +190,7 @@ fn remove(node: &NodeHttp, ids: &[u64], json: bool) -> anyhow::Result<()> {
         // Without `--json`, the preview has already warned.
         if left == Some(0) {
             eprintln!(
-                "warning: no rule is left: every client that may connect can now publish and subscribe to everything"
+                "warning: no rule is left: every client that may connect can now publish and subscribe to everything except $events/"
             );
         }
     }
