@@ -1,5 +1,6 @@
 //! The client as its user sees it: a handle to the task that owns the connection.
 
+use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
@@ -17,7 +18,7 @@ use crate::receiving::acknowledgement;
 use crate::{Connection, Error, Incoming, Options};
 
 /// A connected client. Dropping it with all its [`Handle`]s closes the network connection without DISCONNECT, so that
-/// the server publishes the will.
+/// the server publishes the will. It dereferences to its [`Handle`], which publishes and subscribes.
 #[derive(Debug)]
 pub struct Client {
     handle: Handle,
@@ -108,85 +109,6 @@ impl Client {
         self.incoming.try_recv().ok()
     }
 
-    /// See [`Handle::publish`].
-    ///
-    /// # Errors
-    /// As there.
-    pub async fn publish<T>(
-        &self,
-        topic: T,
-        payload: impl Into<Bytes>,
-        qos: QoS,
-        retain: bool,
-        properties: Option<MessageProperties>,
-    ) -> Result<ReasonCode, Error>
-    where
-        T: TryInto<TopicName, Error: Into<Error>>,
-    {
-        self.handle
-            .publish(topic, payload, qos, retain, properties)
-            .await
-    }
-
-    /// See [`Handle::publish_queued`].
-    ///
-    /// # Errors
-    /// As there.
-    pub async fn publish_queued<T>(
-        &self,
-        topic: T,
-        payload: impl Into<Bytes>,
-        qos: QoS,
-        retain: bool,
-        properties: Option<MessageProperties>,
-    ) -> Result<Pending, Error>
-    where
-        T: TryInto<TopicName, Error: Into<Error>>,
-    {
-        self.handle
-            .publish_queued(topic, payload, qos, retain, properties)
-            .await
-    }
-
-    /// See [`Handle::subscribe`].
-    ///
-    /// # Errors
-    /// As there.
-    pub async fn subscribe<F>(&self, filter: F, qos: QoS) -> Result<QoS, Error>
-    where
-        F: TryInto<TopicFilter, Error: Into<Error>>,
-    {
-        self.handle.subscribe(filter, qos).await
-    }
-
-    /// See [`Handle::subscribe_all`].
-    ///
-    /// # Errors
-    /// As there.
-    pub async fn subscribe_all(
-        &self,
-        filters: Vec<(TopicFilter, SubscriptionOptions)>,
-        subscription_id: Option<u32>,
-    ) -> Result<SubAck, Error> {
-        self.handle.subscribe_all(filters, subscription_id).await
-    }
-
-    /// See [`Handle::unsubscribe`].
-    ///
-    /// # Errors
-    /// As there.
-    pub async fn unsubscribe(&self, filters: Vec<TopicFilter>) -> Result<UnsubAck, Error> {
-        self.handle.unsubscribe(filters).await
-    }
-
-    /// See [`Handle::acknowledge`].
-    ///
-    /// # Errors
-    /// As there.
-    pub async fn acknowledge(&self, incoming: &Incoming) -> Result<(), Error> {
-        self.handle.acknowledge(incoming).await
-    }
-
     /// Sends what is queued, then a DISCONNECT without will, and waits until the server closed.
     ///
     /// # Errors
@@ -208,6 +130,14 @@ impl Client {
             .command(Command::Disconnect { disconnect, done })
             .await?;
         self.handle.outcome(outcome).await
+    }
+}
+
+impl Deref for Client {
+    type Target = Handle;
+
+    fn deref(&self) -> &Handle {
+        &self.handle
     }
 }
 

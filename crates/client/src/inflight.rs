@@ -141,6 +141,13 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
+    use PacketType::{PubAck, PubComp, PubRec};
+    use ReasonCode::{QuotaExceeded, Success};
+
+    /// Passes an acknowledgement to `inflight`, and returns whether PUBREL must follow.
+    fn ack(inflight: &mut Inflight, packet: PacketType, id: PacketId, reason: ReasonCode) -> bool {
+        inflight.handle_ack(packet, Ack::new(id, reason)).unwrap()
+    }
 
     #[test]
     fn identifiers_are_used_again_only_when_free() {
@@ -152,9 +159,7 @@ mod tests {
             assert_eq!(inflight.free_packet_id().number(), number);
         }
         assert_eq!(inflight.free_packet_id().number(), 2);
-        inflight
-            .handle_ack(PacketType::PubAck, Ack::new(first, ReasonCode::Success))
-            .unwrap();
+        ack(&mut inflight, PubAck, first, Success);
         inflight.next = PacketId::MIN;
         assert_eq!(inflight.free_packet_id(), first);
     }
@@ -167,33 +172,15 @@ mod tests {
         let (done, mut outcome) = oneshot::channel();
         inflight.insert(packet_id, Waiting::PubRec(done));
         assert!(!inflight.has_room());
-        assert!(
-            inflight
-                .handle_ack(PacketType::PubRec, Ack::new(packet_id, ReasonCode::Success))
-                .unwrap()
-        );
+        assert!(ack(&mut inflight, PubRec, packet_id, Success));
         assert!(!inflight.has_room());
-        assert!(
-            !inflight
-                .handle_ack(
-                    PacketType::PubComp,
-                    Ack::new(packet_id, ReasonCode::Success)
-                )
-                .unwrap()
-        );
+        assert!(!ack(&mut inflight, PubComp, packet_id, Success));
         assert!(inflight.has_room());
-        assert_eq!(outcome.try_recv().unwrap().unwrap(), ReasonCode::Success);
+        assert_eq!(outcome.try_recv().unwrap().unwrap(), Success);
 
         let (done, mut outcome) = oneshot::channel();
         inflight.insert(packet_id, Waiting::PubRec(done));
-        assert!(
-            !inflight
-                .handle_ack(
-                    PacketType::PubRec,
-                    Ack::new(packet_id, ReasonCode::QuotaExceeded)
-                )
-                .unwrap()
-        );
+        assert!(!ack(&mut inflight, PubRec, packet_id, QuotaExceeded));
         assert!(inflight.has_room());
         let error = outcome.try_recv().unwrap().unwrap_err();
         assert_eq!(

@@ -57,7 +57,7 @@ pub enum Acknowledge {
     /// As soon as it waits for [`Client::next`](crate::Client::next).
     #[default]
     Automatically,
-    /// When the user calls [`Client::acknowledge`](crate::Client::acknowledge).
+    /// When the user calls [`Handle::acknowledge`](crate::Handle::acknowledge).
     ByHand,
 }
 

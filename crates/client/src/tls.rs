@@ -66,7 +66,7 @@ impl Tls {
                     authorities.roots.extend(system_authorities()?.roots);
                 }
                 if for_any_host {
-                    let verifier = Arc::new(AnyHostVerifier::new(authorities)?);
+                    let verifier = Arc::new(LenientVerifier::any_host(authorities)?);
                     builder
                         .dangerous()
                         .with_custom_certificate_verifier(verifier)
@@ -76,7 +76,7 @@ impl Tls {
             }
             Trust::Anybody => builder
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(AnybodyVerifier(provider()))),
+                .with_custom_certificate_verifier(Arc::new(LenientVerifier::anybody())),
         };
         let mut config = match own {
             None => builder.with_no_client_auth(),
@@ -147,20 +147,34 @@ fn system_authorities() -> Result<RootCertStore, String> {
     }
 }
 
-/// Checks all of a certificate but whose it is.
+/// Checks less of a certificate than usual, but always that the server has its key.
 #[derive(Debug)]
-struct AnyHostVerifier(Arc<WebPkiServerVerifier>);
+struct LenientVerifier {
+    /// Verifies the certificate chain; `None` accepts every certificate.
+    chain: Option<Arc<WebPkiServerVerifier>>,
+    provider: Arc<CryptoProvider>,
+}
 
-impl AnyHostVerifier {
-    fn new(roots: RootCertStore) -> Result<Self, String> {
-        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
-            .build()
-            .map(Self)
-            .map_err(|error| error.to_string())
+impl LenientVerifier {
+    /// Checks all of a certificate but its host name.
+    fn any_host(roots: RootCertStore) -> Result<Self, String> {
+        let provider = provider();
+        let builder =
+            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
+        let chain = Some(builder.build().map_err(|error| error.to_string())?);
+        Ok(Self { chain, provider })
+    }
+
+    /// Accepts every certificate.
+    fn anybody() -> Self {
+        Self {
+            chain: None,
+            provider: provider(),
+        }
     }
 }
 
-impl ServerCertVerifier for AnyHostVerifier {
+impl ServerCertVerifier for LenientVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -169,10 +183,10 @@ impl ServerCertVerifier for AnyHostVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified =
-            self.0
-                .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        match verified {
+        let Some(chain) = &self.chain else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        match chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
             // The name is looked at last, when the signatures and the dates are found good.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
@@ -187,48 +201,7 @@ impl ServerCertVerifier for AnyHostVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0
-            .verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0
-            .verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
-}
-
-/// Takes every certificate, but only from whoever has its key.
-#[derive(Debug)]
-struct AnybodyVerifier(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AnybodyVerifier {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
+        let algorithms = &self.provider.signature_verification_algorithms;
         verify_tls12_signature(message, certificate, signature, algorithms)
     }
 
@@ -238,11 +211,13 @@ impl ServerCertVerifier for AnybodyVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
+        let algorithms = &self.provider.signature_verification_algorithms;
         verify_tls13_signature(message, certificate, signature, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        self.provider
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
