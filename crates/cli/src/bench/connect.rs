@@ -17,7 +17,7 @@ use super::pace::Pace;
 use super::parse_duration;
 use super::process::{Usage, usage_of_all};
 use super::progress::show_progress;
-use super::report::{Latencies, mib};
+use super::report::{Latencies, early_end, mib};
 use super::target::{DISCONNECT, Established, Lifetime, Target, TargetArgs};
 use crate::interrupt::Interrupt;
 
@@ -67,11 +67,7 @@ impl ConnectBenchArgs {
     /// When the servers' processes cannot be read; connections that fail are counted.
     pub(super) async fn bench(&self, interrupt: &Interrupt) -> anyhow::Result<ConnectReport> {
         let target = Arc::new(Target::new(&self.target).await?);
-        let usage = || {
-            (!self.target.pids.is_empty())
-                .then(|| usage_of_all(&self.target.pids))
-                .transpose()
-        };
+        let usage = || usage_of_all(&self.target.pids);
         let before = usage()?;
         let started = Instant::now();
         let mut made = self.connect_all(&target, interrupt).await?;
@@ -264,11 +260,7 @@ impl fmt::Display for ConnectReport {
             "connect: {} of {} connections{}, {:.0} /s, {} failed, {} lost while held",
             self.connected,
             self.clients,
-            if self.interrupted {
-                ", interrupted"
-            } else {
-                ""
-            },
+            early_end(self.interrupted, false),
             self.connected_per_s,
             self.failed,
             self.lost

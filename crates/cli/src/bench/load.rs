@@ -22,7 +22,7 @@ use super::read_buf::ReadBuf;
 use super::report::{Counts, LoadReport, Sample};
 use super::stamp::Stamp;
 use super::subscriber::{Seen, Subscriber};
-use super::target::{Established, Lifetime, Target, TargetArgs};
+use super::target::{Lifetime, Target, TargetArgs};
 use crate::interrupt::Interrupt;
 
 impl LoadArgs {
@@ -194,28 +194,19 @@ impl Run {
             .map(|id| load.hearers(id))
             .collect();
         let mut publishers = JoinSet::new();
-        for (
-            id,
-            Established {
-                stream,
-                read,
-                receive_maximum,
-                ..
-            },
-        ) in connected.into_iter().enumerate()
-        {
+        for (id, established) in connected.into_iter().enumerate() {
             let window = args.window.min(if args.qos == QoS::AtMostOnce {
                 u16::MAX
             } else {
-                receive_maximum
+                established.receive_maximum
             });
             let topic = TopicName::try_from(load.publishers[id].0.as_str())?;
             let payload_bytes = (args.size as usize).max(Stamp::BYTES);
             let version = target.version();
             let publisher = Publisher {
                 id: u32::try_from(id)?,
-                stream,
-                read: ReadBuf::new(&read),
+                stream: established.stream,
+                read: ReadBuf::new(&established.read),
                 version,
                 qos: args.qos,
                 frames: PublishFrames::new(version, topic, args.qos, payload_bytes, window.into())?,
@@ -280,7 +271,7 @@ impl Run {
     }
 
     fn sample(&mut self, pids: &[u32]) -> anyhow::Result<Sample> {
-        let servers = (!pids.is_empty()).then(|| usage_of_all(pids));
+        let servers = usage_of_all(pids);
         Ok(Sample {
             at: Instant::now(),
             sent: self
@@ -290,7 +281,7 @@ impl Run {
                 .sum(),
             delivered: self.board.delivered.load(Ordering::Relaxed),
             delivered_bytes: self.board.delivered_bytes.load(Ordering::Relaxed),
-            servers: servers.and_then(|usage| or_note(usage, &mut self.failure)),
+            servers: or_note(servers, &mut self.failure).flatten(),
             generator_cpu: usage(std::process::id())?.cpu,
         })
     }

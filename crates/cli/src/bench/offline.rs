@@ -125,12 +125,13 @@ impl OfflineArgs {
         target: &Arc<Target>,
         interrupt: &Interrupt,
     ) -> anyhow::Result<OfflineReport> {
-        let before = self.usage()?;
+        let usage = || usage_of_all(&self.target.pids);
+        let before = usage()?;
         tokio::select! {
             left = self.leave(target) => left?,
             () = interrupt.wait() => bail!("interrupted while sessions subscribed: nothing was measured"),
         }
-        let away = self.usage()?;
+        let away = usage()?;
         let started = Instant::now();
         let published = Arc::new(AtomicU64::new(0));
         let mut failure = tokio::select! {
@@ -138,7 +139,7 @@ impl OfflineArgs {
             () = interrupt.wait() => None,
         };
         let published_s = started.elapsed().as_secs_f64();
-        let waiting = or_note(self.usage(), &mut failure).flatten();
+        let waiting = or_note(usage(), &mut failure).flatten();
         let started = Instant::now();
         let backs = if interrupt.is_asked() || failure.is_some() {
             Vec::new()
@@ -146,7 +147,7 @@ impl OfflineArgs {
             self.come_back(target, interrupt, &mut failure).await
         };
         let drained_s = started.elapsed().as_secs_f64();
-        let after = or_note(self.usage(), &mut failure).flatten();
+        let after = or_note(usage(), &mut failure).flatten();
         let interrupted = interrupt.is_asked();
         let expected = u64::from(self.messages) * u64::from(self.sessions);
         let sum = |of: fn(&Sequence) -> u64| backs.iter().map(|back| of(&back.sequence)).sum();
@@ -192,11 +193,6 @@ impl OfflineArgs {
                 resident_bytes: after.resident_bytes,
             }),
         })
-    }
-
-    fn usage(&self) -> anyhow::Result<Option<Usage>> {
-        let pids = &self.target.pids;
-        (!pids.is_empty()).then(|| usage_of_all(pids)).transpose()
     }
 
     /// The topic of a session.
@@ -254,16 +250,7 @@ impl OfflineArgs {
             let (messages, window) = (self.messages, self.window);
             let published = Arc::clone(published);
             tasks.spawn(async move {
-                let host = target.publisher_host(publisher as usize);
-                let name = format!("pub-{publisher}");
-                let established = target.connect(host, &name, Lifetime::Connection).await?;
-                let sent = Sent {
-                    publisher,
-                    messages,
-                    window,
-                    published,
-                };
-                publish_all(&target, established, frames, sent).await
+                publish_all(&target, publisher, frames, messages, window, &published).await
             });
         }
         finish(tasks).await
@@ -348,28 +335,18 @@ async fn finish(mut tasks: JoinSet<anyhow::Result<()>>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What one publisher sends.
-struct Sent {
-    publisher: u32,
-    messages: u32,
-    window: u16,
-    /// Counts what was acknowledged, of all publishers.
-    published: Arc<AtomicU64>,
-}
-
-/// Publishes so many messages and waits for all acknowledgements.
+/// Connects a publisher, publishes so many messages and waits for all acknowledgements. `published` counts those of all publishers.
 async fn publish_all(
     target: &Target,
-    established: Established,
+    publisher: u32,
     mut frames: PublishFrames,
-    sent: Sent,
+    messages: u32,
+    window: u16,
+    published: &AtomicU64,
 ) -> anyhow::Result<()> {
-    let Sent {
-        publisher,
-        messages,
-        window,
-        published,
-    } = sent;
+    let host = target.publisher_host(publisher as usize);
+    let name = format!("pub-{publisher}");
+    let established = target.connect(host, &name, Lifetime::Connection).await?;
     let Established {
         mut stream,
         mut read,
@@ -404,20 +381,13 @@ async fn publish_all(
         let acked_before = acked;
         while let Some((incoming, bytes)) = next_frame(&read, target.version())? {
             match incoming {
-                Incoming::PubAck { refused, .. }
-                | Incoming::PubRec {
-                    refused: refused @ true,
-                    ..
-                } => {
-                    if refused {
-                        bail!("the server refused a message");
-                    }
-                    acked += 1;
+                Incoming::PubAck { refused: true, .. } | Incoming::PubRec { refused: true, .. } => {
+                    bail!("the server refused a message")
                 }
                 Incoming::PubRec { packet_id, .. } => {
                     put_ack(PacketType::PubRel, packet_id, &mut out);
                 }
-                Incoming::PubComp { .. } => acked += 1,
+                Incoming::PubAck { .. } | Incoming::PubComp { .. } => acked += 1,
                 _ => {}
             }
             bytes::Buf::advance(&mut read, bytes);

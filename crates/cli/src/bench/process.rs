@@ -32,19 +32,19 @@ pub(super) fn usage(pid: u32) -> anyhow::Result<Usage> {
     })
 }
 
-/// Usage of several processes, added up.
+/// Usage of several processes, added up; `None` if there are no processes.
 ///
 /// # Errors
 /// As [`usage`].
-pub(super) fn usage_of_all(pids: &[u32]) -> anyhow::Result<Usage> {
-    pids.iter().try_fold(Usage::default(), |sum, pid| {
+pub(super) fn usage_of_all(pids: &[u32]) -> anyhow::Result<Option<Usage>> {
+    let mut sum = Usage::default();
+    for pid in pids {
         let one = usage(*pid)?;
-        Ok(Usage {
-            cpu: sum.cpu + one.cpu,
-            resident_bytes: sum.resident_bytes + one.resident_bytes,
-            disk_bytes: sum.disk_bytes + one.disk_bytes,
-        })
-    })
+        sum.cpu += one.cpu;
+        sum.resident_bytes += one.resident_bytes;
+        sum.disk_bytes += one.disk_bytes;
+    }
+    Ok((!pids.is_empty()).then_some(sum))
 }
 
 /// User and system time, fields 14 and 15. The name in field 2 may hold spaces and parentheses.

@@ -77,90 +77,64 @@ pub(super) struct Plan {
     pub(super) target: TargetArgs,
     args: LoadArgs,
     beside: Option<PathBuf>,
-    shape: Shape,
-}
-
-enum Shape {
-    Pairs {
-        scenario: &'static str,
-        pairs: usize,
-    },
-    /// All publishers and subscribers use one topic.
-    Fanout {
-        publishers: usize,
-        subscribers: usize,
-    },
-    /// A topic for each publisher.
-    Fanin {
-        publishers: usize,
-        subscribers: usize,
-        is_shared: bool,
-    },
+    /// Builds the load once the target's topics and hosts are known.
+    load: Box<dyn Fn(&Target) -> Load>,
 }
 
 impl PubsubArgs {
     pub(super) fn plan(self) -> Plan {
-        let shape = Shape::Pairs {
-            scenario: "pubsub",
-            pairs: self.pairs as usize,
-        };
-        Plan {
-            target: self.target,
-            args: self.load,
-            beside: None,
-            shape,
-        }
+        let load = move |target: &Target| pairs(target, "pubsub", self.pairs as usize);
+        Plan::new(self.target, self.load, load)
     }
 }
 
 impl FanoutArgs {
     pub(super) fn plan(self) -> Plan {
         let (publishers, subscribers) = (self.publishers as usize, self.subscribers as usize);
-        Plan {
-            target: self.target,
-            args: self.load,
-            beside: None,
-            shape: Shape::Fanout {
-                publishers,
-                subscribers,
-            },
-        }
+        Plan::new(self.target, self.load, move |target| Load {
+            scenario: "fanout",
+            is_shared: false,
+            publishers: (0..publishers)
+                .map(|publisher| (target.topic("all"), target.publisher_host(publisher)))
+                .collect(),
+            subscribers: listeners(target, &target.topic("all"), publishers, subscribers),
+        })
     }
 }
 
 impl FaninArgs {
     pub(super) fn plan(self) -> Plan {
         let (publishers, subscribers) = (self.publishers as usize, self.subscribers as usize);
-        Plan {
-            target: self.target,
-            args: self.load,
-            beside: None,
-            shape: Shape::Fanin {
-                publishers,
-                subscribers,
-                is_shared: self.shared,
-            },
-        }
+        Plan::new(self.target, self.load, move |target| Load {
+            scenario: "fanin",
+            is_shared: self.shared,
+            publishers: with_own_topics(target, publishers),
+            subscribers: listeners(target, &target.topic("+"), publishers, subscribers),
+        })
     }
 }
 
 impl LatencyArgs {
     pub(super) fn plan(mut self) -> Plan {
         self.load.rate.get_or_insert(1000.0);
-        let shape = Shape::Pairs {
-            scenario: "latency",
-            pairs: self.pairs as usize,
-        };
+        let load = move |target: &Target| pairs(target, "latency", self.pairs as usize);
         Plan {
-            target: self.target,
-            args: self.load,
             beside: self.beside,
-            shape,
+            ..Plan::new(self.target, self.load, load)
         }
     }
 }
 
 impl Plan {
+    fn new(target: TargetArgs, args: LoadArgs, load: impl Fn(&Target) -> Load + 'static) -> Self {
+        Self {
+            target,
+            args,
+            beside: None,
+            load: Box::new(load),
+        }
+    }
+
     /// Runs the scenario.
     ///
     /// # Errors
@@ -169,64 +143,34 @@ impl Plan {
         let before = self.beside.as_deref().map(Floor::measure).transpose()?;
         let target = Target::new(&self.target).await?;
         let beside = self.beside.as_deref().map(Beside::start).transpose()?;
-        let report = self
-            .shape
-            .load(&target)
-            .run(&target, &self.args, &self.target, interrupt)
-            .await;
+        let load = (self.load)(&target);
+        let report = load.run(&target, &self.args, &self.target, interrupt).await;
         // Also after a failure: its file goes with it.
         let beside = beside.map(Beside::stop).transpose()?;
         Ok(report?.with_floors(before, beside))
     }
 }
 
-impl Shape {
-    fn load(&self, target: &Target) -> Load {
-        match *self {
-            Self::Pairs { scenario, pairs } => Load {
-                scenario,
-                is_shared: false,
-                publishers: (0..pairs)
-                    .map(|pair| (target.topic(&pair.to_string()), target.publisher_host(pair)))
-                    .collect(),
-                subscribers: (0..pairs)
-                    .map(|pair| Listener {
-                        filter: target.topic(&pair.to_string()),
-                        host: target.subscriber_host(pair, pair),
-                        hears: pair..pair + 1,
-                    })
-                    .collect(),
-            },
-            Self::Fanout {
-                publishers,
-                subscribers,
-            } => Load {
-                scenario: "fanout",
-                is_shared: false,
-                publishers: (0..publishers)
-                    .map(|publisher| (target.topic("all"), target.publisher_host(publisher)))
-                    .collect(),
-                subscribers: listeners(target, &target.topic("all"), publishers, subscribers),
-            },
-            Self::Fanin {
-                publishers,
-                subscribers,
-                is_shared,
-            } => Load {
-                scenario: "fanin",
-                is_shared,
-                publishers: (0..publishers)
-                    .map(|publisher| {
-                        (
-                            target.topic(&publisher.to_string()),
-                            target.publisher_host(publisher),
-                        )
-                    })
-                    .collect(),
-                subscribers: listeners(target, &target.topic("+"), publishers, subscribers),
-            },
-        }
+/// Publishers that each have a topic and a subscriber of their own.
+fn pairs(target: &Target, scenario: &'static str, pairs: usize) -> Load {
+    let listener = |pair: usize| Listener {
+        filter: target.topic(&pair.to_string()),
+        host: target.subscriber_host(pair, pair),
+        hears: pair..pair + 1,
+    };
+    Load {
+        scenario,
+        is_shared: false,
+        publishers: with_own_topics(target, pairs),
+        subscribers: (0..pairs).map(listener).collect(),
     }
+}
+
+/// The topics and hosts of publishers that each have a topic of their own.
+fn with_own_topics(target: &Target, publishers: usize) -> Vec<(String, usize)> {
+    (0..publishers)
+        .map(|it| (target.topic(&it.to_string()), target.publisher_host(it)))
+        .collect()
 }
 
 /// Subscribers that hear all publishers.

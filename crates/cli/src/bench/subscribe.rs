@@ -68,17 +68,16 @@ impl SubscribeArgs {
             try_join_all(clients.map(|(number, client)| self.subscribe(&target, number, client)))
                 .await?;
         let took = started.elapsed();
-        let cpu = usage_of_all(&self.target.pids)?
-            .cpu
-            .saturating_sub(before.cpu);
+        let both = before.zip(usage_of_all(&self.target.pids)?);
+        let cpu = both.map(|(before, after)| after.cpu.saturating_sub(before.cpu));
         let subscribed: usize = counts.iter().sum();
         Ok(SubscribeReport {
             scenario: "subscribe",
             clients: self.clients,
             subscribed,
             subscribed_per_s: subscribed as f64 / took.as_secs_f64(),
-            servers_cpu_us_per_subscription: (!self.target.pids.is_empty())
-                .then(|| cpu.as_secs_f64() * 1e6 / subscribed as f64),
+            servers_cpu_us_per_subscription: cpu
+                .map(|cpu| cpu.as_secs_f64() * 1e6 / subscribed as f64),
         })
     }
 
