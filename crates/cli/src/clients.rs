@@ -16,3 +16,14 @@ pub(crate) use properties::mark_values;
 pub(crate) use publish::PubArgs;
 pub(crate) use request::RrArgs;
 pub(crate) use subscribe::SubArgs;
+
+/// Runs a command that may read standard input.
+fn run_with_stdin<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let outcome = runtime.block_on(command)?;
+    // A pending read of standard input cannot be cancelled, so the runtime must not wait for it.
+    runtime.shutdown_background();
+    Ok(outcome)
+}

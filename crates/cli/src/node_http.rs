@@ -162,13 +162,7 @@ impl NodeHttp {
     /// If nothing answers, or with the API's own sentence.
     pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         let request = self.reading(&format!("/api/v1{path}"));
-        let mut response = self.accepted(self.authorized(request).call())?;
-        response.body_mut().read_json().with_context(|| {
-            format!(
-                "{} sent a response of an incompatible version",
-                self.address
-            )
-        })
+        self.parse(self.accepted(self.authorized(request).call())?)
     }
 
     /// A streamed response, to be read as it arrives.
@@ -199,7 +193,7 @@ impl NodeHttp {
     /// # Errors
     /// As [`get`](Self::get).
     pub(crate) fn reload(&self) -> anyhow::Result<Reloaded> {
-        let mut response = match self.post_if_supported("/reload")? {
+        let response = match self.post_if_supported("/reload")? {
             Ok(response) if response.status() == 409 => response,
             Ok(response) if response.status() == 401 && self.token.is_some() && !self.has_key() => {
                 bail!(
@@ -209,6 +203,10 @@ impl NodeHttp {
             }
             answer => self.accepted(answer)?,
         };
+        self.parse(response)
+    }
+
+    fn parse<T: DeserializeOwned>(&self, mut response: Response<ureq::Body>) -> anyhow::Result<T> {
         let result = response.body_mut().read_json();
         result.with_context(|| {
             format!(

@@ -244,6 +244,13 @@ impl ConnectArgs {
             .filter(|_| !(url.is_websocket && has_topics))
     }
 
+    /// The topic to publish to: the one given with `-t`, or else the one in the URL.
+    pub(crate) fn topic(&self, given: Option<&str>) -> anyhow::Result<TopicName> {
+        let topic = given.or_else(|| self.url_topic(false));
+        let topic = topic.context("no topic: add one with -t, or after the host in the URL")?;
+        TopicName::try_from(topic).with_context(|| format!("the topic {topic:?}"))
+    }
+
     fn will(&self, properties: &Properties) -> anyhow::Result<Option<Will>> {
         let Some(topic) = &self.will_topic else {
             return Ok(None);

@@ -1,8 +1,6 @@
 //! MQTT 5 properties on the command line: `-D COMMAND PROPERTY VALUE`, named as in `mosquitto_pub`.
 
 use std::ffi::OsString;
-use std::num::{NonZeroU16, NonZeroU32};
-use std::str::FromStr;
 
 use anyhow::{Context, bail};
 use magpie_codec::{
@@ -67,39 +65,33 @@ impl Properties {
         value: &str,
         second: Option<&str>,
     ) -> anyhow::Result<()> {
-        match command {
-            "connect" => set_connect(&mut self.connect, property, value, second),
-            "publish" => set_message(
-                self.publish.get_or_insert_default(),
-                property,
-                value,
-                second,
-            ),
-            "will" if property == "will-delay-interval" => {
-                parse_into(&mut self.will_delay_interval_s, value)
+        match (command, property) {
+            ("connect", _) => set_connect(&mut self.connect, property, value, second)?,
+            ("publish", _) => {
+                set_message(
+                    self.publish.get_or_insert_default(),
+                    property,
+                    value,
+                    second,
+                )?;
             }
-            "will" => set_message(self.will.get_or_insert_default(), property, value, second),
-            "subscribe" if property == "subscription-identifier" => {
-                self.subscription_id = Some(value.parse()?);
-                Ok(())
+            ("will", "will-delay-interval") => self.will_delay_interval_s = value.parse()?,
+            ("will", _) => set_message(self.will.get_or_insert_default(), property, value, second)?,
+            ("subscribe", "subscription-identifier") => self.subscription_id = Some(value.parse()?),
+            ("subscribe", "user-property") => {
+                add_user_property(&mut self.subscribe_user, value, second)?;
             }
-            "subscribe" if property == "user-property" => {
-                add_user_property(&mut self.subscribe_user, value, second)
+            ("unsubscribe", "user-property") => {
+                add_user_property(&mut self.unsubscribe_user, value, second)?;
             }
-            "unsubscribe" if property == "user-property" => {
-                add_user_property(&mut self.unsubscribe_user, value, second)
+            ("disconnect", _) => {
+                let disconnect = self.disconnect.properties.get_or_insert_default();
+                set_disconnect(disconnect, property, value, second)?;
             }
-            "disconnect" => set_disconnect(
-                self.disconnect.properties.get_or_insert_default(),
-                property,
-                value,
-                second,
-            ),
-            "subscribe" | "unsubscribe" => bail!("the property is not known for this command"),
-            _ => {
-                bail!("the commands are {}", COMMANDS.join(", "))
-            }
+            ("subscribe" | "unsubscribe", _) => bail!("the property is not known for this command"),
+            _ => bail!("the commands are {}", COMMANDS.join(", ")),
         }
+        Ok(())
     }
 }
 
@@ -141,36 +133,20 @@ fn set_connect(
     value: &str,
     second: Option<&str>,
 ) -> anyhow::Result<()> {
+    let flag = || value.parse::<u8>().map(|number| number != 0);
     match property {
-        "session-expiry-interval" => parse_into(&mut connect.session_expiry_interval_s, value),
-        "receive-maximum" => {
-            connect.receive_maximum = Some(value.parse::<NonZeroU16>()?);
-            Ok(())
-        }
-        "maximum-packet-size" => {
-            connect.maximum_packet_size = Some(value.parse::<NonZeroU32>()?);
-            Ok(())
-        }
-        "topic-alias-maximum" => parse_into(&mut connect.topic_alias_maximum, value),
-        "request-problem-information" => {
-            connect.request_problem_information = value.parse::<u8>()? != 0;
-            Ok(())
-        }
-        "request-response-information" => {
-            connect.request_response_information = value.parse::<u8>()? != 0;
-            Ok(())
-        }
-        "authentication-method" => {
-            connect.authentication_method = Some(Text::try_from(value)?);
-            Ok(())
-        }
-        "authentication-data" => {
-            connect.authentication_data = Some(value.to_owned().into());
-            Ok(())
-        }
-        "user-property" => add_user_property(&mut connect.user_properties, value, second),
+        "session-expiry-interval" => connect.session_expiry_interval_s = value.parse()?,
+        "receive-maximum" => connect.receive_maximum = Some(value.parse()?),
+        "maximum-packet-size" => connect.maximum_packet_size = Some(value.parse()?),
+        "topic-alias-maximum" => connect.topic_alias_maximum = value.parse()?,
+        "request-problem-information" => connect.request_problem_information = flag()?,
+        "request-response-information" => connect.request_response_information = flag()?,
+        "authentication-method" => connect.authentication_method = Some(Text::try_from(value)?),
+        "authentication-data" => connect.authentication_data = Some(value.to_owned().into()),
+        "user-property" => add_user_property(&mut connect.user_properties, value, second)?,
         _ => bail!("the property is not known for this command"),
     }
+    Ok(())
 }
 
 fn set_message(
@@ -207,14 +183,6 @@ fn set_disconnect(
     Ok(())
 }
 
-fn parse_into<T>(field: &mut T, value: &str) -> anyhow::Result<()>
-where
-    T: FromStr<Err: std::error::Error + Send + Sync + 'static>,
-{
-    *field = value.parse()?;
-    Ok(())
-}
-
 fn add_user_property(
     user: &mut UserProperties,
     name: &str,
@@ -230,6 +198,8 @@ fn add_user_property(
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::num::NonZeroU16;
 
     use clap::CommandFactory as _;
 

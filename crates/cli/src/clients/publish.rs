@@ -64,13 +64,7 @@ pub(crate) struct PubArgs {
 
 impl PubArgs {
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let exit_code = runtime.block_on(self.publish_all())?;
-        // A pending read of standard input cannot be cancelled, so the runtime must not wait for it.
-        runtime.shutdown_background();
-        Ok(exit_code)
+        super::run_with_stdin(self.publish_all())
     }
 
     async fn publish_all(&self) -> anyhow::Result<ExitCode> {
@@ -83,10 +77,7 @@ impl PubArgs {
             DefaultVersion::V5WithFallback,
             has_topic,
         )?;
-        let topic = self.topic.as_deref();
-        let topic = topic.or_else(|| self.connect.url_topic(has_topic));
-        let topic = topic.context("no topic: add one with -t, or after the host in the URL")?;
-        let topic = TopicName::try_from(topic).with_context(|| format!("the topic {topic:?}"))?;
+        let topic = self.connect.topic(self.topic.as_deref())?;
         let connected = tokio::select! {
             payload = self.payload.read() => {
                 let payload = payload?;

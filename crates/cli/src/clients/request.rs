@@ -57,13 +57,7 @@ pub(crate) struct RrArgs {
 
 impl RrArgs {
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let exit_code = runtime.block_on(self.connect_and_request())?;
-        // A pending read of standard input cannot be cancelled, so the runtime must not wait for it.
-        runtime.shutdown_background();
-        Ok(exit_code)
+        super::run_with_stdin(self.connect_and_request())
     }
 
     async fn connect_and_request(&self) -> anyhow::Result<ExitCode> {
@@ -73,11 +67,8 @@ impl RrArgs {
         let mut connector =
             self.connect
                 .connector("magpie-rr", &properties, DefaultVersion::V5, has_topic)?;
-        let topic = self.topic.as_deref();
-        let topic = topic.or_else(|| self.connect.url_topic(has_topic));
-        let topic = topic.context("no topic: add one with -t, or after the host in the URL")?;
         let request = Request {
-            topic: TopicName::try_from(topic).with_context(|| format!("the topic {topic:?}"))?,
+            topic: self.connect.topic(self.topic.as_deref())?,
             response_topic: TopicName::try_from(self.response_topic.as_str())
                 .with_context(|| format!("the response topic {:?}", self.response_topic))?,
             properties: properties.publish.unwrap_or_default(),

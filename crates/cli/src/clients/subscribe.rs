@@ -261,7 +261,7 @@ impl Subscriber<'_> {
                 user_properties: self.properties.unsubscribe_user.clone(),
                 filters: self.unsubscribe.clone(),
             };
-            client.handle().unsubscribe_with(unsubscribe).await?;
+            client.unsubscribe_with(unsubscribe).await?;
         }
         if self.filters.is_empty() {
             return Ok(());
@@ -283,7 +283,7 @@ impl Subscriber<'_> {
             user_properties: self.properties.subscribe_user.clone(),
             filters: filters.collect(),
         };
-        let suback = client.handle().subscribe_with(subscribe).await?;
+        let suback = client.subscribe_with(subscribe).await?;
         self.check_suback(&suback)
     }
 

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::question::{can_be_asked, confirm};
 use super::sessions::last_seen;
-use super::table::Table;
+use super::table::{Table, or_dash};
 use crate::node_http::{Method, NodeHttp, segment};
 
 /// The history command to run.
@@ -127,7 +127,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
             &rule.filter,
             &period(rule.for_s),
             &ByteSize(rule.bytes_max),
-            &size(rule.bytes),
+            &or_dash(rule.bytes.map(ByteSize)),
             &last_seen(rule.complete_from_ms),
         ]);
     }
@@ -179,10 +179,6 @@ pub(super) fn warn(subject: &str, warnings: &[String]) {
 fn limits(rule: &HistoryRule) -> String {
     let budget = ByteSize(rule.bytes_max);
     format!("for {}, up to {budget}", period(rule.for_s))
-}
-
-fn size(bytes: Option<u64>) -> String {
-    bytes.map_or_else(|| "-".to_owned(), |bytes| ByteSize(bytes).to_string())
 }
 
 /// A period in the largest unit that divides it. `humantime` would show 90 days as months, days and hours.

@@ -6,7 +6,7 @@ use magpie_admin::api::retained::{PREVIEW_BYTES, RetainedDetails, RetainedMessag
 use serde_json::json;
 
 use super::paged::Paged;
-use super::table::Table;
+use super::table::{Table, or_dash};
 use crate::node_http::{NodeHttp, segment};
 
 /// The subcommands for retained messages.
@@ -104,9 +104,7 @@ fn clear(node: &NodeHttp, topic: &str, json: bool) -> anyhow::Result<()> {
 fn table(messages: &[RetainedMessage]) -> Table {
     let mut table = Table::new(&["TOPIC", "PUBLISHER", "QOS", "BYTES", "EXPIRY"]);
     for message in messages {
-        let expiry = message
-            .expiry_s
-            .map_or_else(|| "-".to_owned(), |seconds| format!("{seconds} s"));
+        let expiry = or_dash(message.expiry_s.map(|seconds| format!("{seconds} s")));
         table.row([
             &message.topic,
             &message.publisher,

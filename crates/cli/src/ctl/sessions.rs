@@ -8,7 +8,7 @@ use magpie_admin::api::sessions::{Session, SessionDetails};
 use serde_json::json;
 
 use super::paged::Paged;
-use super::table::Table;
+use super::table::{Table, or_dash};
 use crate::node_http::{NodeHttp, segment};
 
 /// Session Expiry Interval of a session that never expires.
@@ -109,8 +109,7 @@ fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<()> {
     println!("{table}");
     let mut table = Table::new(&["FILTER", "QOS", "ID", "STATE"]);
     for it in &session.subscriptions {
-        let id = it.id.map_or_else(|| "-".to_owned(), |id| id.to_string());
-        table.row([&it.filter, &it.qos, &id, &state(it.resting)]);
+        table.row([&it.filter, &it.qos, &or_dash(it.id), &state(it.resting)]);
     }
     println!("{table}");
     let mut table = Table::new(&["PARTITION", "DONE UP TO", "DONE ABOVE"]);
@@ -156,10 +155,7 @@ pub(super) fn last_seen(ms: Option<u64>) -> String {
     // `humantime` cannot format the year 10000.
     let time = ms.filter(|ms| *ms < 253_402_300_800_000);
     let time = time.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
-    time.map_or_else(
-        || "-".to_owned(),
-        |time| humantime::format_rfc3339_seconds(time).to_string(),
-    )
+    or_dash(time.map(humantime::format_rfc3339_seconds))
 }
 
 fn expiry(seconds: u32) -> String {

@@ -7,7 +7,7 @@ use magpie_cluster::{ForeignSeed, SecretMatch};
 use serde_json::Value;
 
 use super::nodes::shown_state;
-use super::table::Table;
+use super::table::{Table, or_dash};
 use crate::node_http::NodeHttp;
 
 pub(super) fn status(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
@@ -89,10 +89,7 @@ fn text(status: &Status) -> String {
             .as_ref()
             .filter(|_| group.has_quorum)
             .map_or_else(|| "none".to_owned(), name);
-        let to_serve = group.tail.map_or_else(
-            || "-".to_owned(),
-            |tail| group.applied.saturating_sub(tail).to_string(),
-        );
+        let to_serve = or_dash(group.tail.map(|tail| group.applied.saturating_sub(tail)));
         let mut voters: Vec<String> = group.voters.iter().map(name).collect();
         voters.sort();
         table.row([

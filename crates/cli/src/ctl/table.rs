@@ -31,6 +31,11 @@ impl Table {
     }
 }
 
+/// The cell for a value that may be absent.
+pub(crate) fn or_dash(value: Option<impl fmt::Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let column = |number: usize| self.rows.iter().filter_map(move |row| row.get(number));

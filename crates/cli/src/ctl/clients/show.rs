@@ -7,7 +7,7 @@ use serde_json::json;
 use super::table;
 use crate::ctl::paged::{Paged, warn_missing};
 use crate::ctl::sessions::state;
-use crate::ctl::table::Table;
+use crate::ctl::table::{Table, or_dash};
 use crate::node_http::{NodeHttp, segment};
 
 /// Subscriptions that are shown.
@@ -60,7 +60,7 @@ pub(super) fn show(node: &NodeHttp, client: &str, json: bool) -> anyhow::Result<
     ]);
     let yes = |is: bool| if is { "yes" } else { "-" };
     for it in subscriptions.rows() {
-        let id = it.id.map_or_else(|| "-".to_owned(), |id| id.to_string());
+        let id = or_dash(it.id);
         let (no_local, as_published) = (yes(it.no_local), yes(it.retain_as_published));
         let state = state(it.resting);
         table.row([&it.filter, &it.qos, &id, &no_local, &as_published, &state]);

@@ -10,7 +10,7 @@ use crate::ctl::erasure::{ERASE_WITHIN, outcome};
 use crate::ctl::paged::{Paged, warn_missing};
 use crate::ctl::question::{can_be_asked, confirm};
 use crate::ctl::sessions::last_seen;
-use crate::ctl::table::Table;
+use crate::ctl::table::{Table, or_dash};
 use crate::node_http::NodeHttp;
 
 #[derive(Args, Debug)]
@@ -48,7 +48,6 @@ pub(super) fn list(
             "BYTES",
             "LAST SEEN",
         ]);
-        let number = |of: Option<u64>| of.map_or_else(|| "-".to_owned(), |of| of.to_string());
         for it in devices {
             let at_least = match it.waiting_complete {
                 Some(false) => "at least ",
@@ -58,9 +57,9 @@ pub(super) fn list(
                 &it.client,
                 &it.node.as_deref().unwrap_or("-"),
                 &it.remote.as_deref().unwrap_or("-"),
-                &number(it.subscriptions.map(|count| count as u64)),
-                &format!("{at_least}{}", number(it.waiting_messages)),
-                &format!("{at_least}{}", number(it.waiting_bytes)),
+                &or_dash(it.subscriptions),
+                &format!("{at_least}{}", or_dash(it.waiting_messages)),
+                &format!("{at_least}{}", or_dash(it.waiting_bytes)),
                 &last_seen(it.last_seen_ms),
             ]);
         }
