@@ -45,6 +45,10 @@ impl ApiError {
         Self::new(StatusCode::NOT_FOUND, error)
     }
 
+    pub(crate) fn internal(error: &str) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, error)
+    }
+
     /// The request may succeed later, or at another node.
     pub(crate) fn unavailable(error: &impl ToString) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())

@@ -32,15 +32,16 @@ pub(crate) struct Gathered<A> {
     pub(crate) missing: Vec<MissingNode>,
 }
 
-impl<A> Gathered<A> {
-    fn add(&mut self, node: String, answer: Result<A, QueryError>) {
-        match answer {
-            Ok(answer) => self.answers.push((node, answer)),
-            Err(error) => self.missing.push(MissingNode {
-                node,
-                error: error.to_string(),
-            }),
+impl<A> FromIterator<(String, Result<A, QueryError>)> for Gathered<A> {
+    fn from_iter<I: IntoIterator<Item = (String, Result<A, QueryError>)>>(results: I) -> Self {
+        let (mut answers, mut missing) = (Vec::new(), Vec::new());
+        for (node, result) in results {
+            match result.map_err(|error| error.to_string()) {
+                Ok(answer) => answers.push((node, answer)),
+                Err(error) => missing.push(MissingNode { node, error }),
+            }
         }
+        Self { answers, missing }
     }
 }
 
@@ -56,15 +57,11 @@ pub struct MissingNode {
 
 /// Queries every member that is up. Takes some seconds if one is unresponsive.
 pub(crate) async fn all<Q: PeerQuery>(cluster: &Cluster, query: &Q) -> Gathered<Q::Answer> {
-    let mut gathered = Gathered {
-        answers: Vec::new(),
-        missing: Vec::new(),
-    };
-    for asked in cluster.ask_all(Q::KIND, encode(query).into()).await {
-        let answer = asked.answer.and_then(|answer| decode::<Q>(&answer));
-        gathered.add(asked.name, answer);
-    }
-    gathered
+    let asked = cluster.ask_all(Q::KIND, encode(query).into()).await;
+    asked
+        .into_iter()
+        .map(|it| (it.name, it.answer.and_then(|answer| decode::<Q>(&answer))))
+        .collect()
 }
 
 /// Queries the members with this name or id, as [`all`] does.
@@ -82,16 +79,13 @@ pub(crate) async fn named<Q: PeerQuery>(
         let why = format!("the cluster has no node \"{name}\"");
         return Err(ApiError::bad_request(&why).field("node"));
     }
-    let mut gathered = Gathered {
-        answers: Vec::new(),
-        missing: Vec::new(),
-    };
+    let mut results = Vec::new();
     for member in members {
         if let ("up", Ok(id)) = (&*member.state, u64::from_str_radix(&member.id, 16)) {
-            gathered.add(member.name, one(cluster, NodeId(id), query).await);
+            results.push((member.name, one(cluster, NodeId(id), query).await));
         }
     }
-    Ok(gathered)
+    Ok(Gathered::from_iter(results))
 }
 
 /// Queries one node.
@@ -126,14 +120,7 @@ pub(crate) async fn of_sessions<Q: PeerQuery>(
             }
         }
     });
-    let mut gathered = Gathered {
-        answers: Vec::new(),
-        missing: Vec::new(),
-    };
-    for (node, answer) in futures::future::join_all(asked).await {
-        gathered.add(node, answer);
-    }
-    gathered
+    Gathered::from_iter(futures::future::join_all(asked).await)
 }
 
 /// Adds the missing nodes of another query, keeping the first reason for each node.

@@ -174,7 +174,7 @@ async fn add_all(state: &SharedState, rules: Vec<Value>) -> Result<Vec<AclRule>,
 }
 
 fn without_id() -> ApiError {
-    ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "the rule has no id")
+    ApiError::internal("the rule has no id")
 }
 
 fn rules_of(list: Vec<Value>) -> Result<Vec<Rule>, ApiError> {

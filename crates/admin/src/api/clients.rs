@@ -159,7 +159,7 @@ pub(crate) struct ClientsQuery {
 }
 
 /// One node's part of a page.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Part {
     clients: Vec<Client>,
     total: usize,
@@ -267,11 +267,7 @@ pub(super) fn merge_by_id(parts: Vec<(String, Part)>, limit: usize) -> Vec<Clien
 
 /// One page out of the same page of each node.
 fn merge(parts: Vec<(String, Part)>, order: Order, limit: usize) -> Part {
-    let mut merged = Part {
-        clients: Vec::new(),
-        total: 0,
-        has_more: false,
-    };
+    let mut merged = Part::default();
     for (node, part) in parts {
         merged.total += part.total;
         merged.has_more |= part.has_more;

@@ -88,11 +88,11 @@ pub struct Device {
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct UserSessionsQuery {
-    pub(super) user: String,
-    pub(super) partitions: Vec<u16>,
-    pub(super) limit: usize,
+    user: String,
+    partitions: Vec<u16>,
+    limit: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) after: Option<String>,
+    after: Option<String>,
 }
 
 /// Requests when a node last saw these clients, as far as it remembers.
@@ -104,7 +104,7 @@ pub(crate) struct LastSeenQuery {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Session {
-    pub(super) client: String,
+    client: String,
     /// Number of the node that holds the connection.
     node: Option<u64>,
     expiry_s: u32,
@@ -196,6 +196,38 @@ async fn list(
         devices,
         missing,
     }))
+}
+
+/// A page of the clients that have a session of a user.
+pub(super) struct SessionPage {
+    /// May include clients after `next`, which a later page repeats.
+    pub(super) clients: Vec<String>,
+    /// The `after` for the next page; `None` on the last page.
+    pub(super) next: Option<String>,
+    pub(super) missing: Vec<MissingNode>,
+}
+
+impl SessionPage {
+    pub(super) async fn read(cluster: &Cluster, user: &str, after: Option<&str>) -> Self {
+        let owned = |partitions| UserSessionsQuery {
+            user: user.to_owned(),
+            partitions,
+            limit: LIMIT_MAX,
+            after: after.map(str::to_owned),
+        };
+        let page = peer_query::of_sessions(cluster, owned).await;
+        let lists = || page.answers.iter().map(|(_, list)| list);
+        // A full list may continue after its last entry.
+        let full = lists().filter(|list| list.len() >= LIMIT_MAX);
+        Self {
+            clients: lists().flatten().map(|it| it.client.clone()).collect(),
+            next: full
+                .filter_map(|list| Some(&list.last()?.client))
+                .min()
+                .cloned(),
+            missing: page.missing,
+        }
+    }
 }
 
 impl Device {

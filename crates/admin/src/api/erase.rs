@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::clients::client_id;
-use super::devices::UserSessionsQuery;
+use super::devices::SessionPage;
 use super::erasures::{self, ErasedMessages};
 use super::memberships;
 use crate::audit::Details;
@@ -27,8 +27,6 @@ use crate::state::{self, SharedState};
 
 /// Sessions that are ended at once.
 const ENDING: usize = 16;
-/// Sessions that are looked for at once.
-const PAGE: usize = 1000;
 /// Retained messages that are looked for at once, in each partition.
 const RETAINED: usize = 64;
 /// A will that became due with the last connection is retained by then.
@@ -250,30 +248,13 @@ async fn sessions(state: &SharedState, user: &str) -> Result<BTreeSet<String>, A
     let mut clients = BTreeSet::new();
     let mut after: Option<String> = None;
     loop {
-        let owned = |partitions| UserSessionsQuery {
-            user: user.to_owned(),
-            partitions,
-            limit: PAGE,
-            after: after.clone(),
-        };
-        let page = peer_query::of_sessions(cluster, owned).await;
+        let page = SessionPage::read(cluster, user, after.as_deref()).await;
         if let Some(missing) = page.missing.first() {
             let what = format!("nothing was changed: {} {}", missing.node, missing.error);
             return Err(ApiError::unavailable(&what));
         }
-        // A full page may continue after its last entry.
-        let full = page.answers.iter().filter(|(_, found)| found.len() >= PAGE);
-        let next = full
-            .filter_map(|(_, found)| found.last())
-            .map(|last| last.client.clone());
-        let next = next.min();
-        clients.extend(
-            page.answers
-                .into_iter()
-                .flat_map(|(_, found)| found)
-                .map(|it| it.client),
-        );
-        match next {
+        clients.extend(page.clients);
+        match page.next {
             Some(next) => after = Some(next),
             None => return Ok(clients),
         }

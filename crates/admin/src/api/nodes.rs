@@ -213,10 +213,5 @@ pub(super) fn find(cluster: &Cluster, id: &str) -> Result<MemberStatus, ApiError
 
 pub(super) fn id_of(member: &MemberStatus) -> Result<NodeId, ApiError> {
     let id = u64::from_str_radix(&member.id, 16).map(NodeId);
-    id.map_err(|_| {
-        ApiError::new(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            "the node's id is not a number",
-        )
-    })
+    id.map_err(|_| ApiError::internal("the node's id is not a number"))
 }

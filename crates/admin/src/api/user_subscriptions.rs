@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::clients::client_id;
-use super::devices::UserSessionsQuery;
+use super::devices::SessionPage;
 use crate::audit::Details;
 use crate::error::ApiError;
 use crate::extract::{OptionalBody, Path};
@@ -28,8 +28,6 @@ use crate::state::{self, SharedState};
 
 /// Sessions that are settled at once.
 const SETTLING: usize = 64;
-/// Sessions that are looked for at once.
-const PAGE: usize = 1000;
 /// A client that moves between nodes, or whose connection does not answer, is looked at again with this pause ...
 const LOOK_AFTER: Duration = Duration::from_millis(100);
 /// ... until then, counted from the request: the answer has to come before a request is given up.
@@ -95,7 +93,7 @@ pub struct RefusedClient {
 }
 
 /// Changes the subscription for the clients of a user on one node, or for one of them.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ChangeSubscriptionQuery {
     user: String,
@@ -145,10 +143,12 @@ async fn put(
     OptionalBody(options): OptionalBody<SubscriptionOptions>,
 ) -> Result<(Extension<Details>, Json<ChangeReport>), ApiError> {
     let query = ChangeSubscriptionQuery {
+        user: name,
+        filter,
         qos: options.qos,
         no_local: options.no_local,
         retain_as_published: options.retain_as_published,
-        ..ChangeSubscriptionQuery::new(name, filter, false)
+        ..ChangeSubscriptionQuery::default()
     };
     change_all(state, query).await
 }
@@ -157,7 +157,13 @@ async fn end(
     State(state): State<SharedState>,
     Path((name, filter)): Path<(String, String)>,
 ) -> Result<(Extension<Details>, Json<ChangeReport>), ApiError> {
-    change_all(state, ChangeSubscriptionQuery::new(name, filter, true)).await
+    let query = ChangeSubscriptionQuery {
+        user: name,
+        filter,
+        ends: true,
+        ..ChangeSubscriptionQuery::default()
+    };
+    change_all(state, query).await
 }
 
 async fn change_all(
@@ -195,23 +201,12 @@ async fn settle_all(
     let mut results: BTreeMap<_, _> = results.map(|it| (it.client.clone(), it)).collect();
     let mut after: Option<String> = None;
     loop {
-        let owned = |partitions| UserSessionsQuery {
-            user: query.user.clone(),
-            partitions,
-            limit: PAGE,
-            after: after.clone(),
-        };
-        let page = peer_query::of_sessions(cluster, owned).await;
+        let page = SessionPage::read(cluster, &query.user, after.as_deref()).await;
         peer_query::add_missing(&mut missing, page.missing);
-        // A full page may continue after its last entry.
-        let lists = page.answers.iter().map(|(_, list)| list);
-        let full = lists.filter(|list| list.len() >= PAGE);
-        let next = full.filter_map(|list| list.last()).map(|it| &it.client);
-        let next = next.min().cloned();
-        let clients = page.answers.iter().flat_map(|(_, list)| list);
-        let clients = clients
-            .map(|it| &it.client)
-            .filter(|client| next.as_ref().is_none_or(|next| *client <= next))
+        let clients = page
+            .clients
+            .iter()
+            .filter(|client| page.next.as_ref().is_none_or(|next| *client <= next))
             .filter(|client| !results.contains_key(*client));
         let settling: Vec<_> = clients
             .map(|client| settle(&state, &query, &change, client.clone(), deadline))
@@ -227,7 +222,7 @@ async fn settle_all(
                 Settled::Silent(silent) => peer_query::add_missing(&mut missing, vec![silent]),
             }
         }
-        match next {
+        match page.next {
             Some(next) => after = Some(next),
             None => break,
         }
@@ -302,18 +297,6 @@ async fn settle(
 }
 
 impl ChangeSubscriptionQuery {
-    const fn new(user: String, filter: String, ends: bool) -> Self {
-        Self {
-            user,
-            client: None,
-            filter,
-            ends,
-            qos: None,
-            no_local: None,
-            retain_as_published: None,
-        }
-    }
-
     fn change(&self) -> Result<SubscriptionChange, ApiError> {
         let filter = TopicFilter::try_from(self.filter.as_str());
         let filter = filter.map_err(|error| ApiError::bad_request(&error).field("filter"))?;

@@ -296,10 +296,8 @@ async fn set_password(
         password,
         scram,
     };
-    let changed = state.change_access(change).await?;
-    changed
-        .map(|_| StatusCode::NO_CONTENT)
-        .ok_or_else(|| absent(&name))
+    change_user(&state, &name, change).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn set_superuser(
@@ -311,8 +309,7 @@ async fn set_superuser(
         name: name.clone(),
         is_superuser: new.superuser,
     };
-    let changed = state.change_access(change).await?;
-    changed.ok_or_else(|| absent(&name))?;
+    change_user(&state, &name, change).await?;
     let details = json!({ "superuser": new.superuser });
     Ok((StatusCode::NO_CONTENT, Extension(Details(details))))
 }
@@ -329,8 +326,7 @@ async fn set_limits(
             name: name.clone(),
             limits,
         };
-        let changed = state.change_access(change).await?;
-        changed.ok_or_else(|| absent(&name))?;
+        change_user(&state, &name, change).await?;
     }
     let details = json!({ "limits": limits });
     Ok((StatusCode::NO_CONTENT, Extension(Details(details))))
@@ -347,12 +343,14 @@ async fn remove(
     State(state): State<SharedState>,
     Path(name): Path<String>,
 ) -> Result<StatusCode, ApiError> {
-    let changed = state
-        .change_access(Change::RemoveUser { name: name.clone() })
-        .await?;
-    changed
-        .map(|_| StatusCode::NO_CONTENT)
-        .ok_or_else(|| absent(&name))
+    change_user(&state, &name, Change::RemoveUser { name: name.clone() }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Applies a change to a user who must exist.
+async fn change_user(state: &SharedState, name: &str, change: Change) -> Result<(), ApiError> {
+    let changed = state.change_access(change).await?;
+    changed.map(drop).ok_or_else(|| absent(name))
 }
 
 impl User {
@@ -386,12 +384,7 @@ async fn hashed(
         let what = format!("a password must have 1 to {PASSWORD_BYTES_MAX} bytes");
         return Err(ApiError::bad_request(&what).field("password"));
     }
-    let failed = || {
-        ApiError::new(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            "the password could not be hashed",
-        )
-    };
+    let failed = || ApiError::internal("the password could not be hashed");
     let mut salts = [[0; SALT_BYTES]; 2];
     for salt in &mut salts {
         getrandom::fill(salt).map_err(|_| failed())?;
