@@ -80,10 +80,7 @@ impl Exchange {
     }
 
     pub(crate) fn ticket(&self) -> Ticket {
-        Ticket {
-            subject: Subject::Authenticate,
-            number: self.number,
-        }
+        Ticket::new(Subject::Authenticate, self.number)
     }
 
     /// Takes an AUTH of the client: it goes on, or begins anew once it was let in.

@@ -128,10 +128,7 @@ impl Connecting {
             return Err(ReasonCode::ImplementationSpecificError);
         }
         outputs.push_back(Output::Authenticate {
-            ticket: Ticket {
-                subject: Subject::Authenticate,
-                number: 0,
-            },
+            ticket: Ticket::new(Subject::Authenticate, 0),
             credentials: Box::new(credentials),
         });
         Ok(connecting)
@@ -280,10 +277,7 @@ impl Connecting {
                 self.step = Step::Attach;
                 self.answer_deadline = now.checked_add(limits.answer_timeout);
                 outputs.push_back(Output::Attach {
-                    ticket: Ticket {
-                        subject: Subject::Attach,
-                        number: 0,
-                    },
+                    ticket: Ticket::new(Subject::Attach, 0),
                     attach: Box::new(Attach {
                         client_id: self.client_id.clone(),
                         assigned: self.assigned,

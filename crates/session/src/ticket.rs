@@ -12,13 +12,14 @@ pub struct Ticket {
 }
 
 impl Ticket {
+    pub(crate) const fn new(subject: Subject, number: u32) -> Self {
+        Self { subject, number }
+    }
+
     /// For a message that no [`Connection`](crate::Connection) publishes.
     #[must_use]
     pub const fn of_publish(number: u32) -> Self {
-        Self {
-            subject: Subject::Publish,
-            number,
-        }
+        Self::new(Subject::Publish, number)
     }
 
     /// Its number among those of its kind.

@@ -59,10 +59,7 @@ impl InboundAliases {
             return Ok(topic);
         }
         let known = self.topics.get(at).and_then(Clone::clone);
-        known.ok_or(Violation::new(
-            ReasonCode::ProtocolError,
-            "topic alias was not set",
-        ))
+        known.ok_or(Violation::protocol_error("topic alias was not set"))
     }
 }
 
@@ -170,34 +167,20 @@ mod tests {
     /// [MQTT-3.1.2-26] and [MQTT-3.1.2-27]
     #[test]
     fn we_set_no_alias_above_the_clients_maximum() {
+        let assigned = |number, is_new| Some((alias(number).unwrap(), is_new));
         let mut none = OutboundAliases::new(0);
         assert_eq!(none.assign(&topic("a/long/topic")), None);
 
         let mut aliases = OutboundAliases::new(2);
-        assert_eq!(
-            aliases.assign(&topic("topic/1")),
-            Some((alias(1).unwrap(), true))
-        );
-        assert_eq!(
-            aliases.assign(&topic("topic/1")),
-            Some((alias(1).unwrap(), false))
-        );
-        assert_eq!(
-            aliases.assign(&topic("topic/2")),
-            Some((alias(2).unwrap(), true))
-        );
+        assert_eq!(aliases.assign(&topic("topic/1")), assigned(1, true));
+        assert_eq!(aliases.assign(&topic("topic/1")), assigned(1, false));
+        assert_eq!(aliases.assign(&topic("topic/2")), assigned(2, true));
         assert_eq!(aliases.assign(&topic("short")), None);
         for _ in 1..OutboundAliases::MISSES_PER_CHANGE {
             assert_eq!(aliases.assign(&topic("topic/3")), None);
         }
         // Alias 1 is the one that was not used for longest.
-        assert_eq!(
-            aliases.assign(&topic("topic/3")),
-            Some((alias(1).unwrap(), true))
-        );
-        assert_eq!(
-            aliases.assign(&topic("topic/2")),
-            Some((alias(2).unwrap(), false))
-        );
+        assert_eq!(aliases.assign(&topic("topic/3")), assigned(1, true));
+        assert_eq!(aliases.assign(&topic("topic/2")), assigned(2, false));
     }
 }

@@ -166,7 +166,7 @@ impl Established {
             self.session.inflight.set_step(packet_id, Step::Published);
             self.deliver(header, message, outputs);
         } else {
-            self.give_up(packet_id, Outcome::TooLarge, outputs);
+            self.end_delivery(packet_id, Outcome::TooLarge, outputs);
         }
     }
 
@@ -234,7 +234,6 @@ impl Established {
         outputs: &mut VecDeque<Output>,
     ) -> Result<(), CloseCause> {
         let packet_id = ack.packet_id;
-        let pubrel = |reason| Output::Send(Packet::PubRel(Ack::new(packet_id, reason)));
         match self.sent(packet_id) {
             Some((_, QoS::AtLeastOnce)) => {
                 return Err(Violation::protocol_error("PUBREC for a QoS 1 message").into());
@@ -243,17 +242,17 @@ impl Established {
             Some((Step::Received, _)) => {}
             // [MQTT-4.3.3-4], [MQTT-4.4.0-2]: an error ends the delivery, without PUBREL or redelivery.
             Some(_) if ack.reason.is_error() => self.finish(ack, now, outputs),
-            Some((Step::Released, _)) => outputs.push_back(pubrel(ReasonCode::Success)),
+            Some((Step::Released, _)) => outputs.push_back(pubrel(packet_id, ReasonCode::Success)),
             Some(_) if self.session.is_durable() => self.receive(packet_id, now, outputs),
             Some(_) => {
                 // The PUBLISH is never resent after PUBREL, so the message can be freed [MQTT-4.3.3-5], [MQTT-4.3.3-6].
                 self.session.inflight.release(packet_id);
-                outputs.push_back(pubrel(ReasonCode::Success));
+                outputs.push_back(pubrel(packet_id, ReasonCode::Success));
             }
             None => {
                 outputs.push_back(Output::Note(Note::UnknownPacketId));
                 if !ack.reason.is_error() {
-                    outputs.push_back(pubrel(ReasonCode::PacketIdentifierNotFound));
+                    outputs.push_back(pubrel(packet_id, ReasonCode::PacketIdentifierNotFound));
                 }
             }
         }
@@ -287,25 +286,19 @@ impl Established {
 
     /// Completes a delivery, which frees its Packet Identifier and its slot in the window.
     fn finish(&mut self, ack: &Ack, now: Instant, outputs: &mut VecDeque<Output>) {
-        if let Some(entry) = self.session.inflight.remove(ack.packet_id) {
-            // A PUBCOMP with "not found" is no refusal: the client had already completed the exchange.
-            let refused =
-                ack.reason.is_error() && ack.reason != ReasonCode::PacketIdentifierNotFound;
-            let outcome = if refused {
-                Outcome::Refused(ack.reason)
-            } else {
-                Outcome::Acknowledged
-            };
-            outputs.push_back(Output::Delivered {
-                token: entry.token,
-                outcome,
-            });
-        }
+        // A PUBCOMP with "not found" is no refusal: the client had already completed the exchange.
+        let refused = ack.reason.is_error() && ack.reason != ReasonCode::PacketIdentifierNotFound;
+        let outcome = if refused {
+            Outcome::Refused(ack.reason)
+        } else {
+            Outcome::Acknowledged
+        };
+        self.end_delivery(ack.packet_id, outcome, outputs);
         self.send_again(now, outputs);
     }
 
-    /// Ends a delivery without an acknowledgement, and reports the outcome to the node.
-    pub(super) fn give_up(
+    /// Removes a delivery from the window, and reports the outcome to the node.
+    pub(super) fn end_delivery(
         &mut self,
         packet_id: PacketId,
         outcome: Outcome,
@@ -335,6 +328,10 @@ impl Delivery {
         let bytes = publish_bytes(ProtocolVersion::V5, &header, &self.message);
         !bytes.is_ok_and(|bytes| bytes <= packet_bytes_max as usize)
     }
+}
+
+pub(super) fn pubrel(packet_id: PacketId, reason: ReasonCode) -> Output {
+    Output::Send(Packet::PubRel(Ack::new(packet_id, reason)))
 }
 
 /// The original Message Expiry Interval, or `u32::MAX` if the message has none.

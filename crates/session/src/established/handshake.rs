@@ -8,9 +8,10 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use magpie_codec::{Ack, Packet, PacketId, ReasonCode};
+use magpie_codec::{PacketId, ReasonCode};
 
 use super::Established;
+use super::deliver::pubrel;
 use crate::in_order::InOrder;
 use crate::inflight::Step;
 use crate::ticket::Subject;
@@ -58,10 +59,10 @@ impl Established {
             packet_id,
             asked_at: now,
         };
-        let ticket = Ticket {
-            subject: Subject::Bind,
-            number: self.handshakes.get_or_insert_default().binds.ask(asked),
-        };
+        let ticket = Ticket::new(
+            Subject::Bind,
+            self.handshakes.get_or_insert_default().binds.ask(asked),
+        );
         outputs.push_back(Output::Bind {
             ticket,
             packet_id,
@@ -91,7 +92,7 @@ impl Established {
                 .and_then(|entry| entry.published()?.expires_at);
             // [MQTT-3.3.2-5]
             if expires_at.is_some_and(|at| at <= now) {
-                self.give_up(packet_id, Outcome::Expired, outputs);
+                self.end_delivery(packet_id, Outcome::Expired, outputs);
             } else {
                 // The copies of one message may exceed the window.
                 self.session.inflight.set_step(packet_id, Step::Waiting);
@@ -113,10 +114,10 @@ impl Established {
             packet_id,
             asked_at: now,
         };
-        let ticket = Ticket {
-            subject: Subject::Received,
-            number: self.handshakes.get_or_insert_default().receives.ask(asked),
-        };
+        let ticket = Ticket::new(
+            Subject::Received,
+            self.handshakes.get_or_insert_default().receives.ask(asked),
+        );
         outputs.push_back(Output::Received { ticket, packet_id });
     }
 
@@ -129,10 +130,7 @@ impl Established {
         handshakes.receives.answer(number, ());
         while let Some((Asked { packet_id, .. }, ())) = handshakes.receives.pop() {
             self.session.inflight.release(packet_id);
-            outputs.push_back(Output::Send(Packet::PubRel(Ack::new(
-                packet_id,
-                ReasonCode::Success,
-            ))));
+            outputs.push_back(pubrel(packet_id, ReasonCode::Success));
         }
     }
 }

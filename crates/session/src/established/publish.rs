@@ -222,10 +222,7 @@ impl Established {
             self.publishing.insert(packet_id);
         }
         let number = self.publishes.ask(publish);
-        Ok(Some(Ticket {
-            subject: Subject::Publish,
-            number,
-        }))
+        Ok(Some(Ticket::new(Subject::Publish, number)))
     }
 
     /// Counts a PUBLISH against the server's Receive Maximum, if that is enforced.
@@ -333,10 +330,7 @@ impl Established {
                 packet_id,
                 asked_at: now,
             });
-            let ticket = Ticket {
-                subject: Subject::Release,
-                number,
-            };
+            let ticket = Ticket::new(Subject::Release, number);
             outputs.push_back(Output::Release {
                 ticket,
                 packet_id,

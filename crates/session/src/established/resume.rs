@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use magpie_codec::{Ack, Packet, PacketId, ReasonCode};
+use magpie_codec::ReasonCode;
 
 use super::Established;
+use super::deliver::pubrel;
 use crate::Output;
 use crate::inflight::Step;
 
@@ -20,12 +21,7 @@ impl Established {
             .collect();
         for (packet_id, step) in ids {
             match step {
-                Step::Released => {
-                    outputs.push_back(Output::Send(Packet::PubRel(Ack::new(
-                        packet_id,
-                        ReasonCode::Success,
-                    ))));
-                }
+                Step::Released => outputs.push_back(pubrel(packet_id, ReasonCode::Success)),
                 // A PUBREC that the node did not know was as good as none: the client answers the repeat with another.
                 Step::Waiting | Step::Published | Step::Received => {
                     self.session.inflight.set_step(packet_id, Step::Waiting);
@@ -40,32 +36,20 @@ impl Established {
 
     /// Sends again what the window has room for.
     pub(super) fn send_again(&mut self, now: Instant, outputs: &mut VecDeque<Output>) {
-        while !self.resends.is_empty() {
+        while let Some(&(packet_id, dup)) = self.resends.front() {
             let inflight = &self.session.inflight;
             let under_way = inflight.len() - inflight.waiting_len();
             if under_way >= usize::from(self.terms.window) {
                 return;
             }
-            if let Some((packet_id, dup)) = self.resends.pop_front() {
-                self.resend(packet_id, dup, now, outputs);
+            self.resends.pop_front();
+            // The client may have acknowledged it meanwhile.
+            let step = inflight.get(packet_id).map(|entry| entry.step());
+            if step == Some(Step::Waiting) {
+                // Also if it has expired meanwhile: its delivery had begun, and what had begun is sent again [MQTT-4.4.0-1],
+                // [MQTT-4.3.3-7]. DUP says so [MQTT-3.3.1-1], [MQTT-3.3.1-1 v3.1.1].
+                self.publish(packet_id, dup, now, outputs);
             }
         }
-    }
-
-    fn resend(
-        &mut self,
-        packet_id: PacketId,
-        dup: bool,
-        now: Instant,
-        outputs: &mut VecDeque<Output>,
-    ) {
-        let entry = self.session.inflight.get(packet_id);
-        // Acknowledged meanwhile.
-        if entry.is_none_or(|entry| entry.step() != Step::Waiting) {
-            return;
-        }
-        // Also if it has expired meanwhile: its delivery had begun, and what had begun is sent again [MQTT-4.4.0-1],
-        // [MQTT-4.3.3-7]. DUP says so [MQTT-3.3.1-1], [MQTT-3.3.1-1 v3.1.1].
-        self.publish(packet_id, dup, now, outputs);
     }
 }

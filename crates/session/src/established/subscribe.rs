@@ -234,13 +234,11 @@ impl Established {
         }
         self.check_answer(packet.filters.len())?;
         if self.is_in_use(packet.packet_id) {
-            let refused = packet.filters.into_iter();
-            let request =
-                Request::Refused(refused.map(|_| ReasonCode::PacketIdentifierInUse).collect());
+            let reasons = vec![ReasonCode::PacketIdentifierInUse; packet.filters.len()];
             let open = OpenSubscribe {
                 asker: Asker::Client(packet.packet_id),
                 asked_at: now,
-                request,
+                request: Request::Refused(reasons),
             };
             self.subscribes.push_answered(open, Vec::new());
             self.acknowledge_subscribes(outputs);
@@ -271,10 +269,7 @@ impl Established {
             asked_at: now,
             request: Request::Unsubscribe(filters.clone()),
         };
-        let ticket = Ticket {
-            subject: Subject::Subscribe,
-            number: self.subscribes.ask(open),
-        };
+        let ticket = Ticket::new(Subject::Subscribe, self.subscribes.ask(open));
         outputs.push_back(Output::Unsubscribe { ticket, filters });
     }
 
@@ -318,14 +313,7 @@ impl Established {
         reasons: Vec<ReasonCode>,
         outputs: &mut VecDeque<Output>,
     ) {
-        let question = self.subscribes.question(number);
-        if matches!(
-            question,
-            Some(OpenSubscribe {
-                request: Request::Subscribe(_),
-                ..
-            })
-        ) {
+        if let Some(Request::Subscribe(_)) = self.open_request(number) {
             self.subscribes.answer(number, reasons);
             self.acknowledge_subscribes(outputs);
         }
@@ -337,17 +325,14 @@ impl Established {
         reasons: Vec<ReasonCode>,
         outputs: &mut VecDeque<Output>,
     ) {
-        let question = self.subscribes.question(number);
-        if matches!(
-            question,
-            Some(OpenSubscribe {
-                request: Request::Unsubscribe(_),
-                ..
-            })
-        ) {
+        if let Some(Request::Unsubscribe(_)) = self.open_request(number) {
             self.subscribes.answer(number, reasons);
             self.acknowledge_subscribes(outputs);
         }
+    }
+
+    fn open_request(&self, number: u32) -> Option<&Request> {
+        self.subscribes.question(number).map(|open| &open.request)
     }
 
     /// Takes the answers over into the session and sends the acknowledgements, in the order of the packets, so that
@@ -355,9 +340,7 @@ impl Established {
     fn acknowledge_subscribes(&mut self, outputs: &mut VecDeque<Output>) {
         while let Some((OpenSubscribe { asker, request, .. }, reasons)) = self.subscribes.pop() {
             // An answer that is too short refuses the rest.
-            let mut reasons = reasons
-                .into_iter()
-                .chain(std::iter::repeat(ReasonCode::UnspecifiedError));
+            let mut reasons = reasons.into_iter();
             let mut next_reason = || reasons.next().unwrap_or(ReasonCode::UnspecifiedError);
             let is_subscribe = matches!(request, Request::Subscribe(_));
             let wants_order = request.wants_order();

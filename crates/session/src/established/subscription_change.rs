@@ -138,10 +138,7 @@ impl Established {
             asked_at: now,
             request: Request::Subscribe(requests),
         };
-        let ticket = Ticket {
-            subject: Subject::Subscribe,
-            number: self.subscribes.ask(open),
-        };
+        let ticket = Ticket::new(Subject::Subscribe, self.subscribes.ask(open));
         outputs.push_back(Output::Subscribe {
             ticket,
             subscriptions,
