@@ -116,11 +116,8 @@ impl DataDir {
     /// # Errors
     /// [`Error::Damaged`], [`Error::Io`].
     pub fn check_log(&self) -> Result<(), Error> {
-        let deleted = || Error::Damaged {
-            file: self.log_dir(),
-            offset: 0,
-            reason: "the files of the write-ahead log are missing",
-        };
+        let reason = "the files of the write-ahead log are missing";
+        let deleted = || Error::damaged(self.log_dir(), reason);
         self.has_log()?.then_some(()).ok_or_else(deleted)
     }
 
@@ -216,11 +213,7 @@ impl DataDir {
         std::str::from_utf8(content)
             .ok()
             .and_then(|text| text.trim().parse::<u32>().ok())
-            .ok_or_else(|| Error::Damaged {
-                file: self.path.join(FORMAT_FILE),
-                offset: 0,
-                reason: "not a format number",
-            })
+            .ok_or_else(|| Error::damaged(self.path.join(FORMAT_FILE), "not a format number"))
     }
 }
 

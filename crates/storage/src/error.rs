@@ -120,22 +120,24 @@ impl Error {
         }
     }
 
+    /// Damage that concerns a whole file.
+    pub(crate) const fn damaged(file: PathBuf, reason: &'static str) -> Self {
+        Self::Damaged {
+            file,
+            offset: 0,
+            reason,
+        }
+    }
+
     /// A file or directory that every data directory has is missing.
     pub(crate) fn missing(path: PathBuf) -> Self {
-        Self::Damaged {
-            file: path,
-            offset: 0,
-            reason: "it is missing",
-        }
+        Self::damaged(path, "it is missing")
     }
 
     /// The store in `dir` cannot be read. sled does not report which of its files is the cause.
     pub(crate) fn damaged_store(dir: &Path) -> Self {
-        Self::Damaged {
-            file: dir.to_owned(),
-            offset: 0,
-            reason: "a file of the key-value store is missing, truncated or corrupt",
-        }
+        let reason = "a file of the key-value store is missing, truncated or corrupt";
+        Self::damaged(dir.to_owned(), reason)
     }
 
     /// Whether stored data is damaged, so that trying again cannot help.

@@ -342,10 +342,7 @@ impl Committer {
 
     fn sync(&mut self) -> Result<(), Error> {
         let start = Instant::now();
-        self.segment
-            .file
-            .sync()
-            .map_err(Error::io("sync", &self.segment.path))?;
+        self.segment.sync()?;
         self.shared.metrics.synced(start.elapsed());
         self.synced = Position::new(self.segment.number, self.offset);
         Ok(())

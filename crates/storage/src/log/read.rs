@@ -121,10 +121,7 @@ pub(super) fn read_run(
 ) -> Result<(), Error> {
     let start = run[0].1.offset;
     let mut buffer = vec![0; (end - start) as usize];
-    let read = segment
-        .file
-        .read_at(&mut buffer, u64::from(start))
-        .map_err(Error::io("read", &segment.path))?;
+    let read = segment.read_at(&mut buffer, u64::from(start))?;
     buffer.truncate(read);
     let buffer = Bytes::from(buffer);
     for (index, slot) in run {

@@ -163,11 +163,8 @@ pub(super) fn segment_numbers(dir: &Path, names: &[String]) -> Result<Vec<u32>, 
     numbers.sort_unstable();
     for pair in numbers.windows(2) {
         if pair[0] + 1 != pair[1] {
-            return Err(Error::Damaged {
-                file: dir.join(segment::file_name(pair[0] + 1)),
-                offset: 0,
-                reason: "the segment is missing",
-            });
+            let file = dir.join(segment::file_name(pair[0] + 1));
+            return Err(Error::damaged(file, "the segment is missing"));
         }
     }
     Ok(numbers)
@@ -179,11 +176,8 @@ pub(super) fn replay(dir: &Path, segments: &[Arc<Segment>]) -> Result<Replay, Er
     replay_all(segments, &mut replay)?;
     let first_live = replay.first_live.max(1);
     if segments.first().is_none_or(|it| it.number > first_live) {
-        return Err(Error::Damaged {
-            file: dir.join(segment::file_name(first_live)),
-            offset: 0,
-            reason: "the segment is missing",
-        });
+        let file = dir.join(segment::file_name(first_live));
+        return Err(Error::damaged(file, "the segment is missing"));
     }
     Ok(replay)
 }
@@ -362,18 +356,9 @@ fn rewrite(segment: &Segment, watermark: Position, end: u32) -> Result<(), Error
         DATA_START
     };
     let mut bytes = vec![0; end.saturating_sub(start) as usize];
-    let read = segment
-        .file
-        .read_at(&mut bytes, u64::from(start))
-        .map_err(Error::io("read", &segment.path))?;
-    segment
-        .file
-        .write_at(&bytes[..read], u64::from(start))
-        .map_err(Error::io("write", &segment.path))?;
-    segment
-        .file
-        .sync()
-        .map_err(Error::io("sync", &segment.path))
+    let read = segment.read_at(&mut bytes, u64::from(start))?;
+    segment.write_at(&bytes[..read], u64::from(start))?;
+    segment.sync()
 }
 
 /// Zeroes the segment from `end` on, so that nothing left there can be taken for a record later.
@@ -383,22 +368,13 @@ fn zero(segment: &Segment, end: u32) -> Result<(), Error> {
     let mut offset = end;
     while offset < segment.bytes {
         let length = (segment.bytes - offset).min(ZERO_BYTES as u32) as usize;
-        let read = segment
-            .file
-            .read_at(&mut found[..length], u64::from(offset))
-            .map_err(Error::io("read", &segment.path))?;
+        let read = segment.read_at(&mut found[..length], u64::from(offset))?;
         if read < length || found[..length] != zeros[..length] {
-            segment
-                .file
-                .write_at(&zeros[..length], u64::from(offset))
-                .map_err(Error::io("write", &segment.path))?;
+            segment.write_at(&zeros[..length], u64::from(offset))?;
         }
         offset += length as u32;
     }
-    segment
-        .file
-        .sync()
-        .map_err(Error::io("sync", &segment.path))
+    segment.sync()
 }
 
 /// Counts what each segment still holds, and makes sure that no group has a hole.
@@ -422,13 +398,10 @@ pub(super) fn count_live(
             _ => slots.first(),
         };
         for index in first..slots.next() {
-            let slot = slots.get(index).ok_or_else(|| Error::Damaged {
-                file: segments
-                    .oldest()
-                    .map(|s| s.path.clone())
-                    .unwrap_or_default(),
-                offset: 0,
-                reason: "entries are missing in the middle of a group's log",
+            let slot = slots.get(index).ok_or_else(|| {
+                let file = segments.oldest().map(|it| it.path.clone());
+                let reason = "entries are missing in the middle of a group's log";
+                Error::damaged(file.unwrap_or_default(), reason)
             })?;
             counted.add(slot.place());
         }

@@ -123,9 +123,7 @@ impl<'a> Window<'a> {
             let limit = wanted.min((self.segment.bytes as usize).saturating_sub(offset));
             self.filled = self
                 .segment
-                .file
-                .read_at(&mut self.buffer[..limit], offset as u64)
-                .map_err(Error::io("read", &self.segment.path))?;
+                .read_at(&mut self.buffer[..limit], offset as u64)?;
             self.start = offset;
         }
         let at = (offset - self.start).min(self.filled);

@@ -49,6 +49,21 @@ impl Segment {
         before == bytes
     }
 
+    /// Fills `buffer` from `offset`, as far as the file reaches. Returns the number of bytes read.
+    pub(super) fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize, Error> {
+        let read = self.file.read_at(buffer, offset);
+        read.map_err(Error::io("read", &self.path))
+    }
+
+    pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), Error> {
+        let written = self.file.write_at(bytes, offset);
+        written.map_err(Error::io("write", &self.path))
+    }
+
+    pub(super) fn sync(&self) -> Result<(), Error> {
+        self.file.sync().map_err(Error::io("sync", &self.path))
+    }
+
     /// Opens the file of a segment and checks its header.
     pub(super) fn open(disk: &dyn Disk, dir: &Path, number: u32) -> Result<Self, Error> {
         let path = dir.join(file_name(number));
@@ -68,11 +83,7 @@ impl Segment {
         let read = file
             .read_at(&mut prefix, 0)
             .map_err(Error::io("read", &path))?;
-        let damaged = |reason| Error::Damaged {
-            file: path.clone(),
-            offset: 0,
-            reason,
-        };
+        let damaged = |reason| Error::damaged(path.clone(), reason);
         if read < PREFIX_BYTES || prefix[..8] != MAGIC {
             return Err(damaged("not a log segment"));
         }
