@@ -371,10 +371,7 @@ impl ControlState {
 
     /// Records the new incarnation and the addresses of a member that has started.
     fn announce(&mut self, member: Member, previous: Incarnation) -> ControlAnswer {
-        let id = NodeIncarnation {
-            node: member.id,
-            incarnation: member.incarnation,
-        };
+        let id = member.node_incarnation();
         let answer = self.check_announce(id, previous);
         if answer != ControlAnswer::Done {
             return answer;

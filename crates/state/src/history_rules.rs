@@ -6,7 +6,7 @@ use magpie_codec::TopicFilter;
 use serde::{Deserialize, Serialize};
 
 use crate::DecodeError;
-use crate::wire::{put_count, put_text, read_filter, read_list, read_u64};
+use crate::wire::{put_list, put_text, read_filter, read_list, read_u64};
 
 /// The most rules in a cluster. Each has its own files in every partition.
 pub const HISTORY_RULES_MAX: usize = 32;
@@ -109,14 +109,13 @@ impl HistoryRules {
 
     pub(crate) fn encode(&self, out: &mut impl BufMut) {
         out.put_u64_le(self.revision);
-        put_count(out, self.rules.len());
-        for rule in &self.rules {
+        put_list(out, &self.rules, |out, rule| {
             out.put_u64_le(rule.id);
             put_text(out, rule.filter.as_str());
             out.put_u64_le(rule.retention_s);
             out.put_u64_le(rule.bytes_max);
             out.put_u64_le(rule.created_ms);
-        }
+        });
     }
 
     pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {

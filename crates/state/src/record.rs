@@ -33,7 +33,9 @@ pub use publish::{Dedup, Publish, PublishHead, encode_publish, published_ms};
 pub(crate) use publish::{is_publish, skim, stamp};
 pub use replay::{REPLAYED, Replay, ReplayChange, ReplayCursor, ReplayRecord, StoredReplays};
 pub use share::ShareSession;
-pub(crate) use share::{put_session, read_join_id, read_position, read_session};
+pub(crate) use share::{
+    put_positions, put_session, read_join_id, read_position, read_positions, read_session,
+};
 pub(crate) use subscription::put_subscription;
 pub use subscription::{Basis, StoredSubscription};
 pub use topic_membership::{

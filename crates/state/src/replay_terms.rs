@@ -4,7 +4,7 @@
 use bytes::{BufMut, Bytes};
 
 use crate::record::read_position;
-use crate::wire::{put_count, read_flags, read_list, read_u64};
+use crate::wire::{put_list, read_flags, read_list, read_u64};
 use crate::{DecodeError, Position};
 
 /// The terms of a replay in one partition. The default stands for unknown terms, as data format 4 stores none.
@@ -85,12 +85,11 @@ impl ReplayTerms {
     pub(crate) fn encode(&self, out: &mut impl BufMut) {
         out.put_u8(u8::from(self.is_ended) | u8::from(self.oldest.is_some()) << 1);
         out.put_u64_le(self.live_above.0);
-        put_count(out, self.windows.len());
-        for window in &self.windows {
+        put_list(out, &self.windows, |out, window| {
             out.put_u64_le(window.above.0);
             out.put_u64_le(window.from_ms);
             out.put_u64_le(window.until_ms);
-        }
+        });
         if let Some(oldest) = self.oldest {
             out.put_u64_le(oldest.floors);
             out.put_u64_le(oldest.from_ms);

@@ -184,6 +184,31 @@ pub(crate) fn read_list<T>(
     Ok(list)
 }
 
+/// The reverse of [`read_list`].
+pub(crate) fn put_list<B: BufMut, T>(out: &mut B, list: &[T], mut put: impl FnMut(&mut B, &T)) {
+    put_count(out, list.len());
+    for item in list {
+        put(out, item);
+    }
+}
+
+/// Reads a flag, and a value if the flag is set.
+pub(crate) fn read_option<T>(
+    buf: &mut Bytes,
+    what: &'static str,
+    read: impl FnOnce(&mut Bytes) -> Result<T, DecodeError>,
+) -> Result<Option<T>, DecodeError> {
+    read_bool(buf, what)?.then(|| read(buf)).transpose()
+}
+
+/// The reverse of [`read_option`].
+pub(crate) fn put_option<B: BufMut, T>(out: &mut B, value: Option<T>, put: impl FnOnce(&mut B, T)) {
+    out.put_u8(u8::from(value.is_some()));
+    if let Some(value) = value {
+        put(out, value);
+    }
+}
+
 /// Writes a 16-bit length and the text. An MQTT string has at most 65,535 bytes.
 pub(crate) fn put_text(out: &mut impl BufMut, text: &str) {
     out.put_u16_le(u16::try_from(text.len()).expect("an MQTT string has at most 65,535 bytes"));
@@ -210,6 +235,12 @@ pub(crate) fn read_filter(buf: &mut Bytes, what: &'static str) -> Result<TopicFi
 
 pub(crate) fn read_client(buf: &mut Bytes) -> Result<ClientId, DecodeError> {
     read_text(buf, "client id").map(ClientId)
+}
+
+/// Reads a row key that consists of a client id.
+pub(crate) fn client_of_key(key: Bytes) -> Result<ClientId, DecodeError> {
+    let client = key.try_into().map(ClientId);
+    client.map_err(|_| DecodeError::new("client id", "not an MQTT string"))
 }
 
 pub(crate) fn read_epoch(buf: &mut Bytes) -> Result<Epoch, DecodeError> {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Incarnation, NodeId};
+use crate::{Incarnation, NodeId, NodeIncarnation};
 
 /// A node that belongs to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +21,17 @@ pub struct Member {
     pub mqtt_addr: String,
     /// The state of that incarnation.
     pub state: MemberState,
+}
+
+impl Member {
+    /// The node and its latest incarnation.
+    #[must_use]
+    pub const fn node_incarnation(&self) -> NodeIncarnation {
+        NodeIncarnation {
+            node: self.id,
+            incarnation: self.incarnation,
+        }
+    }
 }
 
 /// Whether the control group regards a member's latest incarnation as alive.

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::record::read_position;
 use crate::wire::{
-    put_count, put_node, read_flags, read_list, read_node, read_u8, read_u32, read_u64,
+    put_list, put_node, read_flags, read_list, read_node, read_u8, read_u32, read_u64,
 };
 use crate::{DecodeError, Epoch, NodeIncarnation, Position};
 
@@ -85,6 +85,47 @@ pub struct Superseded {
     pub holder: NodeIncarnation,
 }
 
+impl Attached {
+    fn encode(&self, out: &mut impl BufMut) {
+        out.put_u32_le(self.ordinal);
+        out.put_u64_le(self.epoch.0);
+        out.put_u8(
+            u8::from(self.session_present)
+                | u8::from(self.superseded.is_some()) << 1
+                | u8::from(self.owned > 0) << 2,
+        );
+        if let Some(Superseded { epoch, holder }) = self.superseded {
+            out.put_u64_le(epoch.0);
+            put_node(out, holder);
+        }
+        if self.owned > 0 {
+            out.put_u32_le(self.owned);
+        }
+    }
+
+    fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        let ordinal = read_u32(buf, "ordinal")?;
+        let epoch = Epoch(read_u64(buf, "epoch")?);
+        let flags = read_flags(buf, "attach flags", 1 | 2 | 4)?;
+        Ok(Self {
+            ordinal,
+            epoch,
+            session_present: flags & 1 != 0,
+            superseded: match flags & 2 {
+                0 => None,
+                _ => Some(Superseded {
+                    epoch: Epoch(read_u64(buf, "superseded epoch")?),
+                    holder: read_node(buf, "superseded holder")?,
+                }),
+            },
+            owned: match flags & 4 {
+                0 => 0,
+                _ => read_u32(buf, "sessions of a user")?,
+            },
+        })
+    }
+}
+
 impl Outcome {
     /// Whether every record was accepted without a result of its own.
     #[must_use]
@@ -119,80 +160,26 @@ impl Outcome {
         put_ordinals(out, &self.duplicates);
         put_ordinals(out, &self.full);
         put_ordinals(out, &self.foreign);
-        out.put_u32_le(
-            u32::try_from(self.attached.len()).expect("no more than a batch has records"),
-        );
-        for Attached {
-            ordinal,
-            epoch,
-            session_present,
-            superseded,
-            owned,
-        } in &self.attached
-        {
-            out.put_u32_le(*ordinal);
-            out.put_u64_le(epoch.0);
-            out.put_u8(
-                u8::from(*session_present)
-                    | u8::from(superseded.is_some()) << 1
-                    | u8::from(*owned > 0) << 2,
-            );
-            if let Some(Superseded { epoch, holder }) = superseded {
-                out.put_u64_le(epoch.0);
-                put_node(out, *holder);
-            }
-            if *owned > 0 {
-                out.put_u32_le(*owned);
-            }
-        }
+        put_list(out, &self.attached, |out, attached| attached.encode(out));
     }
 
     pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
-        let refused = read_ordinals(buf)?;
-        let duplicates = read_ordinals(buf)?;
-        let full = read_ordinals(buf)?;
-        let foreign = read_ordinals(buf)?;
-        let mut attached = Vec::new();
-        for _ in 0..read_u32(buf, "attach answers")? {
-            let ordinal = read_u32(buf, "ordinal")?;
-            let epoch = Epoch(read_u64(buf, "epoch")?);
-            let flags = read_flags(buf, "attach flags", 1 | 2 | 4)?;
-            let superseded = match flags & 2 {
-                0 => None,
-                _ => Some(Superseded {
-                    epoch: Epoch(read_u64(buf, "superseded epoch")?),
-                    holder: read_node(buf, "superseded holder")?,
-                }),
-            };
-            let owned = match flags & 4 {
-                0 => 0,
-                _ => read_u32(buf, "sessions of a user")?,
-            };
-            attached.push(Attached {
-                ordinal,
-                epoch,
-                session_present: flags & 1 != 0,
-                superseded,
-                owned,
-            });
-        }
         Ok(Self {
-            refused,
-            duplicates,
-            full,
-            foreign,
-            attached,
+            refused: read_ordinals(buf)?,
+            duplicates: read_ordinals(buf)?,
+            full: read_ordinals(buf)?,
+            foreign: read_ordinals(buf)?,
+            attached: read_list(buf, "attach answers", Attached::decode)?,
             ..Self::default()
         })
     }
 
     /// Encodes the fields that data format 2 added.
     pub(super) fn encode_more(&self, out: &mut impl BufMut) {
-        put_count(out, self.originals.len());
-        for (ordinal, position) in &self.originals {
+        put_list(out, &self.originals, |out, (ordinal, position)| {
             out.put_u32_le(*ordinal);
             out.put_u64_le(position.0);
-        }
+        });
         put_ordinals(out, &self.conflicting);
     }
 
@@ -285,13 +272,9 @@ impl PartitionAnswer {
 
 /// Encodes a count, followed by the ordinals.
 pub(super) fn put_ordinals(out: &mut impl BufMut, ordinals: &[u32]) {
-    out.put_u32_le(u32::try_from(ordinals.len()).expect("no more than a batch has records"));
-    for ordinal in ordinals {
-        out.put_u32_le(*ordinal);
-    }
+    put_list(out, ordinals, |out, ordinal| out.put_u32_le(*ordinal));
 }
 
 pub(super) fn read_ordinals(buf: &mut Bytes) -> Result<Vec<u32>, DecodeError> {
-    let count = read_u32(buf, "ordinals")?;
-    (0..count).map(|_| read_u32(buf, "ordinal")).collect()
+    read_list(buf, "ordinals", |buf| read_u32(buf, "ordinal"))
 }

@@ -10,10 +10,12 @@ use super::append::Append;
 use super::limits::PartitionLimits;
 use super::push::PushStep;
 use super::sessions::{Loss, QueuedMessage};
-use crate::record::{put_lost_topics, read_join_id, read_lost_topics, read_position};
+use crate::record::{
+    put_lost_topics, put_positions, read_join_id, read_lost_topics, read_position, read_positions,
+};
 use crate::wire::{
-    finish, put_count, put_node, put_text, read_bool, read_epoch, read_list, read_node, read_qos,
-    read_topic, read_u8, read_u16, read_u32, read_u64,
+    finish, put_list, put_node, put_option, put_text, read_bool, read_epoch, read_list, read_node,
+    read_option, read_qos, read_topic, read_u8, read_u16, read_u32, read_u64,
 };
 use crate::{
     DecodeError, Epoch, JoinId, LostTopic, NodeIncarnation, PartitionId, Position, ShareGroupId,
@@ -271,8 +273,7 @@ impl PartitionCommand {
             }
             Self::DropQueued { losses } => {
                 out.put_u8(DROP_QUEUED);
-                put_count(&mut out, losses.len());
-                losses.iter().for_each(|loss| loss.encode(&mut out));
+                put_list(&mut out, losses, |out, loss| loss.encode(out));
             }
             Self::Tick { elapsed_ms } => {
                 out.put_u8(TICK);
@@ -312,17 +313,11 @@ impl PartitionCommand {
             }
             Self::Assign { assignments } => {
                 out.put_u8(ASSIGN);
-                put_count(&mut out, assignments.len());
-                for group in assignments {
-                    put_group(&mut out, group);
-                }
+                put_list(&mut out, assignments, put_group);
             }
             Self::AssignInOrder { assignments } => {
                 out.put_u8(ASSIGN_IN_ORDER);
-                put_count(&mut out, assignments.len());
-                for group in assignments {
-                    put_ordered(&mut out, group);
-                }
+                put_list(&mut out, assignments, put_ordered);
             }
             Self::RaiseVersion { to } => {
                 out.put_u8(RAISE_VERSION);
@@ -361,11 +356,10 @@ impl PartitionCommand {
                 out.put_u8(ANNOUNCE_QUEUED);
                 out.put_u16_le(partition.0);
                 out.put_u8(u8::from(*late));
-                put_count(&mut out, messages.len());
-                for QueuedMessage { topic, position } in messages {
-                    put_text(&mut out, topic.as_str());
-                    out.put_u64_le(position.0);
-                }
+                put_list(&mut out, messages, |out, queued| {
+                    put_text(out, queued.topic.as_str());
+                    out.put_u64_le(queued.position.0);
+                });
             }
             Self::ComputeDigest { part, parts } => {
                 out.put_u8(COMPUTE_DIGEST);
@@ -374,11 +368,10 @@ impl PartitionCommand {
             }
             Self::DropMembers { join_ids } => {
                 out.put_u8(DROP_MEMBERS);
-                put_count(&mut out, join_ids.len());
-                for (join_id, epoch) in join_ids {
+                put_list(&mut out, join_ids, |out, (join_id, epoch)| {
                     out.put_u64_le(join_id.0.0);
                     out.put_u64_le(epoch.0);
-                }
+                });
             }
         }
         out.freeze()
@@ -491,12 +484,11 @@ impl PartitionCommand {
 fn put_group(out: &mut BytesMut, group: &GroupAssignments) {
     out.put_u64_le(group.group.0.0);
     out.put_u64_le(group.upto.0);
-    put_count(out, group.assignments.len());
-    for assignment in &group.assignments {
+    put_list(out, &group.assignments, |out, assignment| {
         out.put_u64_le(assignment.position.0);
         out.put_u64_le(assignment.member.0.0);
         out.put_u8(assignment.qos as u8);
-    }
+    });
 }
 
 fn read_group(buf: &mut Bytes) -> Result<GroupAssignments, DecodeError> {
@@ -517,20 +509,15 @@ fn put_ordered(out: &mut BytesMut, group: &OrderedAssignments) {
     out.put_u64_le(group.group.0.0);
     out.put_u64_le(group.round);
     out.put_u64_le(group.upto.0);
-    put_count(out, group.topics.len());
-    for assignments in &group.topics {
+    put_list(out, &group.topics, |out, assignments| {
         put_text(out, assignments.topic.as_str());
         out.put_u64_le(assignments.member.0.0);
-        put_count(out, assignments.messages.len());
-        for (position, qos) in &assignments.messages {
+        put_list(out, &assignments.messages, |out, (position, qos)| {
             out.put_u64_le(position.0);
             out.put_u8(*qos as u8);
-        }
-        out.put_u8(u8::from(assignments.behind.is_some()));
-        if let Some(after) = assignments.behind {
-            out.put_u64_le(after.0);
-        }
-    }
+        });
+        put_option(out, assignments.behind, |out, it| out.put_u64_le(it.0));
+    });
 }
 
 fn read_ordered(buf: &mut Bytes) -> Result<OrderedAssignments, DecodeError> {
@@ -545,24 +532,8 @@ fn read_ordered(buf: &mut Bytes) -> Result<OrderedAssignments, DecodeError> {
                 messages: read_list(buf, "assignments", |buf| {
                     Ok((read_position(buf)?, read_qos(buf, "assignment")?))
                 })?,
-                behind: match read_bool(buf, "assignment")? {
-                    true => Some(read_position(buf)?),
-                    false => None,
-                },
+                behind: read_option(buf, "assignment", read_position)?,
             })
         })?,
-    })
-}
-
-fn put_positions(out: &mut BytesMut, positions: &[Position]) {
-    put_count(out, positions.len());
-    for position in positions {
-        out.put_u64_le(position.0);
-    }
-}
-
-fn read_positions(buf: &mut Bytes) -> Result<Vec<Position>, DecodeError> {
-    read_list(buf, "positions", |buf| {
-        read_u64(buf, "position").map(Position)
     })
 }

@@ -9,12 +9,12 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use magpie_codec::{Message, QoS, Text, TopicName};
+use magpie_codec::{Message, Text, TopicName};
 use serde_json::json;
 
 use super::{Changed, PartitionState, QueuedMessage, table};
-use crate::wire::{finish, put_text, read_bool, read_flags, read_text};
-use crate::{ClientId, CloseKind, DecodeError, Epoch, PartitionId, Publish, Record};
+use crate::wire::{client_of_key, finish, put_text, read_bool, read_flags, read_option, read_text};
+use crate::{ClientId, CloseKind, DecodeError, PartitionId, Publish, Record};
 
 /// The payload size at which a message of events is complete.
 const MESSAGE_BYTES: usize = 32 << 10;
@@ -214,7 +214,7 @@ impl Events {
 
     pub(super) fn load_waiting(&mut self, key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
         let user = read_user(&mut value)?;
-        self.waiting.insert(read_key(key)?, user);
+        self.waiting.insert(client_of_key(key)?, user);
         Ok(())
     }
 
@@ -223,7 +223,7 @@ impl Events {
             self.is_on = read_bool(&mut value, "events")?;
             return finish(&value, "events");
         }
-        let client = read_key(key)?;
+        let client = client_of_key(key)?;
         let kind = read_flags(&mut value, "event", 0b0000_0111)?;
         let kind = EventKind::from_u8(kind).ok_or(DecodeError::new("event", "unknown"))?;
         let user = read_user(&mut value)?;
@@ -283,46 +283,24 @@ impl PartitionState {
 
     /// Puts a message for `$events/KIND/PARTITION` into the outbox.
     pub(super) fn send_event(&mut self, kind: &str, partition: PartitionId, payload: Bytes) {
-        let mut record = BytesMut::new();
-        Record::Publish(message(kind, partition, payload)).encode(&mut record);
-        self.send(&record);
-    }
-}
-
-fn message(kind: &str, partition: PartitionId, payload: Bytes) -> Publish {
-    let topic = TopicName::try_from(format!("$events/{kind}/{partition}"));
-    Publish {
-        client: ClientId(Text::from_static("")),
-        epoch: Epoch::default(),
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        retain_only: false,
-        // The leader that sends the outbox sets the time.
-        published_ms: 0,
-        dedup: None,
-        key: None,
-        owner: None,
-        message: Arc::new(Message {
+        let topic = TopicName::try_from(format!("$events/{kind}/{partition}"));
+        let message = Arc::new(Message {
             topic: topic.expect("no wildcard in it"),
             payload,
             properties: None,
             stamp: None,
             sender: None,
-        }),
+        });
+        let mut record = BytesMut::new();
+        Record::Publish(Publish::from_broker(message)).encode(&mut record);
+        self.send(&record);
     }
-}
-
-fn read_key(key: Bytes) -> Result<ClientId, DecodeError> {
-    let client = key.try_into().map(ClientId);
-    client.map_err(|_| DecodeError::new("client id", "not an MQTT string"))
 }
 
 /// Reads the user, which must be the last field of the row.
 fn read_user(value: &mut Bytes) -> Result<Option<Text>, DecodeError> {
-    let user = match read_bool(value, "user of an event")? {
-        false => None,
-        true => Some(read_text(value, "user of an event")?),
-    };
+    const WHAT: &str = "user of an event";
+    let user = read_option(value, WHAT, |value| read_text(value, WHAT))?;
     finish(value, "event")?;
     Ok(user)
 }

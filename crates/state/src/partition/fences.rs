@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes};
 
 use super::{Changed, table};
-use crate::wire::{put_node, read_node, read_u64};
+use crate::wire::{client_of_key, put_node, read_node, read_u64};
 use crate::{ClientId, DecodeError, Epoch, NodeIncarnation};
 
 /// The fences of a partition. There are few, because only a takeover from an unresponsive node raises one.
@@ -102,9 +102,7 @@ impl Fences {
     }
 
     pub(super) fn load(&mut self, key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
-        let client = key
-            .try_into()
-            .map_err(|_| DecodeError::new("client id", "not an MQTT string"))?;
+        let client = client_of_key(key)?;
         let mut fences = Vec::new();
         while !value.is_empty() {
             fences.push(Fence {
@@ -112,7 +110,7 @@ impl Fences {
                 against: read_node(&mut value, "stream")?,
             });
         }
-        self.by_client.insert(ClientId(client), fences);
+        self.by_client.insert(client, fences);
         Ok(())
     }
 }

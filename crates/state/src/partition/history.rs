@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Changed, PartitionState, table};
 use crate::record::read_position;
-use crate::wire::{finish, put_count, read_list, read_u8, read_u64};
+use crate::wire::{finish, put_list, read_list, read_u8, read_u64};
 use crate::{DecodeError, HistoryRule, HistoryRules, Position};
 
 /// The most gaps of one rule. Beyond that the two oldest are joined, so readers between them get a needless notice.
@@ -159,8 +159,7 @@ impl HistoryState {
         if (self.extents.values()).any(|it| *it != HistoryExtent::above(it.floor)) {
             for extent in self.extents.values() {
                 out.put_u64_le(extent.last_missing.0);
-                put_count(&mut out, extent.gaps.len());
-                extent.gaps.iter().for_each(|gap| gap.encode(&mut out));
+                put_list(&mut out, &extent.gaps, |out, gap| gap.encode(out));
             }
         }
         Some(out)

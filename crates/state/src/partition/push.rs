@@ -9,8 +9,8 @@ use magpie_codec::TopicName;
 use super::{PartitionState, table};
 use crate::record::read_position;
 use crate::wire::{
-    finish, put_bytes, put_count, put_text, read_bool, read_bytes, read_client, read_list,
-    read_topic,
+    finish, put_bytes, put_list, put_option, put_text, read_bool, read_bytes, read_client,
+    read_list, read_option, read_topic,
 };
 use crate::{ClientId, DecodeError, Position};
 
@@ -79,8 +79,7 @@ impl PushStep {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         put_cursor(out, self.from.as_ref());
         put_cursor(out, self.to.as_ref());
-        put_count(out, self.events.len());
-        self.events.iter().for_each(|it| put_bytes(out, it));
+        put_list(out, &self.events, |out, it| put_bytes(out, it));
     }
 
     pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
@@ -96,12 +95,11 @@ fn put_cursor(out: &mut impl BufMut, cursor: Option<&PushCursor>) {
     out.put_u8(u8::from(cursor.is_some()));
     let Some(cursor) = cursor else { return };
     out.put_u64_le(cursor.after.0);
-    out.put_u8(u8::from(cursor.round.is_some()));
-    if let Some(round) = &cursor.round {
+    put_option(out, cursor.round.as_ref(), |out, round| {
         out.put_u64_le(round.upto.0);
         put_text(out, round.topic.as_str());
         put_text(out, &round.client.0);
-    }
+    });
 }
 
 /// Copies the names, so that the state does not keep the command's buffer alive.
@@ -110,13 +108,12 @@ fn read_cursor(buf: &mut Bytes) -> Result<Option<PushCursor>, DecodeError> {
         return Ok(None);
     }
     let after = read_position(buf)?;
-    let round = match read_bool(buf, "push round")? {
-        false => None,
-        true => Some(OpenRound {
+    let round = read_option(buf, "push round", |buf| {
+        Ok(OpenRound {
             upto: read_position(buf)?,
             topic: read_topic(buf, "topic name")?.compact(),
             client: ClientId(read_client(buf)?.0.compact()),
-        }),
-    };
+        })
+    })?;
     Ok(Some(PushCursor { after, round }))
 }

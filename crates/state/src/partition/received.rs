@@ -11,7 +11,7 @@ use bytes::{BufMut, Bytes};
 use magpie_codec::{Message, PacketId};
 
 use super::{Changed, table};
-use crate::wire::{read_epoch, read_u16, read_u64};
+use crate::wire::{client_of_key, read_epoch, read_u16, read_u64};
 use crate::{ClientId, DecodeError, Dedup, Epoch, Position, Publish, Version};
 
 #[derive(Debug, Default)]
@@ -191,9 +191,7 @@ impl Received {
         key: Bytes,
         mut value: Bytes,
     ) -> Result<(), DecodeError> {
-        let client = key
-            .try_into()
-            .map_err(|_| DecodeError::new("client id", "not an MQTT string"))?;
+        let client = client_of_key(key)?;
         let layout = Layout::of_table(table);
         let session = read_epoch(&mut value)?;
         let mut taken = Vec::new();
@@ -215,7 +213,7 @@ impl Received {
             taken,
             layout,
         };
-        self.by_client.insert(ClientId(client), known);
+        self.by_client.insert(client, known);
         Ok(())
     }
 }

@@ -46,7 +46,7 @@ use self::session::Session;
 use super::events::{Event, EventKind};
 use super::stored_session::{SessionSummary, StoredSession};
 use super::table as tables;
-use crate::wire::read_u64;
+use crate::wire::{client_of_key, read_u64};
 use crate::{
     ClientId, Cursor, DecodeError, Epoch, NodeIncarnation, PartitionId, Position, Stage, Version,
 };
@@ -370,10 +370,8 @@ impl Sessions {
     }
 
     pub(super) fn load(&mut self, key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
-        let client = key
-            .try_into()
-            .map_err(|_| DecodeError::new("client id", "not an MQTT string"))?;
-        let mut session = row::decode(&ClientId(client), &mut value)?;
+        let client = client_of_key(key)?;
+        let mut session = row::decode(&client, &mut value)?;
         if let Some(owner) = session.owner.take() {
             session.owner = Some(self.owners.count_in(&owner));
         }

@@ -12,10 +12,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
+use magpie_codec::{Message, TopicFilter, TopicName};
 
 use super::{Append, PartitionState, SeriesSpec, queueable, table};
-use crate::{ClientId, Epoch, Position, Publish, Record};
+use crate::{Position, Publish, Record};
 
 /// The most gaps of one backlog. A replica archives a gap within moments, so forgetting an old one changes nothing.
 const GAPS_MAX: usize = 16;
@@ -267,17 +267,5 @@ impl SinkCursor {
 }
 
 fn dead_letter_record(message: Arc<Message>) -> Record {
-    Record::Publish(Publish {
-        client: ClientId(Text::from_static("")),
-        epoch: Epoch::default(),
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        retain_only: false,
-        // The leader that sends the outbox sets the time.
-        published_ms: 0,
-        dedup: None,
-        key: None,
-        owner: None,
-        message,
-    })
+    Record::Publish(Publish::from_broker(message))
 }

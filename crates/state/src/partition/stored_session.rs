@@ -7,7 +7,7 @@ use magpie_codec::{QoS, Text};
 
 use crate::record::{put_cursors, put_inflight, read_cursors, read_inflight};
 use crate::wire::{
-    put_count, put_node, put_text, read_epoch, read_list, read_node, read_text, read_u8, read_u32,
+    put_list, put_node, put_text, read_epoch, read_list, read_node, read_text, read_u8, read_u32,
     read_u64,
 };
 use crate::{
@@ -91,10 +91,7 @@ impl StoredSession {
             out.put_u64_le(epoch.0);
             put_node(&mut out, holder);
         }
-        put_count(&mut out, self.subscriptions.len());
-        for subscription in &self.subscriptions {
-            subscription.encode(&mut out);
-        }
+        put_list(&mut out, &self.subscriptions, |out, it| it.encode(out));
         if has_replays {
             self.replays.encode(&mut out);
         }
@@ -103,8 +100,7 @@ impl StoredSession {
         out.put_u64_le(self.lost);
         put_text(&mut out, self.owner.as_deref().unwrap_or_default());
         if !self.earlier.is_empty() || self.last_seen_ms.is_some() {
-            put_count(&mut out, self.earlier.len());
-            self.earlier.iter().for_each(|it| it.encode(&mut out));
+            put_list(&mut out, &self.earlier, |out, it| it.encode(out));
         }
         if let Some(last_seen_ms) = self.last_seen_ms {
             out.put_u64_le(last_seen_ms);

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::TopicName;
 
 use super::kind;
-use crate::wire::{put_count, put_text, read_list, read_topic, read_u16, read_u64};
+use crate::wire::{put_list, put_text, read_list, read_topic, read_u16, read_u64};
 use crate::{DecodeError, PartitionId, Position};
 
 /// The messages of one topic that a limit evicts in one step.
@@ -39,8 +39,7 @@ impl LostTopic {
 }
 
 pub(crate) fn put_lost_topics(out: &mut BytesMut, topics: &[LostTopic]) {
-    put_count(out, topics.len());
-    topics.iter().for_each(|topic| topic.encode(out));
+    put_list(out, topics, |out, topic| topic.encode(out));
 }
 
 pub(crate) fn read_lost_topics(buf: &mut Bytes) -> Result<Vec<LostTopic>, DecodeError> {

@@ -3,10 +3,10 @@
 use bytes::{BufMut, Bytes};
 use magpie_codec::{PacketId, QoS};
 
-use super::share::read_join_id;
+use super::share::{put_positions, read_join_id, read_positions};
 use crate::wire::{
-    put_count, put_place, put_text, read_client, read_epoch, read_list, read_packet_id, read_place,
-    read_u8, read_u32, read_u64,
+    put_list, put_place, put_text, read_client, read_epoch, read_list, read_packet_id, read_place,
+    read_u8, read_u32,
 };
 use crate::{ClientId, DecodeError, Epoch, JoinId, PartitionId, Position};
 
@@ -123,22 +123,16 @@ impl SessionProgress {
 }
 
 pub(crate) fn put_cursors(out: &mut impl BufMut, cursors: &[Cursor]) {
-    put_count(out, cursors.len());
-    for cursor in cursors {
+    put_list(out, cursors, |out, cursor| {
         put_place(out, (cursor.partition, cursor.floor));
-        put_count(out, cursor.done.len());
-        for position in &cursor.done {
-            out.put_u64_le(position.0);
-        }
-    }
+        put_positions(out, &cursor.done);
+    });
 }
 
 pub(crate) fn read_cursors(buf: &mut Bytes) -> Result<Vec<Cursor>, DecodeError> {
     read_list(buf, "cursors", |buf| {
         let (partition, floor) = read_place(buf)?;
-        let done = read_list(buf, "positions", |buf| {
-            read_u64(buf, "position").map(Position)
-        })?;
+        let done = read_positions(buf)?;
         Ok(Cursor {
             partition,
             floor,
@@ -154,8 +148,7 @@ const SHARED: u8 = 0x20;
 const COPY: u8 = 0x10;
 
 pub(crate) fn put_inflight(out: &mut impl BufMut, inflight: &[Inflight]) {
-    put_count(out, inflight.len());
-    for inflight in inflight {
+    put_list(out, inflight, |out, inflight| {
         let stage = match inflight.stage {
             Stage::Published => 0,
             Stage::Released => RELEASED,
@@ -172,7 +165,7 @@ pub(crate) fn put_inflight(out: &mut impl BufMut, inflight: &[Inflight]) {
         if inflight.copy != 0 {
             out.put_u32_le(inflight.copy);
         }
-    }
+    });
 }
 
 pub(crate) fn read_inflight(buf: &mut Bytes) -> Result<Vec<Inflight>, DecodeError> {
@@ -205,8 +198,7 @@ pub(crate) fn read_inflight(buf: &mut Bytes) -> Result<Vec<Inflight>, DecodeErro
 }
 
 pub(super) fn put_bindings(out: &mut impl BufMut, bindings: &[Binding], with_copies: bool) {
-    put_count(out, bindings.len());
-    for binding in bindings {
+    put_list(out, bindings, |out, binding| {
         out.put_u16_le(binding.packet_id.number());
         put_place(out, (binding.partition, binding.position));
         // 0 means none, because no member joins at the start of the log.
@@ -214,7 +206,7 @@ pub(super) fn put_bindings(out: &mut impl BufMut, bindings: &[Binding], with_cop
         if with_copies {
             out.put_u32_le(binding.copy);
         }
-    }
+    });
 }
 
 pub(super) fn read_bindings(
@@ -239,17 +231,11 @@ pub(super) fn read_bindings(
 }
 
 pub(super) fn put_laggards(out: &mut impl BufMut, laggards: &[Laggard]) {
-    put_count(out, laggards.len());
-    for Laggard {
-        client,
-        epoch,
-        progress,
-    } in laggards
-    {
-        put_text(out, &client.0);
-        out.put_u64_le(epoch.0);
-        put_cursors(out, progress);
-    }
+    put_list(out, laggards, |out, laggard| {
+        put_text(out, &laggard.client.0);
+        out.put_u64_le(laggard.epoch.0);
+        put_cursors(out, &laggard.progress);
+    });
 }
 
 pub(super) fn read_laggards(buf: &mut Bytes) -> Result<Vec<Laggard>, DecodeError> {
@@ -264,10 +250,7 @@ pub(super) fn read_laggards(buf: &mut Bytes) -> Result<Vec<Laggard>, DecodeError
 
 /// Writes one position per partition, such as `since` or floors.
 pub(crate) fn put_places(out: &mut impl BufMut, places: &[(PartitionId, Position)]) {
-    put_count(out, places.len());
-    for place in places {
-        put_place(out, *place);
-    }
+    put_list(out, places, |out, place| put_place(out, *place));
 }
 
 /// The reverse of [`put_places`].

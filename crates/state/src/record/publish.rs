@@ -101,6 +101,23 @@ pub(super) const OWNER: u8 = 0b0000_0010;
 pub(super) const PUBLISHED_MS_AT: usize = 10;
 
 impl Publish {
+    /// A QoS 1 message that the broker itself publishes. It has no time: in an outbox, the leader that sends it sets that.
+    #[must_use]
+    pub fn from_broker(message: Arc<Message>) -> Self {
+        Self {
+            client: ClientId(Text::from_static("")),
+            epoch: Epoch::default(),
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            retain_only: false,
+            published_ms: 0,
+            dedup: None,
+            key: None,
+            owner: None,
+            message,
+        }
+    }
+
     /// Appends the record's bytes to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
         encode_publish(&self.head(), &self.message, out);

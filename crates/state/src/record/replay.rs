@@ -8,7 +8,7 @@ use magpie_codec::{Text, TopicFilter, TopicName};
 
 use super::read_position;
 use crate::wire::{
-    put_count, put_place, put_text, read_bool, read_client, read_epoch, read_filter, read_flags,
+    put_list, put_place, put_text, read_bool, read_client, read_epoch, read_filter, read_flags,
     read_list, read_place, read_text, read_topic, read_u8, read_u32, read_u64,
 };
 use crate::{ClientId, DecodeError, Epoch, PartitionId, Position, ReplayTerms};
@@ -103,16 +103,14 @@ impl ReplayRecord {
             }
             ReplayChange::Step { parity, cursors } => {
                 out.put_slice(&[STEP, u8::from(*parity)]);
-                put_count(out, cursors.len());
-                for (number, cursor) in cursors {
+                put_list(out, cursors, |out, (number, cursor)| {
                     out.put_u32_le(*number);
                     cursor.encode(out);
-                }
+                });
             }
             ReplayChange::End(numbers) => {
                 out.put_u8(END);
-                put_count(out, numbers.len());
-                numbers.iter().for_each(|it| out.put_u32_le(*it));
+                put_list(out, numbers, |out, it| out.put_u32_le(*it));
             }
         }
     }
@@ -289,17 +287,14 @@ impl ReplayCursor {
 }
 
 fn put_replays(out: &mut impl BufMut, replays: &[Replay]) {
-    put_count(out, replays.len());
-    for replay in replays {
+    put_list(out, replays, |out, replay| {
         out.put_u32_le(replay.number);
         put_text(out, replay.filter.as_str());
         put_text(out, &replay.start);
         out.put_u64_le(replay.from_ms);
-        put_count(out, replay.rules.len());
-        replay.rules.iter().for_each(|id| out.put_u64_le(*id));
-        put_count(out, replay.cursors.len());
-        replay.cursors.iter().for_each(|it| it.encode(out));
-    }
+        put_list(out, &replay.rules, |out, id| out.put_u64_le(*id));
+        put_list(out, &replay.cursors, |out, it| it.encode(out));
+    });
 }
 
 fn read_replays(buf: &mut Bytes) -> Result<Vec<Replay>, DecodeError> {

@@ -10,8 +10,9 @@ use super::progress::{
 use super::share::read_join_id;
 use super::{Record, SessionProgress, StoredSubscription, StoredWill, kind};
 use crate::wire::{
-    put_count, put_node, put_place, put_text, read_bool, read_client, read_epoch, read_filter,
-    read_flags, read_list, read_node, read_packet_id, read_place, read_text, read_u32, read_u64,
+    put_list, put_node, put_option, put_place, put_text, read_client, read_epoch, read_filter,
+    read_flags, read_list, read_node, read_option, read_packet_id, read_place, read_text, read_u32,
+    read_u64,
 };
 use crate::{ClientId, CloseKind, DecodeError, Epoch};
 
@@ -128,10 +129,7 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
             packet_ids,
         } => {
             put_head(kind::RECEIVED, client, *epoch, out);
-            put_count(out, packet_ids.len());
-            for packet_id in packet_ids {
-                out.put_u16_le(packet_id.number());
-            }
+            put_list(out, packet_ids, |out, it| out.put_u16_le(it.number()));
         }
         Record::Progress {
             floors,
@@ -141,10 +139,9 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
             out.put_u8(kind::PROGRESS);
             put_places(out, floors);
             put_laggards(out, laggards);
-            put_count(out, joined.len());
-            for (client, epoch) in joined {
-                put_client_epoch(client, *epoch, out);
-            }
+            put_list(out, joined, |out, (client, epoch)| {
+                put_client_epoch(client, *epoch, out)
+            });
         }
         Record::Release {
             client,
@@ -152,10 +149,7 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
             packet_id,
         } => {
             put_head(kind::RELEASE, client, *session, out);
-            out.put_u8(u8::from(packet_id.is_some()));
-            if let Some(packet_id) = packet_id {
-                out.put_u16_le(packet_id.number());
-            }
+            put_option(out, *packet_id, |out, it| out.put_u16_le(it.number()));
         }
         Record::SettleShare {
             client,
@@ -163,11 +157,10 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
             deliveries,
         } => {
             put_head(kind::SETTLE_SHARE, client, *epoch, out);
-            put_count(out, deliveries.len());
-            for (partition, join_id, position) in deliveries {
+            put_list(out, deliveries, |out, (partition, join_id, position)| {
                 put_place(out, (*partition, *position));
                 out.put_u64_le(join_id.0.0);
-            }
+            });
         }
         Record::Fence {
             client,
@@ -299,10 +292,7 @@ fn decode_of(
         kind::RELEASE => Record::Release {
             client,
             session: epoch,
-            packet_id: match read_bool(buf, "release")? {
-                false => None,
-                true => Some(read_packet_id(buf)?),
-            },
+            packet_id: read_option(buf, "release", read_packet_id)?,
         },
         kind::SETTLE_SHARE => Record::SettleShare {
             client,
@@ -370,25 +360,19 @@ fn decode_detach(buf: &mut Bytes) -> Result<Record, DecodeError> {
     })
 }
 
-fn put_subscriptions(out: &mut BytesMut, subscriptions: &[StoredSubscription]) {
-    put_count(out, subscriptions.len());
-    for subscription in subscriptions {
-        subscription.encode(out);
-    }
+pub(super) fn put_subscriptions(out: &mut BytesMut, subscriptions: &[StoredSubscription]) {
+    put_list(out, subscriptions, |out, it| it.encode(out));
 }
 
-fn read_subscriptions(buf: &mut Bytes) -> Result<Vec<StoredSubscription>, DecodeError> {
+pub(super) fn read_subscriptions(buf: &mut Bytes) -> Result<Vec<StoredSubscription>, DecodeError> {
     read_list(buf, "subscriptions", StoredSubscription::decode)
 }
 
-fn put_filters(out: &mut BytesMut, filters: &[TopicFilter]) {
-    put_count(out, filters.len());
-    for filter in filters {
-        put_text(out, filter.as_str());
-    }
+pub(super) fn put_filters(out: &mut BytesMut, filters: &[TopicFilter]) {
+    put_list(out, filters, |out, filter| put_text(out, filter.as_str()));
 }
 
-fn read_filters(buf: &mut Bytes) -> Result<Vec<TopicFilter>, DecodeError> {
+pub(super) fn read_filters(buf: &mut Bytes) -> Result<Vec<TopicFilter>, DecodeError> {
     read_list(buf, "topic filters", |buf| read_filter(buf, "topic filter"))
 }
 

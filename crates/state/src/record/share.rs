@@ -4,8 +4,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Record, kind};
 use crate::wire::{
-    put_count, put_text, read_bool, read_client, read_epoch, read_filter, read_list, read_qos,
-    read_u32, read_u64,
+    put_list, put_option, put_text, read_client, read_epoch, read_filter, read_list, read_option,
+    read_qos, read_u32, read_u64,
 };
 use crate::{ClientId, DecodeError, Epoch, JoinId, Position};
 
@@ -49,20 +49,19 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
             put_text(out, filter.as_str());
             out.put_u64_le(*member);
             put_session(out, session.as_ref());
-            put_sent(out, sent.as_deref());
+            put_option(out, sent.as_deref(), put_assignments);
         }
         Record::DetachShare { member, sent } => {
             out.put_u8(kind::DETACH_SHARE);
             out.put_u64_le(*member);
-            put_sent(out, sent.as_deref());
+            put_option(out, sent.as_deref(), put_assignments);
         }
         Record::ShareDone { done } => {
             out.put_u8(kind::SHARE_DONE);
-            put_count(out, done.len());
-            for (join_id, positions) in done {
+            put_list(out, done, |out, (join_id, positions)| {
                 out.put_u64_le(join_id.0.0);
                 put_positions(out, positions);
-            }
+            });
         }
         Record::ShareTooLarge {
             member,
@@ -102,11 +101,11 @@ pub(super) fn decode(kind: u8, buf: &mut Bytes) -> Result<Record, DecodeError> {
             filter: read_filter(buf, "share group")?,
             member: read_u64(buf, "share member")?,
             session: read_session(buf)?,
-            sent: read_sent(buf)?,
+            sent: read_option(buf, "sent", read_assignments)?,
         },
         kind::DETACH_SHARE => Record::DetachShare {
             member: read_u64(buf, "share member")?,
-            sent: read_sent(buf)?,
+            sent: read_option(buf, "sent", read_assignments)?,
         },
         kind::SHARE_DONE => Record::ShareDone {
             done: read_list(buf, "done", |buf| {
@@ -131,28 +130,21 @@ pub(super) fn decode(kind: u8, buf: &mut Bytes) -> Result<Record, DecodeError> {
 }
 
 pub(crate) fn put_session(out: &mut impl BufMut, session: Option<&ShareSession>) {
-    out.put_u8(u8::from(session.is_some()));
-    if let Some(ShareSession {
-        client,
-        session,
-        epoch,
-    }) = session
-    {
-        put_text(out, &client.0);
-        out.put_u64_le(session.0);
-        out.put_u64_le(epoch.0);
-    }
+    put_option(out, session, |out, it| {
+        put_text(out, &it.client.0);
+        out.put_u64_le(it.session.0);
+        out.put_u64_le(it.epoch.0);
+    });
 }
 
 pub(crate) fn read_session(buf: &mut Bytes) -> Result<Option<ShareSession>, DecodeError> {
-    if !read_bool(buf, "share member")? {
-        return Ok(None);
-    }
-    Ok(Some(ShareSession {
-        client: read_client(buf)?,
-        session: read_epoch(buf)?,
-        epoch: read_epoch(buf)?,
-    }))
+    read_option(buf, "share member", |buf| {
+        Ok(ShareSession {
+            client: read_client(buf)?,
+            session: read_epoch(buf)?,
+            epoch: read_epoch(buf)?,
+        })
+    })
 }
 
 pub(crate) fn read_join_id(buf: &mut Bytes) -> Result<JoinId, DecodeError> {
@@ -163,26 +155,11 @@ pub(crate) fn read_position(buf: &mut Bytes) -> Result<Position, DecodeError> {
     read_u64(buf, "position").map(Position)
 }
 
-fn put_sent(out: &mut impl BufMut, sent: Option<&[(JoinId, Position)]>) {
-    out.put_u8(u8::from(sent.is_some()));
-    if let Some(sent) = sent {
-        put_assignments(out, sent);
-    }
-}
-
 fn put_assignments(out: &mut impl BufMut, sent: &[(JoinId, Position)]) {
-    put_count(out, sent.len());
-    for (join_id, position) in sent {
+    put_list(out, sent, |out, (join_id, position)| {
         out.put_u64_le(join_id.0.0);
         out.put_u64_le(position.0);
-    }
-}
-
-fn read_sent(buf: &mut Bytes) -> Result<Option<Vec<(JoinId, Position)>>, DecodeError> {
-    if !read_bool(buf, "sent")? {
-        return Ok(None);
-    }
-    read_assignments(buf).map(Some)
+    });
 }
 
 fn read_assignments(buf: &mut Bytes) -> Result<Vec<(JoinId, Position)>, DecodeError> {
@@ -191,13 +168,10 @@ fn read_assignments(buf: &mut Bytes) -> Result<Vec<(JoinId, Position)>, DecodeEr
     })
 }
 
-fn put_positions(out: &mut impl BufMut, positions: &[Position]) {
-    put_count(out, positions.len());
-    for position in positions {
-        out.put_u64_le(position.0);
-    }
+pub(crate) fn put_positions(out: &mut impl BufMut, positions: &[Position]) {
+    put_list(out, positions, |out, position| out.put_u64_le(position.0));
 }
 
-fn read_positions(buf: &mut Bytes) -> Result<Vec<Position>, DecodeError> {
+pub(crate) fn read_positions(buf: &mut Bytes) -> Result<Vec<Position>, DecodeError> {
     read_list(buf, "positions", read_position)
 }

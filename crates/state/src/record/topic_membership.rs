@@ -6,10 +6,11 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{QoS, Text, TopicFilter};
 
+use super::session::{put_filters, put_subscriptions, read_filters, read_subscriptions};
 use super::{put_places, read_places, read_position};
 use crate::wire::{
-    finish, put_count, put_text, read_bool, read_client, read_epoch, read_filter, read_list,
-    read_qos, read_text, read_u8, read_u64,
+    finish, put_list, put_option, put_text, read_bool, read_client, read_epoch, read_filter,
+    read_list, read_option, read_qos, read_text, read_u8, read_u64,
 };
 use crate::{ClientId, DecodeError, Epoch, PartitionId, Position, StoredSubscription};
 
@@ -176,13 +177,11 @@ impl TopicMembershipRecord {
                 put_text(out, &client.0);
                 out.put_u64_le(epoch.0);
                 out.put_u64_le(revision.0);
-                put_count(out, memberships.len());
-                for (filter, qos) in memberships {
+                put_list(out, memberships, |out, (filter, qos)| {
                     put_text(out, filter.as_str());
                     out.put_u8(*qos as u8);
-                }
-                put_count(out, covered.len());
-                covered.iter().for_each(|it| put_text(out, it.as_str()));
+                });
+                put_filters(out, covered);
                 put_places(out, since);
             }
             Self::Started {
@@ -195,8 +194,7 @@ impl TopicMembershipRecord {
                 put_text(out, &client.0);
                 out.put_u64_le(epoch.0);
                 out.put_u64_le(revision.0);
-                put_count(out, subscriptions.len());
-                subscriptions.iter().for_each(|it| it.encode(out));
+                put_subscriptions(out, subscriptions);
             }
         }
     }
@@ -225,14 +223,14 @@ impl TopicMembershipRecord {
                     let filter = read_filter(buf, "topic filter")?;
                     Ok((filter, read_qos(buf, "membership")?))
                 })?,
-                covered: read_list(buf, "topic filters", |buf| read_filter(buf, "topic filter"))?,
+                covered: read_filters(buf)?,
                 since: read_places(buf)?,
             },
             STARTED => Self::Started {
                 client: read_client(buf)?,
                 epoch: read_epoch(buf)?,
                 revision: read_position(buf)?,
-                subscriptions: read_list(buf, "subscriptions", StoredSubscription::decode)?,
+                subscriptions: read_subscriptions(buf)?,
             },
             _ => return Err(DecodeError::new("membership record", "unknown")),
         })
@@ -244,13 +242,12 @@ impl TopicMembership {
     #[must_use]
     pub fn encode_list(list: &[Self]) -> Bytes {
         let mut out = BytesMut::new();
-        put_count(&mut out, list.len());
-        for membership in list {
-            put_text(&mut out, &membership.user);
-            put_text(&mut out, membership.filter.as_str());
-            membership.options.encode(&mut out);
-            membership.start.encode(&mut out);
-        }
+        put_list(&mut out, list, |out, membership| {
+            put_text(out, &membership.user);
+            put_text(out, membership.filter.as_str());
+            membership.options.encode(out);
+            membership.start.encode(out);
+        });
         out.freeze()
     }
 
@@ -309,20 +306,14 @@ impl MembershipChange {
     fn encode(&self, out: &mut BytesMut) {
         put_text(out, &self.user);
         put_text(out, self.filter.as_str());
-        out.put_u8(self.options.is_some().into());
-        if let Some(options) = self.options {
-            options.encode(out);
-        }
+        put_option(out, self.options, |out, it| it.encode(out));
     }
 
     fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
         Ok(Self {
             user: read_text(buf, "user name")?,
             filter: read_filter(buf, "topic filter")?,
-            options: match read_bool(buf, "membership change")? {
-                true => Some(MembershipOptions::decode(buf)?),
-                false => None,
-            },
+            options: read_option(buf, "membership change", MembershipOptions::decode)?,
         })
     }
 }

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::super::Changed;
 use super::{Sessions, cursors, key};
 use crate::wire::{
-    put_count, put_place, put_text, read_client, read_epoch, read_list, read_place, read_u8,
+    put_list, put_place, put_text, read_client, read_epoch, read_list, read_place, read_u8,
     read_u64,
 };
 use crate::{ClientId, Cursor, DecodeError, Epoch, LostTopic, PartitionId, Position};
@@ -37,8 +37,7 @@ impl Loss {
         out.put_u64_le(self.session.0);
         out.put_u8(u8::from(self.epoch.is_some()));
         out.put_u64_le(self.epoch.unwrap_or_default().0);
-        put_count(out, self.upto.len());
-        self.upto.iter().for_each(|place| put_place(out, *place));
+        put_list(out, &self.upto, |out, place| put_place(out, *place));
         out.put_u64_le(self.messages);
     }
 

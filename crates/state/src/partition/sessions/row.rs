@@ -8,8 +8,8 @@ use crate::record::{
     read_inflight,
 };
 use crate::wire::{
-    finish, put_bytes, put_count, put_node, put_text, read_bytes, read_epoch, read_flags,
-    read_list, read_node, read_text, read_u8, read_u32, read_u64,
+    finish, put_bytes, put_list, put_node, put_text, read_bytes, read_epoch, read_flags, read_list,
+    read_node, read_text, read_u8, read_u32, read_u64,
 };
 use crate::{ClientId, DecodeError, Position};
 
@@ -72,10 +72,9 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
     if let Some(owner) = &session.owner {
         put_text(&mut out, owner);
     }
-    put_count(&mut out, session.subscriptions.len());
-    for it in &session.subscriptions {
-        put_subscription(&mut out, &it.filter, it.options, it.id, &it.since, it.basis);
-    }
+    put_list(&mut out, &session.subscriptions, |out, it| {
+        put_subscription(out, &it.filter, it.options, it.id, &it.since, it.basis)
+    });
     put_cursors(&mut out, &session.cursors);
     put_inflight(&mut out, session.inflight());
     let previous = attachment.and_then(|attachment| attachment.previous);
@@ -102,8 +101,7 @@ pub(super) fn encode(session: &Session) -> Vec<u8> {
         out.put_u64_le(revision.0);
     }
     if !earlier.is_empty() {
-        put_count(&mut out, earlier.len());
-        earlier.iter().for_each(|it| it.encode(&mut out));
+        put_list(&mut out, &earlier, |out, it| it.encode(out));
     }
     if let Some(replays) = session.replays() {
         replays.encode(&mut out);

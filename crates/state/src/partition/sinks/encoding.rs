@@ -11,7 +11,8 @@ use super::{
 };
 use crate::record::read_position;
 use crate::wire::{
-    finish, put_count, put_text, read_bool, read_filter, read_list, read_topic, read_u8, read_u64,
+    finish, put_list, put_option, put_text, read_bool, read_filter, read_list, read_option,
+    read_topic, read_u8, read_u64,
 };
 use crate::{DecodeError, Record};
 
@@ -24,13 +25,12 @@ impl SinkCommand {
             Self::Rules(SinkRules { revision, rules }) => {
                 out.put_u8(RULES);
                 out.put_u64_le(*revision);
-                put_count(out, rules.len());
-                for rule in rules {
+                put_list(out, rules, |out, rule| {
                     out.put_u64_le(rule.id);
                     put_filters(out, &rule.filters);
                     out.put_u8(u8::from(rule.reads_history));
                     out.put_u8(u8::from(rule.is_suspended));
-                }
+                });
             }
             Self::Step(step) => {
                 out.put_u8(STEP);
@@ -86,21 +86,19 @@ impl Sinks {
         self.key()?;
         let mut out = Vec::new();
         out.put_u64_le(self.revision);
-        put_count(&mut out, self.sinks.len());
-        for sink in &self.sinks {
+        put_list(&mut out, &self.sinks, |out, sink| {
             out.put_u64_le(sink.id);
             out.put_u64_le(sink.start);
-            put_cursor(&mut out, &sink.cursor);
+            put_cursor(out, &sink.cursor);
             out.put_u64_le(sink.delivered);
             out.put_u64_le(sink.dead_letters);
             out.put_u64_le(sink.missed);
-            put_filters(&mut out, &sink.filters);
-            put_count(&mut out, sink.gaps.len());
-            for gap in &sink.gaps {
+            put_filters(out, &sink.filters);
+            put_list(out, &sink.gaps, |out, gap| {
                 out.put_u64_le(gap.start);
                 out.put_u64_le(gap.end);
-            }
-        }
+            });
+        });
         Some(out)
     }
 
@@ -125,8 +123,7 @@ impl Sinks {
 }
 
 fn put_filters(out: &mut impl BufMut, filters: &[TopicFilter]) {
-    put_count(out, filters.len());
-    filters.iter().for_each(|it| put_text(out, it.as_str()));
+    put_list(out, filters, |out, it| put_text(out, it.as_str()));
 }
 
 fn read_filters(buf: &mut Bytes) -> Result<Vec<TopicFilter>, DecodeError> {
@@ -137,23 +134,21 @@ fn read_filters(buf: &mut Bytes) -> Result<Vec<TopicFilter>, DecodeError> {
 
 fn put_cursor(out: &mut impl BufMut, cursor: &SinkCursor) {
     out.put_u64_le(cursor.done);
-    out.put_u8(u8::from(cursor.window.is_some()));
-    if let Some(window) = &cursor.window {
+    put_option(out, cursor.window.as_ref(), |out, window| {
         out.put_u64_le(window.upto);
         put_text(out, window.topic.as_str());
         out.put_u64_le(window.position.0);
-    }
+    });
 }
 
 fn read_cursor(buf: &mut Bytes) -> Result<SinkCursor, DecodeError> {
     let done = read_u64(buf, "sink cursor")?;
-    let window = match read_bool(buf, "sink window")? {
-        false => None,
-        true => Some(SinkWindow {
+    let window = read_option(buf, "sink window", |buf| {
+        Ok(SinkWindow {
             upto: read_u64(buf, "sink window")?,
             topic: read_topic(buf, "topic name")?.compact(),
             position: read_position(buf)?,
-        }),
-    };
+        })
+    })?;
     Ok(SinkCursor { done, window })
 }
