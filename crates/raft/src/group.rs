@@ -320,6 +320,14 @@ impl<M: StateMachine> RaftGroup<M> {
         self.inner.reads.read_index().await
     }
 
+    /// Waits until the state includes everything committed before this call, so that a read of it is linearizable.
+    ///
+    /// # Errors
+    /// As [`read_index`](Self::read_index).
+    pub async fn catch_up(&self) -> Result<(), ReadError> {
+        self.wait_applied(self.read_index().await?).await
+    }
+
     /// The current term and leader.
     #[must_use]
     pub fn leadership(&self) -> Leadership {

@@ -89,11 +89,10 @@ impl LogStore {
         range: Range<u64>,
         bytes_max: usize,
     ) -> io::Result<Vec<magpie_storage::Entry>> {
-        let read = |log: &Log, group| log.read(group, range.clone(), bytes_max);
-        if !self.log.needs_disk(self.group, range.clone()) {
-            return read(&self.log, self.group).map_err(io::Error::other);
+        if !self.needs_disk(range.clone()) {
+            return self.read_blocking(range, bytes_max);
         }
-        let (log, group, range) = (self.log.clone(), self.group, range.clone());
+        let (log, group) = (self.log.clone(), self.group);
         magpie_task::spawn_blocking(move || log.read(group, range, bytes_max))
             .await
             .map_err(io::Error::other)?

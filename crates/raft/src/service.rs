@@ -334,6 +334,14 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
     }
 }
 
+/// Runs a group's handler in the group's span.
+async fn respond<T>(
+    reply: BoxFuture<'_, Result<T, Status>>,
+    span: Span,
+) -> Result<Response<T>, Status> {
+    reply.instrument(span).await.map(Response::new)
+}
+
 /// The gRPC service, created by [`Registry::service`].
 pub struct Service {
     registry: Registry,
@@ -374,11 +382,7 @@ impl RaftRpcs for Service {
         request: Request<AppendRequest>,
     ) -> Result<Response<AppendReply>, Status> {
         let group = self.registry.find(request.metadata())?;
-        group
-            .heartbeat(request.into_inner())
-            .instrument(group.span())
-            .await
-            .map(Response::new)
+        respond(group.heartbeat(request.into_inner()), group.span()).await
     }
 
     async fn heartbeats(
@@ -401,20 +405,12 @@ impl RaftRpcs for Service {
 
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {
         let group = self.registry.find(request.metadata())?;
-        group
-            .vote(request.into_inner(), false)
-            .instrument(group.span())
-            .await
-            .map(Response::new)
+        respond(group.vote(request.into_inner(), false), group.span()).await
     }
 
     async fn pre_vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {
         let group = self.registry.find(request.metadata())?;
-        group
-            .vote(request.into_inner(), true)
-            .instrument(group.span())
-            .await
-            .map(Response::new)
+        respond(group.vote(request.into_inner(), true), group.span()).await
     }
 
     async fn transfer_leader(
@@ -422,11 +418,7 @@ impl RaftRpcs for Service {
         request: Request<TransferRequest>,
     ) -> Result<Response<TransferReply>, Status> {
         let group = self.registry.find(request.metadata())?;
-        group
-            .transfer(request.into_inner())
-            .instrument(group.span())
-            .await
-            .map(Response::new)
+        respond(group.transfer(request.into_inner()), group.span()).await
     }
 
     async fn snapshot(
@@ -434,10 +426,6 @@ impl RaftRpcs for Service {
         request: Request<Streaming<SnapshotPart>>,
     ) -> Result<Response<SnapshotReply>, Status> {
         let group = self.registry.find(request.metadata())?;
-        group
-            .snapshot(request.into_inner())
-            .instrument(group.span())
-            .await
-            .map(Response::new)
+        respond(group.snapshot(request.into_inner()), group.span()).await
     }
 }
