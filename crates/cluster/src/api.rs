@@ -246,9 +246,7 @@ impl Cluster {
 
     /// Transfers Raft leaderships to other nodes, so that stopping this node interrupts no client. Takes at most `deadline`.
     pub fn hand_over(&self, deadline: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            self.inner.control.hand_over(deadline).await;
-        })
+        Box::pin(self.inner.control.hand_over(deadline))
     }
 
     /// Undoes [`hand_over`](Self::hand_over): the node becomes ready and accepts leaderships again.
@@ -380,10 +378,8 @@ impl Cluster {
         self.parts().newest[usize::from(partition.0)]
             .has_room()
             .await;
-        self.stream(partition)
-            .submit(records, answer_with(done))
-            .await
-            .map_err(|_| Error::Stopping)
+        let stream = self.stream(partition);
+        Ok(stream.submit(records, answer_with(done)).await?)
     }
 
     /// Sends messages of the direct class, in order, to the other nodes that have a subscriber or the chosen member of a share group. The
@@ -476,9 +472,7 @@ impl Cluster {
 
     /// Resolves when every live node has applied the routes of `watch`, or after a short timeout.
     pub fn routed(&self, watch: Watch) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            self.inner.routes.visible(watch.route).await;
-        })
+        Box::pin(self.inner.routes.visible(watch.route))
     }
 
     /// Whether the route of `filter` was refused because the cluster's route table is full.

@@ -23,7 +23,7 @@ use futures::future::BoxFuture;
 use magpie_backup::Progress;
 use magpie_failpoint::wall_ms;
 use magpie_state::NodeId;
-use magpie_state::control::{ControlAnswer, ControlCommand, ControlState};
+use magpie_state::control::{ControlCommand, ControlState};
 use tokio::sync::{mpsc, watch};
 
 use crate::Error;
@@ -105,10 +105,7 @@ impl Cluster {
         Box::pin(async move {
             let control = &self.inner.control;
             let command = ControlCommand::RecordBackup { started_ms };
-            let (index, answer) = control.propose(command).await?;
-            if let ControlAnswer::Refused(why) = answer {
-                return Err(Error::Refused(why));
-            }
+            let index = control.commit(command).await?;
             // The command is committed, so a slow local apply is not an error.
             let applied = control.wait_applied(index);
             let _ = tokio::time::timeout(self.inner.publish_deadline, applied).await;

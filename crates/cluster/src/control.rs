@@ -303,10 +303,7 @@ impl ControlPlane {
     pub(crate) fn reachable_others(&self) -> Vec<NodeId> {
         let this_node = self.local().node;
         self.state(|state| {
-            let incarnations = state.members().values().map(|member| NodeIncarnation {
-                node: member.id,
-                incarnation: member.incarnation,
-            });
+            let incarnations = state.members().values().map(Member::node_incarnation);
             let others = incarnations.filter(|id| id.node != this_node && self.is_reachable(*id));
             others.map(|id| id.node).collect()
         })

@@ -31,7 +31,7 @@ use crate::Config;
 use crate::control::ControlPlane;
 use crate::partitions::archive::Archive;
 use crate::partitions::groups::Groups;
-use crate::partitions::query::partition_id;
+use crate::partitions::query::{partition_id, unavailable};
 use crate::proto;
 use completeness::Completeness;
 
@@ -108,10 +108,6 @@ pub(crate) async fn follow(archive: &Archive, index: u64) -> Result<(), Status> 
         .await
         .map_err(unavailable)?;
     archive.follow(index).await.map_err(unavailable)
-}
-
-pub(crate) fn unavailable(error: impl ToString) -> Status {
-    Status::unavailable(error.to_string())
 }
 
 /// Runs file operations on a blocking thread.

@@ -17,13 +17,8 @@ mod ordered;
 mod pending;
 mod sweep;
 
-use magpie_rpc::Channels;
-use magpie_state::NodeId;
-
 use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
-use crate::partitions::leaders::Leaders;
-use crate::partitions::query::QueryContext;
 use crate::tail::Feeds;
 
 pub(crate) use assignments::serve_assignments;
@@ -33,26 +28,12 @@ pub(crate) use sweep::serve_subscribed;
 
 /// The parts of a node that dispatchers use.
 pub(crate) struct ShareParts {
-    pub(crate) node: NodeId,
     pub(crate) groups: Groups,
-    pub(crate) leaders: Leaders,
-    pub(crate) channels: Channels,
     pub(crate) feeds: Feeds,
-    /// Reports which nodes are reachable.
+    /// Reports which nodes are reachable, and routes queries to them.
     pub(crate) control: ControlPlane,
     /// The most unfinished messages that one member may have in one partition.
     pub(crate) window: usize,
     /// The number of partitions in the cluster.
     pub(crate) partitions: u16,
-}
-
-impl ShareParts {
-    pub(crate) const fn asking(&self) -> QueryContext<'_> {
-        QueryContext {
-            node: self.node,
-            groups: &self.groups,
-            leaders: &self.leaders,
-            channels: &self.channels,
-        }
-    }
 }

@@ -19,6 +19,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes as Services;
+use tonic::service::interceptor::InterceptedService;
 
 use crate::api::backup_slot::BackupSlot;
 use crate::api::query_handler::QueryHandlerSlot;
@@ -318,27 +319,14 @@ impl Parts {
         let links = proto::links_server::LinksServer::new(links)
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let sessions = proto::sessions_server::SessionsServer::new(sessions);
+        let backups = proto::backups_server::BackupsServer::new(BackupService(cluster.clone()));
+        let operators = serve_operators(cluster.clone());
         let guarded = Services::new(registry.service(guard))
-            .add_service(tonic::service::interceptor::InterceptedService::new(
-                partitions,
-                guard.members(),
-            ))
-            .add_service(tonic::service::interceptor::InterceptedService::new(
-                links,
-                guard.members(),
-            ))
-            .add_service(tonic::service::interceptor::InterceptedService::new(
-                sessions,
-                guard.members(),
-            ))
-            .add_service(tonic::service::interceptor::InterceptedService::new(
-                proto::backups_server::BackupsServer::new(BackupService(cluster.clone())),
-                guard.members(),
-            ))
-            .add_service(tonic::service::interceptor::InterceptedService::new(
-                serve_operators(cluster.clone()),
-                guard.members(),
-            ));
+            .add_service(InterceptedService::new(partitions, guard.members()))
+            .add_service(InterceptedService::new(links, guard.members()))
+            .add_service(InterceptedService::new(sessions, guard.members()))
+            .add_service(InterceptedService::new(backups, guard.members()))
+            .add_service(InterceptedService::new(operators, guard.members()));
         let (formation, members) = self.control.services();
         guarded.add_service(formation).add_service(members)
     }
@@ -437,10 +425,7 @@ impl Parts {
 
     fn shares(&self, partitions: u16) -> ShareParts {
         ShareParts {
-            node: self.local.node,
             groups: self.groups.clone(),
-            leaders: self.leaders.clone(),
-            channels: self.channels.clone(),
             feeds: self.feeds.clone(),
             control: self.control.clone(),
             window: self.config.share_window,

@@ -120,6 +120,12 @@ pub(crate) struct StreamParts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stopping;
 
+impl From<Stopping> for crate::Error {
+    fn from(_: Stopping) -> Self {
+        Self::Stopping
+    }
+}
+
 impl Stream {
     /// Starts the stream into `partition`.
     pub(crate) fn start(partition: PartitionId, parts: StreamParts) -> Self {

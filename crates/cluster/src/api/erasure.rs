@@ -248,12 +248,7 @@ impl Cluster {
         let unknown =
             || Error::Unknown("a partition did not confirm the erasure; repeat the request");
         let commit = |partition: PartitionId| async move {
-            match self
-                .stream(partition)
-                .commit(records)
-                .await
-                .map_err(|_| Error::Stopping)?
-            {
+            match self.stream(partition).commit(records).await? {
                 Done::Taken { committed, .. } => match committed.place(0) {
                     Ok(position) => position.ok_or_else(unknown),
                     Err(_) => Err(Error::Full(

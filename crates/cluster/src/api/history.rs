@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
 use magpie_codec::{MessageId, TopicFilter};
-use magpie_state::control::{ControlAnswer, ControlCommand};
+use magpie_state::control::ControlCommand;
 use magpie_state::{HistoryChange, HistoryRule, PartitionId, Position};
 
 use super::Cluster;
@@ -95,10 +95,7 @@ impl Cluster {
     pub fn change_history(&self, change: HistoryChange) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let control = &self.inner.control;
-            let index = match control.propose(ControlCommand::History(change)).await? {
-                (_, ControlAnswer::Refused(why)) => return Err(Error::Refused(why)),
-                (index, _) => index,
-            };
+            let index = control.commit(ControlCommand::History(change)).await?;
             let in_force = async {
                 control.wait_applied(index).await;
                 self.history_status(control.state(|state| state.history().revision))

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 
 use super::Cluster;
+use crate::partitions::query::topic_filters;
 use crate::retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
 use crate::{Error, RetainedPage, proto};
 
@@ -192,10 +193,7 @@ impl Cluster {
         });
         let partitions: Option<Vec<_>> = partitions.collect();
         let partitions = partitions.ok_or_else(|| Status::invalid_argument("no such partition"))?;
-        let filters = request.filters.into_iter().map(TopicFilter::try_from);
-        let filters: Vec<_> = filters
-            .collect::<Result<_, _>>()
-            .map_err(|_| Status::invalid_argument("not a topic filter"))?;
+        let filters = topic_filters(request.filters)?;
         Ok(proto::SettleRetainedReply {
             indexes: self.settle_here(&partitions, &filters).await,
         })

@@ -115,11 +115,7 @@ impl Cluster {
 
     async fn commit_part(&self, client: &ClientId, record: Record) -> Result<bool, Error> {
         let stream = self.stream(self.session_partition(client));
-        match stream
-            .commit(&[record])
-            .await
-            .map_err(|_| Error::Stopping)?
-        {
+        match stream.commit(&[record]).await? {
             Done::Taken { committed, .. } => Ok(committed.is_whole()),
             Done::NotProposed => Err(Error::NotProposed("the client's partition has no leader")),
             Done::Unknown => Err(Error::Unknown("the client's partition did not answer")),
@@ -140,10 +136,7 @@ impl Cluster {
         // No need to track a timeout: if the record commits after a takeover, its epoch is refused.
         let records = Records::new(EncodedRecords::of(&[record]), None);
         let stream = self.stream(self.session_partition(client));
-        stream
-            .submit(records, answer_with(done))
-            .await
-            .map_err(|_| Error::Stopping)
+        Ok(stream.submit(records, answer_with(done)).await?)
     }
 
     /// Commits a [`Record::Progress`] of this node's sessions in `partition`. Idempotent.
@@ -160,8 +153,7 @@ impl Cluster {
             let alive = Some(Record::NodeAlive { at_ms: wall_ms() });
             let mut records = vec![progress];
             records.extend(alive.filter(|it| self.allows(it.version())));
-            let done = self.stream(partition).commit(&records).await;
-            match done.map_err(|_| Error::Stopping)? {
+            match self.stream(partition).commit(&records).await? {
                 Done::Taken { .. } => Ok(()),
                 Done::NotProposed => Err(Error::NotProposed("the partition has no leader")),
                 Done::Unknown => Err(Error::Unknown("the partition did not answer")),
@@ -210,7 +202,7 @@ impl Cluster {
                 partitions.map(|partition| self.stream(PartitionId(partition)).commit(&record));
             let mut outcome = Ok(());
             for done in futures::future::join_all(released).await {
-                match done.map_err(|_| Error::Stopping)? {
+                match done? {
                     Done::Taken { .. } => {}
                     Done::NotProposed if outcome.is_ok() && partition.is_some() => {
                         outcome = Err(Error::NotProposed("the partition has no leader"));

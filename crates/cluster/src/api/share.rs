@@ -59,7 +59,7 @@ impl Cluster {
             let partitions = self.partitions_of(filter).into_iter();
             let joined = partitions.map(|partition| self.stream(partition).commit(&record));
             for done in futures::future::join_all(joined).await {
-                match done.map_err(|_| Error::Stopping)? {
+                match done? {
                     Done::Taken { .. } => {}
                     Done::NotProposed | Done::Unknown => {
                         return Err(Error::NotProposed(
@@ -85,7 +85,7 @@ impl Cluster {
         Box::pin(async move {
             loop {
                 let done = self.stream(partition).commit(records).await;
-                if let Done::Taken { committed, .. } = done.map_err(|_| Error::Stopping)? {
+                if let Done::Taken { committed, .. } = done? {
                     return Ok(committed);
                 }
                 tokio::select! {

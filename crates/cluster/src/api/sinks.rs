@@ -4,7 +4,7 @@ use futures::future::{BoxFuture, join_all};
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_failpoint::wall_ms;
 use magpie_sink::Destination;
-use magpie_state::control::{ControlAnswer, ControlCommand, Requirement};
+use magpie_state::control::{ControlCommand, Requirement};
 use magpie_state::{
     SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, Sink, SinkChange, SinkDestination,
     SinkStart,
@@ -204,10 +204,7 @@ impl Cluster {
 
     async fn change_sinks(&self, change: SinkChange) -> Result<(), SinkError> {
         let control = &self.inner.control;
-        let index = match control.propose(ControlCommand::Sinks(change)).await? {
-            (_, ControlAnswer::Refused(why)) => return Err(Error::Refused(why).into()),
-            (index, _) => index,
-        };
+        let index = control.commit(ControlCommand::Sinks(change)).await?;
         let in_force = async {
             control.wait_applied(index).await;
             let revision = control.state(|state| state.sinks().revision);

@@ -75,15 +75,11 @@ impl Cluster {
         limit: u32,
     ) -> BoxFuture<'a, Result<(Position, Vec<TopicMembership>), Error>> {
         Box::pin(async move {
-            match self.allows(Version::FOURTH) {
-                true => {
-                    self.parts()
-                        .topic_memberships
-                        .of_user(user, after, limit)
-                        .await
-                }
-                false => Ok(Default::default()),
+            if !self.allows(Version::FOURTH) {
+                return Ok(Default::default());
             }
+            let memberships = &self.parts().topic_memberships;
+            memberships.of_user(user, after, limit).await
         })
     }
 
@@ -98,15 +94,11 @@ impl Cluster {
         limit: u32,
     ) -> BoxFuture<'a, Result<Vec<TopicMembership>, Error>> {
         Box::pin(async move {
-            match self.allows(Version::FOURTH) {
-                true => {
-                    self.parts()
-                        .topic_memberships
-                        .of_filter(filter, after, limit)
-                        .await
-                }
-                false => Ok(Vec::new()),
+            if !self.allows(Version::FOURTH) {
+                return Ok(Vec::new());
             }
+            let memberships = &self.parts().topic_memberships;
+            memberships.of_filter(filter, after, limit).await
         })
     }
 
@@ -121,11 +113,8 @@ impl Cluster {
     ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
             let record = [Record::TopicMembership(Box::new(record))];
-            let done = self
-                .stream(self.session_partition(client))
-                .commit(&record)
-                .await;
-            match done.map_err(|_| Error::Stopping)? {
+            let stream = self.stream(self.session_partition(client));
+            match stream.commit(&record).await? {
                 Done::Taken { committed, .. } => match committed.place(0) {
                     Ok(_) => Ok(true),
                     Err(Exception::Conflicting) => Ok(false),

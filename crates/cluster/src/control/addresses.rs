@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use magpie_rpc::PeerChannel;
+use magpie_state::NodeId;
 use magpie_state::control::Member;
-use magpie_state::{NodeId, NodeIncarnation};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -94,10 +94,7 @@ impl ControlPlane {
 
     /// Uses the address that an unreachable member reports directly. It overrides second-hand addresses.
     pub(super) fn meet(&self, member: &Member) {
-        let id = NodeIncarnation {
-            node: member.id,
-            incarnation: member.incarnation,
-        };
+        let id = member.node_incarnation();
         // A member that still responds at its old address is not moved: the caller may run on a copy of its data directory.
         if self.has_ended(id) || !self.missing().contains_key(&member.id) {
             return;

@@ -53,10 +53,7 @@ impl ControlPlane {
         repeated: &mut Option<Instant>,
     ) {
         // Applies everything committed so far before acting on the state.
-        let Ok(index) = control.read_index().await else {
-            return;
-        };
-        if control.wait_applied(index).await.is_err() {
+        if control.catch_up().await.is_err() {
             return;
         }
         if self.state(|state| state.cluster().is_none()) {
@@ -89,11 +86,7 @@ impl ControlPlane {
             let up = state.members().values();
             let up =
                 up.filter(|member| member.state == MemberState::Up && member.id != self.node());
-            up.map(|member| NodeIncarnation {
-                node: member.id,
-                incarnation: member.incarnation,
-            })
-            .collect()
+            up.map(Member::node_incarnation).collect()
         });
         let (peers, config) = (&self.inner.peers, &self.inner.config);
         let heard = |id| peers.heard(id);

@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use magpie_raft::{Failure, GroupParts, RaftGroup};
+use magpie_raft::Failure;
 use magpie_state::NodeId;
 use magpie_state::control::{ControlState, MemberState};
 use tokio::sync::watch;
 
 use super::ControlPlane;
-use super::replicas::raft_config;
 use crate::Fatal;
 use crate::interface::group_ids::CONTROL;
 
@@ -31,20 +30,8 @@ impl ControlPlane {
         for (node, counter, address) in self.recorded() {
             self.place(node, counter, &address);
         }
-        let (group, _) = RaftGroup::<ControlState>::start(GroupParts {
-            group: CONTROL,
-            node: self.node(),
-            log: inner.log.clone(),
-            store: Arc::clone(&inner.store),
-            channels: inner.channels.clone(),
-            registry: inner.registry.clone(),
-            config: raft_config(&inner.config),
-            format: self.format().clone(),
-            observer: Arc::new(()),
-            hold: Arc::new(u64::MAX.into()),
-        })
-        .await?;
-        self.watch_failure(group.fatal());
+        let hold = Arc::new(u64::MAX.into());
+        let (group, _) = self.start_group(CONTROL, Arc::new(()), hold).await?;
         let applied = group.watch_applied();
         inner.groups.set_control(group);
         self.follow_state();

@@ -109,6 +109,28 @@ impl ControlPlane {
         }
     }
 
+    /// Proposes a command, and returns its index unless it is refused.
+    pub(crate) async fn commit(&self, command: ControlCommand) -> Result<u64, Error> {
+        match self.propose(command).await? {
+            (_, ControlAnswer::Refused(why)) => Err(Error::Refused(why)),
+            (index, _) => Ok(index),
+        }
+    }
+
+    /// Proposes a command whose answer must be `Done`, and waits so that the next query to this node sees its effect.
+    pub(super) async fn execute(&self, command: ControlCommand) -> Result<(), Error> {
+        match self.propose(command).await? {
+            (index, ControlAnswer::Done) => {
+                // The command is committed, so a timeout is not an error.
+                let within = self.inner.config.publish_deadline;
+                let _ = tokio::time::timeout(within, self.wait_applied(index)).await;
+                Ok(())
+            }
+            (_, ControlAnswer::Refused(why)) => Err(Error::Refused(why)),
+            (_, answer) => Err(Error::Refused(format!("{answer:?}"))),
+        }
+    }
+
     /// Waits until the local control state has everything that was committed before this call.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         let applied = async { self.wait_applied(self.read_index().await).await };

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use magpie_state::NodeId;
 use magpie_state::control::MemberState;
 use magpie_state::partition::PartitionState;
-use magpie_state::{NodeId, NodeIncarnation};
 use parking_lot::Mutex;
 
 use super::ControlPlane;
@@ -96,11 +96,7 @@ impl ControlPlane {
         let members = self.state(|state| {
             let up = state.members().values();
             let up = up.filter(|member| member.state == MemberState::Up);
-            let id = |member: &magpie_state::control::Member| NodeIncarnation {
-                node: member.id,
-                incarnation: member.incarnation,
-            };
-            up.map(|member| (id(member), member.name.clone()))
+            up.map(|member| (member.node_incarnation(), member.name.clone()))
                 .collect::<Vec<_>>()
         });
         let mut loads: Vec<NodeLoad> = members

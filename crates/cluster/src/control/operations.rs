@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use magpie_raft::{GroupId, RaftGroup};
-use magpie_state::control::{ControlAnswer, ControlCommand, MemberState};
+use magpie_state::control::{ControlCommand, MemberState};
 use magpie_state::{NodeId, PartitionId, StateMachine};
 use magpie_storage::Space;
 
@@ -247,16 +247,7 @@ impl ControlPlane {
                  give it up with --force (API: force=true)"
             )));
         }
-        match self.propose(ControlCommand::Remove { node }).await? {
-            (index, ControlAnswer::Done) => {
-                // Waits so that the next query to this node sees the removal. It is committed, so a timeout is not an error.
-                let within = self.inner.config.publish_deadline;
-                let _ = tokio::time::timeout(within, self.wait_applied(index)).await;
-                Ok(())
-            }
-            (_, ControlAnswer::Refused(why)) => Err(Error::Refused(why)),
-            (_, answer) => Err(Error::Refused(format!("{answer:?}"))),
-        }
+        self.execute(ControlCommand::Remove { node }).await
     }
 
     /// A leaderless partition that has a replica on `node`. Its quorum may need that replica, so removing the node could lose the data for

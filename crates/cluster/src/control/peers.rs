@@ -129,20 +129,21 @@ impl Peers {
         fresh.map(|(group, _)| *group).collect()
     }
 
+    /// Reads a node's latest answer, if its ping was sent within the last `age`.
+    fn recent<T>(&self, node: NodeId, age: Duration, read: impl FnOnce(&Answer) -> T) -> Option<T> {
+        let known = self.known.lock();
+        let answer = known.answers.get(&node)?;
+        (answer.asked.elapsed() <= age).then(|| read(answer))
+    }
+
     /// Whether this incarnation of a node answered a ping sent within the last `age`.
     pub(super) fn is_reachable(&self, id: NodeIncarnation, age: Duration) -> bool {
-        self.known
-            .lock()
-            .answers
-            .get(&id.node)
-            .is_some_and(|answer| answer.id == id && answer.asked.elapsed() <= age)
+        self.recent(id.node, age, |answer| answer.id) == Some(id)
     }
 
     /// Whether `node` answered a ping sent within the last `age`.
     pub(super) fn hears(&self, node: NodeId, age: Duration) -> bool {
-        let known = self.known.lock();
-        let answer = known.answers.get(&node);
-        answer.is_some_and(|answer| answer.asked.elapsed() <= age)
+        self.recent(node, age, |_| ()).is_some()
     }
 
     /// Whether any node answered within the last `age`.
@@ -154,18 +155,12 @@ impl Peers {
 
     /// Whether `node` answered within the last `age` and accepts leadership.
     pub(super) fn can_lead(&self, node: NodeId, age: Duration) -> bool {
-        self.known
-            .lock()
-            .answers
-            .get(&node)
-            .is_some_and(|answer| answer.asked.elapsed() <= age && !answer.is_draining)
+        self.recent(node, age, |answer| answer.is_draining) == Some(false)
     }
 
     /// Whether `node` answered within the last `age` that it is draining.
     pub(super) fn is_draining(&self, node: NodeId, age: Duration) -> bool {
-        let known = self.known.lock();
-        let answer = known.answers.get(&node);
-        answer.is_some_and(|answer| answer.asked.elapsed() <= age && answer.is_draining)
+        self.recent(node, age, |answer| answer.is_draining) == Some(true)
     }
 
     /// Whether `node` said that it has a replica of `group`.
@@ -188,9 +183,7 @@ impl Peers {
 
     /// The load of this incarnation, if it answered within the last `age`.
     pub(super) fn load_of(&self, id: NodeIncarnation, age: Duration) -> Option<Load> {
-        let known = self.known.lock();
-        let answer = known.answers.get(&id.node)?;
-        (answer.id == id && answer.asked.elapsed() <= age).then_some(answer.load)
+        self.recent(id.node, age, |it| (it.id == id).then_some(it.load))?
     }
 
     /// The zone that `node` last reported, or `assumed` if it has never answered.
@@ -212,9 +205,7 @@ impl Peers {
         node: NodeId,
         age: Duration,
     ) -> Option<SupportedVersions> {
-        let known = self.known.lock();
-        let answer = known.answers.get(&node)?;
-        (answer.asked.elapsed() <= age).then(|| answer.supported_versions.clone())
+        self.recent(node, age, |answer| answer.supported_versions.clone())
     }
 
     /// The digests of a group at `index` from nodes on the same build. Other builds may encode rows differently.
@@ -229,9 +220,7 @@ impl Peers {
 
     /// For how long `node` has run, if it answered within the last `age`.
     pub(super) fn uptime_s(&self, node: NodeId, age: Duration) -> Option<u64> {
-        let known = self.known.lock();
-        let answer = known.answers.get(&node)?;
-        (answer.asked.elapsed() <= age).then_some(answer.load.uptime_s)
+        self.recent(node, age, |answer| answer.load.uptime_s)
     }
 
     /// How far this node's clock is off, as the nodes that answered within the last `age` see it.

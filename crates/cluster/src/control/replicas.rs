@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use magpie_raft::{GroupParts, RaftGroup};
-use magpie_state::PartitionId;
+use magpie_raft::{GroupId, GroupParts, Observer, RaftGroup, RawAccess};
+use magpie_state::{PartitionId, StateMachine};
 use tokio::time::Instant;
 
 use super::ControlPlane;
@@ -45,13 +46,16 @@ impl ControlPlane {
         Ok(())
     }
 
-    async fn start_replica(&self, partition: PartitionId) -> Result<(), Fatal> {
+    /// Starts this node's replica of a Raft group. A failure of the group is fatal for the node.
+    pub(super) async fn start_group<M: StateMachine>(
+        &self,
+        group: GroupId,
+        observer: Arc<dyn Observer<M>>,
+        hold: Arc<AtomicU64>,
+    ) -> Result<(RaftGroup<M>, RawAccess), Fatal> {
         let inner = &self.inner;
-        let dir = history_dir(&inner.config.data_dir, partition);
-        let history = on_disk(move || magpie_history::StoreFiles::open(dir)).await?;
-        let (observer, hold) = (inner.feed_of)(partition);
         let (group, access) = RaftGroup::start(GroupParts {
-            group: group_of(partition),
+            group,
             node: self.node(),
             log: inner.log.clone(),
             store: Arc::clone(&inner.store),
@@ -64,6 +68,16 @@ impl ControlPlane {
         })
         .await?;
         self.watch_failure(group.fatal());
+        Ok((group, access))
+    }
+
+    async fn start_replica(&self, partition: PartitionId) -> Result<(), Fatal> {
+        let inner = &self.inner;
+        let dir = history_dir(&inner.config.data_dir, partition);
+        let history = on_disk(move || magpie_history::StoreFiles::open(dir)).await?;
+        let (observer, hold) = (inner.feed_of)(partition);
+        let starting = self.start_group(group_of(partition), observer, hold);
+        let (group, access) = starting.await?;
         inner
             .groups
             .insert(partition, group.clone(), access, history);

@@ -2,7 +2,7 @@
 
 use magpie_rpc::{MESSAGE_BYTES_MAX, MemberGuard, Peer, StrangerGuard};
 use magpie_state::control::{ControlAnswer, ControlCommand, Member, MemberState};
-use magpie_state::{ClusterId, Incarnation, NodeId, NodeIncarnation, Version};
+use magpie_state::{ClusterId, Incarnation, NodeId, Version};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status};
 
@@ -272,10 +272,7 @@ impl Formation for ControlPlane {
         request: Request<proto::AnnounceRequest>,
     ) -> Result<Response<proto::ProposeReply>, Status> {
         let (member, previous) = self.announced_by(request)?;
-        let id = NodeIncarnation {
-            node: member.id,
-            incarnation: member.incarnation,
-        };
+        let id = member.node_incarnation();
         let answer = self.state(|state| match state.cluster() {
             Some(_) => state.check_announce(id, previous),
             // This node has no control state yet, and so no objection.

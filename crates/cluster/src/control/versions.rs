@@ -285,10 +285,7 @@ impl ControlPlane {
     /// # Errors
     /// [`Error::Refused`] if there is none; those of [`propose`](Self::propose).
     pub(crate) async fn cancel_upgrade(&self) -> Result<Upgrade, Error> {
-        let (index, answer) = self.propose(ControlCommand::CancelRaise).await?;
-        if let ControlAnswer::Refused(why) = answer {
-            return Err(Error::Refused(why));
-        }
+        let index = self.commit(ControlCommand::CancelRaise).await?;
         let within = self.inner.config.publish_deadline;
         let _ = tokio::time::timeout(within, self.wait_applied(index)).await;
         Ok(self.upgrade_status())
@@ -325,15 +322,7 @@ impl ControlPlane {
 
     async fn prepare(&self, raise: Raise) -> Result<(), Error> {
         tracing::info!(format = %raise.to, "preparing a new data format");
-        match self.propose(ControlCommand::PrepareRaise(raise)).await? {
-            (index, ControlAnswer::Done) => {
-                let within = self.inner.config.publish_deadline;
-                let _ = tokio::time::timeout(within, self.wait_applied(index)).await;
-                Ok(())
-            }
-            (_, ControlAnswer::Refused(why)) => Err(Error::Refused(why)),
-            (_, answer) => Err(Error::Refused(format!("{answer:?}"))),
-        }
+        self.execute(ControlCommand::PrepareRaise(raise)).await
     }
 
     /// On the control group's leader: begins an upgrade once all members have supported it for `upgrade_after`, and completes one that all

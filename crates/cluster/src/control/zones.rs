@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use magpie_state::control::{ControlCommand, MemberState, Zones};
-use magpie_state::{NodeId, NodeIncarnation, PartitionId, Version};
+use magpie_state::control::{ControlCommand, Member, MemberState, Zones};
+use magpie_state::{NodeId, PartitionId, Version};
 
 use super::ControlPlane;
 use crate::ZoneStatus;
@@ -21,10 +21,7 @@ impl ControlPlane {
         let (recorded, up) = self.state(|state| {
             let up = state.members().values();
             let up = up.filter(|member| member.state == MemberState::Up);
-            let up = up.map(|member| NodeIncarnation {
-                node: member.id,
-                incarnation: member.incarnation,
-            });
+            let up = up.map(Member::node_incarnation);
             (state.zones().clone(), up.collect::<Vec<_>>())
         });
         let reported = self.reported_zones();

@@ -15,7 +15,7 @@ use tonic::Status;
 use super::Eraser;
 use crate::partitions::groups::Groups;
 use crate::partitions::leader_gauges::LeaderGauges;
-use crate::partitions::query::{QueryContext, partition_id};
+use crate::partitions::query::{QueryContext, partition_id, replica, unavailable};
 use crate::partitions::replica_task::{Partition, propose, rounds};
 use crate::proto;
 use crate::queued::retention::{sweep, trim};
@@ -76,8 +76,7 @@ impl Eraser {
         group.wait_applied(upto.index()).await.ok()?;
         trim(partition, group, &index, &query, upto.index(), &mut 0).await?;
         // The last trim may be that of a retention round. The index must have the messages that it kept.
-        let committed = group.read_index().await.ok()?;
-        group.wait_applied(committed).await.ok()?;
+        group.catch_up().await.ok()?;
         let erasures = group
             .with_state(|state| state.erasures_between(state.erasure_progress().released, upto));
         let mut after = Position::START;
@@ -138,13 +137,9 @@ pub(crate) async fn serve_status(
     request: proto::ErasureStatusRequest,
 ) -> Result<proto::ErasureStatusReply, Status> {
     let partition = partition_id(request.partition)?;
-    let group = groups.partition(partition);
-    let group = group
-        .ok_or_else(|| Status::failed_precondition("this node has no replica of that partition"))?;
+    let group = replica(groups, partition)?;
     if request.is_linearizable {
-        let unavailable = |error: magpie_raft::ReadError| Status::unavailable(error.to_string());
-        let index = group.read_index().await.map_err(unavailable)?;
-        group.wait_applied(index).await.map_err(unavailable)?;
+        group.catch_up().await.map_err(unavailable)?;
     }
     if request.drains_outbox {
         for (target, seq) in group.with_state(PartitionState::outbox_ends) {

@@ -9,9 +9,10 @@ use magpie_state::partition::HistoryGap;
 use tonic::Status;
 
 use super::repair::read_page;
-use super::{archive_of, follow, unavailable};
+use super::{archive_of, follow};
 use crate::partitions::archive::RuleSeries;
 use crate::partitions::groups::Groups;
+use crate::partitions::query::unavailable;
 use crate::proto;
 
 /// Lists the series of the local replica, or serves one page. Fails if the replica has a hole there.

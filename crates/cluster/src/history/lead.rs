@@ -49,8 +49,7 @@ impl HistoryTasks {
         rules: HistoryRules,
     ) -> Option<u64> {
         // The rules of a state that lags might have lower limits than those in force.
-        let index = group.read_index().await.ok()?;
-        group.wait_applied(index).await.ok()?;
+        group.catch_up().await.ok()?;
         let current = group.with_state(|state| {
             let is_older = state.history_revision() < rules.revision;
             is_older.then(|| Vec::from_iter(state.history_rules().map(|(rule, _)| rule.clone())))

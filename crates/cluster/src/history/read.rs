@@ -15,13 +15,13 @@ use tonic::Status;
 use super::completeness::{Completeness, HistoryRange, expired_ms};
 use super::repair::cursor_at;
 use super::window::HistoryWindow;
-use super::{archive_of, blocking, follow, unavailable};
+use super::{archive_of, blocking, follow};
 use crate::Error;
 use crate::control::ControlPlane;
 use crate::interface::group_ids::group_of;
 use crate::partitions::archive::{RuleSeries, archived_of};
 use crate::partitions::groups::Groups;
-use crate::partitions::query::RetryPause;
+use crate::partitions::query::{RetryPause, unavailable};
 use crate::proto;
 
 /// The most messages that one selection returns or counts.

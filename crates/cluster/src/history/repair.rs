@@ -15,9 +15,10 @@ use magpie_state::partition::{HistoryCommand, HistoryGap, PartitionCommand, Sink
 use magpie_state::{NodeId, PartitionId, Position, Version};
 use tonic::Status;
 
-use super::{HistoryTasks, archive_of, blocking, follow, unavailable};
+use super::{HistoryTasks, archive_of, blocking, follow};
 use crate::partitions::archive::{AnySeries, Archive};
 use crate::partitions::groups::Groups;
+use crate::partitions::query::unavailable;
 use crate::partitions::replica_task::propose;
 use crate::proto;
 

@@ -19,7 +19,7 @@ use tonic::{Request, Status};
 use crate::api::Cluster;
 use crate::interface::group_ids::group_of;
 use crate::partitions::groups::Groups;
-use crate::partitions::query::partition_id;
+use crate::partitions::query::{partition_id, replica};
 use crate::stream::Done;
 use crate::{Attach, Error, Fetch, Fetched, proto};
 
@@ -290,24 +290,19 @@ impl Cluster {
     /// [`Error::NotProposed`], [`Error::Unknown`], [`Error::Stopping`].
     pub fn clear_retained<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
+            // [MQTT-3.3.1-6]: an empty payload removes the retained message.
+            let message = Arc::new(Message {
+                topic: topic.clone(),
+                payload: Bytes::new(),
+                properties: None,
+                stamp: None,
+                sender: None,
+            });
             let publish = Publish {
-                client: ClientId(Text::from_static("")),
-                epoch: Epoch::default(),
                 qos: QoS::AtMostOnce,
                 retain: true,
-                published_ms: 0,
-                dedup: None,
-                key: None,
-                owner: None,
                 retain_only: true,
-                // [MQTT-3.3.1-6]: an empty payload removes the retained message.
-                message: Arc::new(Message {
-                    topic: topic.clone(),
-                    payload: Bytes::new(),
-                    properties: None,
-                    stamp: None,
-                    sender: None,
-                }),
+                ..Publish::from_broker(message)
             };
             if let Ok(filter) = TopicFilter::try_from(topic.as_str().to_owned()) {
                 // Commits pending retained writes first, so that none of them restores the message.
@@ -342,11 +337,8 @@ impl Cluster {
 
     /// Returns false if the partition refused the record.
     async fn commit_removal(&self, topic: &TopicName, record: Record) -> Result<bool, Error> {
-        let done = self
-            .stream(self.partition_of(topic))
-            .commit(&[record])
-            .await;
-        match done.map_err(|_| Error::Stopping)? {
+        let stream = self.stream(self.partition_of(topic));
+        match stream.commit(&[record]).await? {
             Done::Taken { committed, .. } => Ok(committed.is_whole()),
             Done::NotProposed => Err(Error::NotProposed("the topic's partition has no leader")),
             Done::Unknown => Err(Error::Unknown("the topic's partition did not answer")),
@@ -362,9 +354,7 @@ pub(crate) fn serve_list(
     let partition = partition_id(request.partition)?;
     let after = request.after.map(Text::try_from).transpose();
     let after = after.map_err(|_| Status::invalid_argument("not a client id"))?;
-    let group = groups
-        .partition(partition)
-        .ok_or_else(|| Status::failed_precondition("this node has no replica of that partition"))?;
+    let group = replica(groups, partition)?;
     let limit = (request.limit as usize).min(ROWS_MAX);
     let sessions = group.with_state(|state: &PartitionState| {
         state.sessions_after(after.map(ClientId).as_ref(), limit)

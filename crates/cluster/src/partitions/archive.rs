@@ -8,13 +8,14 @@ mod erasure;
 mod rule_start;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use magpie_history::{Entry, Error, Series, Span, Store, StoreFiles};
-use magpie_raft::RawAccess;
+use magpie_raft::{LogRange, RawAccess};
 use magpie_state::partition::{
     HistoryExtent, PartitionCommand, PartitionState, SeriesSpec, Skip, queueable,
 };
@@ -182,6 +183,14 @@ impl Archive {
             || bytes >= BUFFER_BYTES_MIN.max(BUFFER_BYTES / partitions)
     }
 
+    async fn read_log(&self, range: Range<u64>) -> Result<LogRange, Error> {
+        let read = self.group.read_log(self.access, range, READ_BYTES).await;
+        read.map_err(|source| Error::Io {
+            path: "log".into(),
+            source,
+        })
+    }
+
     /// Reads the log from `next` on, and returns the work of archiving it.
     async fn read(
         &self,
@@ -192,14 +201,7 @@ impl Archive {
         if self.group.is_stopped() {
             return Err(Error::Closed);
         }
-        let range = self
-            .group
-            .read_log(self.access, next..upto + 1, READ_BYTES)
-            .await;
-        let range = range.map_err(|source| Error::Io {
-            path: "log".into(),
-            source,
-        })?;
+        let range = self.read_log(next..upto + 1).await?;
         let (first, entries) = self.group.with_state(|state| {
             let counted =
                 range

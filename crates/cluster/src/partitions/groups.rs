@@ -179,9 +179,7 @@ impl Groups {
     pub(crate) fn set_control(&self, control: RaftGroup<ControlState>) {
         let first = self.inner.control.set(control).is_ok();
         debug_assert!(first, "a node starts its control group once");
-        self.inner
-            .generation
-            .send_modify(|generation| *generation += 1);
+        self.note_change();
     }
 
     /// Registers a started replica, and starts its index and its archive.
@@ -194,20 +192,14 @@ impl Groups {
     ) {
         let index = PartitionIndex::start(group.clone(), access);
         let archive = Archive::start(group.clone(), access, history);
-        let mut partitions = self.inner.partitions.write();
-        partitions.insert(
-            partition,
-            Replica {
-                group,
-                index,
-                archive,
-                has_caught_up: false,
-            },
-        );
-        drop(partitions);
-        self.inner
-            .generation
-            .send_modify(|generation| *generation += 1);
+        let replica = Replica {
+            group,
+            index,
+            archive,
+            has_caught_up: false,
+        };
+        self.inner.partitions.write().insert(partition, replica);
+        self.note_change();
     }
 
     /// Records that a replica has applied everything committed before it started.
@@ -215,20 +207,19 @@ impl Groups {
         if let Some(replica) = self.inner.partitions.write().get_mut(&partition) {
             replica.has_caught_up = true;
         }
-        self.inner
-            .generation
-            .send_modify(|generation| *generation += 1);
+        self.note_change();
     }
 
     /// Unregisters a replica. The caller stops it.
     pub(crate) fn remove(&self, partition: PartitionId) -> Option<Partition> {
-        let mut partitions = self.inner.partitions.write();
-        let removed = partitions.remove(&partition);
-        drop(partitions);
-        self.inner
-            .generation
-            .send_modify(|generation| *generation += 1);
+        let removed = self.inner.partitions.write().remove(&partition);
+        self.note_change();
         removed.map(|replica| replica.group)
+    }
+
+    fn note_change(&self) {
+        let generation = &self.inner.generation;
+        generation.send_modify(|generation| *generation += 1);
     }
 }
 

@@ -68,22 +68,13 @@ impl Leaders {
 
     /// Whether a leader of `group` was confirmed within the last `age`.
     pub(crate) fn confirmed_within(&self, group: GroupId, age: Duration) -> bool {
-        let confirmed = self
-            .known
-            .borrow()
-            .get(&group)
-            .and_then(|led| led.confirmed);
-        confirmed.is_some_and(|at| at.elapsed() <= age)
+        self.confirmed_ago(group).is_some_and(|ago| ago <= age)
     }
 
     /// The time since a leader of `group` was last confirmed.
     pub(crate) fn confirmed_ago(&self, group: GroupId) -> Option<Duration> {
-        let confirmed = self
-            .known
-            .borrow()
-            .get(&group)
-            .and_then(|led| led.confirmed);
-        confirmed.map(|at| at.elapsed())
+        let confirmed = self.known.borrow().get(&group)?.confirmed?;
+        Some(confirmed.elapsed())
     }
 
     /// Resolves when `than` is no longer the known leader of `group`. Readers need this because a partitioned leader's stream stays open

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use magpie_codec::TopicFilter;
 use magpie_raft::GroupId;
 use magpie_rpc::{Channels, PeerChannel};
 use magpie_state::{NodeId, PartitionId};
@@ -15,6 +16,7 @@ use crate::Error;
 use crate::interface::group_ids::group_of;
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::{Changes, Leaders};
+use crate::partitions::replica_task::Partition;
 
 /// The pause before a retry, unless a leader changes first.
 const RETRY_AFTER: Duration = Duration::from_millis(30);
@@ -101,11 +103,9 @@ impl QueryContext<'_> {
 /// Each round begins `here` again, because a replica may have appeared or caught up meanwhile.
 ///
 /// # Errors
-/// `too_late` when `deadline` has passed; [`Error::Stopping`].
+/// `too_late` when the deadline has passed; [`Error::Stopping`].
 pub(crate) async fn here_or_leader<T, Here, Leader>(
-    leaders: &Leaders,
-    stop: &CancellationToken,
-    deadline: Duration,
+    context: ReadContext<'_>,
     here: impl Fn() -> Here,
     leader: impl Fn() -> Leader,
     too_late: Error,
@@ -115,7 +115,7 @@ where
     Leader: Future<Output = Option<T>>,
 {
     let asking = async {
-        let mut again = RetryPause::new(leaders);
+        let mut again = RetryPause::new(context.asking.leaders);
         loop {
             if let Some(answer) = here().await {
                 return answer;
@@ -127,8 +127,8 @@ where
         }
     };
     tokio::select! {
-        () = stop.cancelled() => Err(Error::Stopping),
-        answer = tokio::time::timeout(deadline, asking) => answer.map_err(|_| too_late),
+        () = context.stop.cancelled() => Err(Error::Stopping),
+        answer = tokio::time::timeout(context.deadline, asking) => answer.map_err(|_| too_late),
     }
 }
 
@@ -175,6 +175,25 @@ pub(crate) fn partition_id(number: u32) -> Result<PartitionId, Status> {
     u16::try_from(number)
         .map(PartitionId)
         .map_err(|_| Status::invalid_argument("no such partition"))
+}
+
+/// The local replica that serves a request.
+pub(crate) fn replica(groups: &Groups, partition: PartitionId) -> Result<Partition, Status> {
+    groups.partition(partition).ok_or_else(no_replica)
+}
+
+pub(crate) fn no_replica() -> Status {
+    Status::failed_precondition("this node has no replica of that partition")
+}
+
+/// Validates the topic filters of a request.
+pub(crate) fn topic_filters(texts: Vec<String>) -> Result<Vec<TopicFilter>, Status> {
+    let filters: Result<_, _> = texts.into_iter().map(TopicFilter::try_from).collect();
+    filters.map_err(|_| Status::invalid_argument("not a topic filter"))
+}
+
+pub(crate) fn unavailable(error: impl ToString) -> Status {
+    Status::unavailable(error.to_string())
 }
 
 #[cfg(test)]

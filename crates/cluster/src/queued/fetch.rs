@@ -15,7 +15,9 @@ use crate::control::ControlPlane;
 use crate::interface::group_ids::group_of;
 use crate::partitions::groups::Groups;
 use crate::partitions::index::{self, PartitionIndex, Records};
-use crate::partitions::query::{ReadContext, here_or_leader, partition_id};
+use crate::partitions::query::{
+    ReadContext, here_or_leader, no_replica, partition_id, topic_filters, unavailable,
+};
 use crate::proto;
 
 /// The most bytes of records in one response, unless a single record is larger.
@@ -125,13 +127,8 @@ impl<'a> Reader<'a> {
     }
 
     async fn retrying(self, wanted: Selection<'_>) -> Result<Fetched, Error> {
-        let ReadContext {
-            asking,
-            stop,
-            deadline,
-        } = self.context;
         let (here, elsewhere) = (|| self.here(wanted), || self.elsewhere(wanted));
-        here_or_leader(asking.leaders, stop, deadline, here, elsewhere, UNAVAILABLE).await
+        here_or_leader(self.context, here, elsewhere, UNAVAILABLE).await
     }
 
     async fn here(self, wanted: Selection<'_>) -> Option<Fetched> {
@@ -181,14 +178,9 @@ pub(crate) async fn serve(
     request: proto::FetchRequest,
 ) -> Result<proto::FetchReply, Status> {
     let partition = partition_id(request.partition)?;
-    let index = groups
-        .index(partition)
-        .ok_or_else(|| Status::failed_precondition("this node has no replica of that partition"))?;
+    let index = groups.index(partition).ok_or_else(no_replica)?;
     let fetched = if request.positions.is_empty() {
-        let filters = request.filters.into_iter().map(TopicFilter::try_from);
-        let filters: Vec<TopicFilter> = filters
-            .collect::<Result<_, _>>()
-            .map_err(|_| Status::invalid_argument("not a topic filter"))?;
+        let filters = topic_filters(request.filters)?;
         let bytes_max = (request.bytes_max as usize).min(ANSWER_BYTES_MAX);
         index
             .fetch(&filters, Position(request.after), bytes_max)
@@ -202,7 +194,7 @@ pub(crate) async fn serve(
         }
         index.fetch_at(&positions).await
     };
-    let fetched = fetched.map_err(|error| Status::unavailable(error.to_string()))?;
+    let fetched = fetched.map_err(unavailable)?;
     Ok(proto::FetchReply {
         positions: fetched.records.positions.iter().map(|p| p.0).collect(),
         records: fetched.records.bytes,

@@ -5,14 +5,15 @@
 use std::io;
 use std::time::Duration;
 
-use magpie_codec::TopicFilter;
 use magpie_state::partition::StoredSession;
 use magpie_state::{PartitionId, Position, partition_of};
 use tonic::Status;
 
 use crate::partitions::groups::Groups;
 use crate::partitions::index::{Cut, PartitionIndex, QueueSize, WaitingFor};
-use crate::partitions::query::QueryContext;
+use crate::partitions::query::{
+    QueryContext, no_replica, partition_id, topic_filters, unavailable,
+};
 use crate::proto;
 use crate::proto::weigh_request::Measure;
 
@@ -169,20 +170,13 @@ pub(crate) async fn serve(
     groups: &Groups,
     request: proto::WeighRequest,
 ) -> Result<proto::WeighReply, Status> {
-    let partition = u16::try_from(request.partition)
-        .map(PartitionId)
-        .map_err(|_| Status::invalid_argument("no such partition"))?;
+    let partition = partition_id(request.partition)?;
     let measure = request.measure();
-    let index = groups
-        .index(partition)
-        .ok_or_else(|| Status::failed_precondition("this node has no replica of that partition"))?;
+    let index = groups.index(partition).ok_or_else(no_replica)?;
     if request.filters.len() != request.since.len() || request.filters.len() > FILTERS_MAX {
         return Err(Status::invalid_argument("too many filters"));
     }
-    let filters = request.filters.into_iter().map(TopicFilter::try_from);
-    let filters: Vec<TopicFilter> = filters
-        .collect::<Result<_, _>>()
-        .map_err(|_| Status::invalid_argument("not a topic filter"))?;
+    let filters = topic_filters(request.filters)?;
     let since = request.since.into_iter().map(Position);
     let of = WaitingFor {
         filters: filters.into_iter().zip(since).collect(),
@@ -190,7 +184,7 @@ pub(crate) async fn serve(
         done: request.done.into_iter().map(Position).collect(),
     };
     let cut = weigh(&index, &of, measure, request.bytes).await;
-    let cut = cut.map_err(|error| Status::unavailable(error.to_string()))?;
+    let cut = cut.map_err(unavailable)?;
     Ok(proto::WeighReply {
         messages: cut.weight.messages,
         bytes: cut.weight.bytes,

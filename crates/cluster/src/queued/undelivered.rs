@@ -13,7 +13,7 @@ use tonic::Status;
 
 use crate::partitions::groups::Groups;
 use crate::partitions::index::Waiting;
-use crate::partitions::query::{QueryContext, partition_id};
+use crate::partitions::query::{QueryContext, partition_id, replica, unavailable};
 use crate::proto;
 
 /// The most bytes of Topic Names in one query.
@@ -153,12 +153,8 @@ pub(crate) async fn serve(
     if request.topics.len() > TOPICS_MAX {
         return Err(Status::invalid_argument("too many topics"));
     }
-    let group = groups
-        .partition(sessions)
-        .ok_or_else(|| Status::failed_precondition("this node has no replica of that partition"))?;
-    let unavailable = |error: magpie_raft::ReadError| Status::unavailable(error.to_string());
-    let index = group.read_index().await.map_err(unavailable)?;
-    group.wait_applied(index).await.map_err(unavailable)?;
+    let group = replica(groups, sessions)?;
+    group.catch_up().await.map_err(unavailable)?;
     let mut above = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let topic =

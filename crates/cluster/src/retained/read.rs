@@ -50,11 +50,7 @@ pub(crate) async fn read_page(
     at_least: u64,
     after: Option<&TopicName>,
 ) -> Result<RetainedPage, Error> {
-    let ReadContext {
-        asking,
-        stop,
-        deadline,
-    } = context;
+    let asking = context.asking;
     let here = || {
         read(
             asking.groups,
@@ -75,7 +71,7 @@ pub(crate) async fn read_page(
         Page::from_reply(asking.leader(partition, question, APPLIED_WITHIN).await?)
     };
     let late = Error::NotProposed("reading a partition's retained messages timed out");
-    let page = here_or_leader(asking.leaders, stop, deadline, here, leader, late);
+    let page = here_or_leader(context, here, leader, late);
     Ok(page.await?.into_items(partition))
 }
 

@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
 use crate::partitions::query::{Query, partition_id};
+use crate::partitions::replica_task::Partition;
 use crate::proto;
 use crate::share;
 use crate::stream::{Appended, check, propose_append};
@@ -175,10 +176,7 @@ impl proto::partitions_server::Partitions for PartitionService {
         let reader = sender_of(&request)?;
         let proto::DealtRequest { partition, after } = request.into_inner();
         let partition = partition_id(partition)?;
-        let group = self
-            .groups
-            .partition(partition)
-            .ok_or_else(|| not_here(partition))?;
+        let group = self.replica(partition)?;
         let chunks = share::serve_assignments(group, reader, after, self.stop.clone());
         Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
     }
@@ -193,10 +191,7 @@ impl proto::partitions_server::Partitions for PartitionService {
             .await?
             .ok_or_else(|| Status::invalid_argument("the call has no request"))?;
         let partition = partition_id(first.partition)?;
-        let group = self
-            .groups
-            .partition(partition)
-            .ok_or_else(|| not_here(partition))?;
+        let group = self.replica(partition)?;
         let chunks = self
             .feeds
             .serve(partition, group, first, requests, self.stop.clone());
@@ -291,9 +286,12 @@ impl PartitionService {
             .await;
         }
     }
-}
 
-impl PartitionService {
+    fn replica(&self, partition: PartitionId) -> Result<Partition, Status> {
+        let group = self.groups.partition(partition);
+        group.ok_or_else(|| not_here(partition))
+    }
+
     /// The stream identity of a partition's outbox, if `sender` may lead that partition.
     fn outbox_of(&self, source: u32, sender: NodeId) -> Option<NodeIncarnation> {
         let source = partition_id(source).ok()?;

@@ -291,23 +291,17 @@ impl Outbox {
         };
         for batch in batches {
             let answer = self.committed(leader, answers.message()).await;
-            let Some(Ok(Some(proto::AppendAnswer {
-                answer,
-                leader,
-                index,
-                ..
-            }))) = answer
-            else {
+            let Some(Ok(Some(reply))) = answer else {
                 return Err(SendError::Broken);
             };
-            if answer.is_empty() {
-                return Err(SendError::NotLeader(
-                    (leader != 0).then_some(NodeId(leader)),
-                ));
+            if reply.answer.is_empty() {
+                let leader = (reply.leader != 0).then_some(NodeId(reply.leader));
+                return Err(SendError::NotLeader(leader));
             }
-            match PartitionAnswer::decode(answer) {
+            match PartitionAnswer::decode(reply.answer) {
                 Ok(PartitionAnswer::Append(answer)) => {
-                    self.handle_answer(batch, index, &answer, confirmed).await?;
+                    self.handle_answer(batch, reply.index, &answer, confirmed)
+                        .await?;
                 }
                 _ => return Err(SendError::Broken),
             }

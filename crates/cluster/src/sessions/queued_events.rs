@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::partitions::groups::Groups;
-use crate::partitions::query::partition_id;
+use crate::partitions::query::{partition_id, unavailable};
 use crate::partitions::replica_task::{Partition, rounds};
 use crate::proto;
 use crate::share::ShareParts;
@@ -124,7 +124,7 @@ fn note(entry: &Entry, topics: &mut Topics) {
 
 /// Reports `topics` to all session partitions, and returns whether all of them confirmed.
 async fn report(parts: &ShareParts, partition: PartitionId, topics: &Topics, late: bool) -> bool {
-    let asking = parts.asking();
+    let asking = parts.control.asking();
     let topics: Vec<_> = topics.iter().collect();
     let mut is_known = true;
     for some in topics.chunks(TOPICS_MAX) {
@@ -205,7 +205,5 @@ async fn propose(
         messages,
     };
     let proposed = group.propose(command.encode()).await;
-    proposed
-        .map(drop)
-        .map_err(|error| Status::unavailable(error.to_string()))
+    proposed.map(drop).map_err(unavailable)
 }

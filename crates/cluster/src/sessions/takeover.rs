@@ -381,7 +381,7 @@ impl Takeover {
         }];
         let fences = self.streams().iter().map(async |stream| {
             loop {
-                match stream.commit(&record).await.map_err(|_| Error::Stopping)? {
+                match stream.commit(&record).await? {
                     Done::Taken { .. } => return Ok(()),
                     Done::NotProposed | Done::Unknown => {}
                 }

@@ -30,7 +30,7 @@ use tonic::Status;
 
 use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
-use crate::partitions::query::{here_or_leader, partition_id};
+use crate::partitions::query::{ReadContext, here_or_leader, partition_id, replica, unavailable};
 use crate::partitions::read_index::ReadIndexes;
 use crate::sessions::outbox::OutboxProgress;
 use crate::stream::{Done, Stream};
@@ -155,7 +155,7 @@ impl TopicMemberships {
             let done = self.streams[usize::from(partition.0)]
                 .commit(&records)
                 .await;
-            let committed = match done.map_err(|_| Error::Stopping)? {
+            let committed = match done? {
                 Done::Taken { committed, .. } => committed,
                 Done::NotProposed => {
                     return Err(Error::NotProposed("a user's partition has no leader"));
@@ -279,15 +279,12 @@ impl TopicMemberships {
         };
         let leader = || asking.leader(partition, request.clone(), ANSWER_WITHIN);
         let too_late = Error::NotProposed("a user's partition does not answer");
-        let reply = here_or_leader(
-            asking.leaders,
-            &self.stop,
-            self.deadline,
-            here,
-            leader,
-            too_late,
-        );
-        let reply = reply.await?;
+        let context = ReadContext {
+            asking,
+            stop: &self.stop,
+            deadline: self.deadline,
+        };
+        let reply = here_or_leader(context, here, leader, too_late).await?;
         let memberships = TopicMembership::decode_list(reply.memberships);
         let memberships = memberships
             .map_err(|_| Error::NotProposed("another node sent unreadable memberships"))?;
@@ -307,10 +304,7 @@ pub(crate) async fn serve(
     groups: &Groups,
     request: proto::TopicMembershipsRequest,
 ) -> Result<proto::TopicMembershipsReply, Status> {
-    let group = groups.partition(partition_id(request.partition)?);
-    let group = group
-        .ok_or_else(|| Status::failed_precondition("this node has no replica of that partition"))?;
-    let unavailable = |error: magpie_raft::ReadError| Status::unavailable(error.to_string());
+    let group = replica(groups, partition_id(request.partition)?)?;
     group
         .wait_applied(request.at_least)
         .await

@@ -10,7 +10,9 @@ use magpie_state::{ClientId, PartitionId};
 use tonic::{Code, Request, Response, Status};
 
 use crate::partitions::groups::Groups;
-use crate::partitions::query::{Query, ReadContext, here_or_leader, partition_id};
+use crate::partitions::query::{
+    Query, ReadContext, here_or_leader, partition_id, replica, unavailable,
+};
 use crate::partitions::read_index::ReadIndexes;
 use crate::{Error, proto};
 
@@ -43,11 +45,7 @@ async fn read_one(
     indexes: &ReadIndexes,
     client: &ClientId,
 ) -> Result<proto::UnreleasedReply, Error> {
-    let ReadContext {
-        asking,
-        stop,
-        deadline,
-    } = context;
+    let asking = context.asking;
     let too_late = Error::NotProposed("a partition has no leader with a quorum");
     let Some(at_least) = indexes.ask().await else {
         return Err(too_late);
@@ -58,8 +56,8 @@ async fn read_one(
         client: client.to_string(),
     };
     let here = || asking.node(asking.node, request.clone(), LOCAL_WITHIN);
-    let leader = || asking.leader(partition, request.clone(), deadline);
-    here_or_leader(asking.leaders, stop, deadline, here, leader, too_late).await
+    let leader = || asking.leader(partition, request.clone(), context.deadline);
+    here_or_leader(context, here, leader, too_late).await
 }
 
 impl Query for proto::UnreleasedRequest {
@@ -83,12 +81,9 @@ impl Query for proto::UnreleasedRequest {
     async fn answer(self, groups: &Groups) -> Result<Self::Answer, Status> {
         let client =
             Text::try_from(self.client).map_err(|_| Status::invalid_argument("not a client id"))?;
-        let group = groups.partition(partition_id(self.partition)?);
-        let group = group.ok_or_else(|| {
-            Status::failed_precondition("this node has no replica of that partition")
-        })?;
+        let group = replica(groups, partition_id(self.partition)?)?;
         let applied = group.wait_applied(self.at_least).await;
-        applied.map_err(|error| Status::unavailable(error.to_string()))?;
+        applied.map_err(unavailable)?;
         let ids = group.with_state(|state| state.unreleased(&ClientId(client)));
         Ok(proto::UnreleasedReply {
             packet_ids: ids.iter().map(|id| u32::from(id.number())).collect(),

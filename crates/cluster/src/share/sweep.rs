@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::ShareParts;
 use crate::partitions::groups::Groups;
-use crate::partitions::query::partition_id;
+use crate::partitions::query::{partition_id, replica, unavailable};
 use crate::partitions::replica_task::{Partition, propose};
 use crate::proto;
 
@@ -128,7 +128,7 @@ async fn remove_orphans(
             subscribers: candidates.iter().map(|it| it.subscriber.clone()).collect(),
         };
         // The members of a partition that does not answer are checked in a later round.
-        let asking = parts.asking();
+        let asking = parts.control.asking();
         let Some(reply) = asking.leader(sessions, request, ANSWER_WITHIN).await else {
             continue;
         };
@@ -152,12 +152,8 @@ pub(crate) async fn serve_subscribed(
     groups: &Groups,
     request: proto::SubscribedRequest,
 ) -> Result<proto::SubscribedReply, Status> {
-    let group = groups
-        .partition(partition_id(request.sessions)?)
-        .ok_or_else(|| Status::failed_precondition("this node has no replica of that partition"))?;
-    let unavailable = |error: magpie_raft::ReadError| Status::unavailable(error.to_string());
-    let index = group.read_index().await.map_err(unavailable)?;
-    group.wait_applied(index).await.map_err(unavailable)?;
+    let group = replica(groups, partition_id(request.sessions)?)?;
+    group.catch_up().await.map_err(unavailable)?;
     let mut subscribed = Vec::with_capacity(request.subscribers.len());
     for it in request.subscribers {
         let client =

@@ -76,8 +76,7 @@ impl<'a> Delivery<'a> {
         outlet: &'a Arc<Outlet>,
     ) -> Option<Self> {
         // The previous leader's last commit may not be applied yet.
-        let index = group.read_index().await.ok()?;
-        group.wait_applied(index).await.ok()?;
+        group.catch_up().await.ok()?;
         let cursor = group.with_state(|state| Some(state.sink(outlet.sink.id)?.cursor.clone()))?;
         let delivery = Self {
             sinks,

@@ -11,9 +11,10 @@ use magpie_state::{PartitionId, Position, Sink};
 use tonic::Status;
 
 use crate::control::ControlPlane;
-use crate::history::{archive_of, blocking, follow, unavailable};
+use crate::history::{archive_of, blocking, follow};
 use crate::partitions::archive::Archive;
 use crate::partitions::groups::Groups;
+use crate::partitions::query::unavailable;
 use crate::partitions::sink_notes::{Backlog, SinkNotes};
 use crate::proto;
 

@@ -415,14 +415,9 @@ impl Sender {
     /// are still sent, because sequence numbers must have no gaps.
     fn expire_deadlines(&mut self) {
         let deadline = self.parts.deadline;
-        while self
-            .waiting
-            .front()
-            .is_some_and(|item| item.queued.elapsed() > deadline)
-        {
-            if let Some(item) = self.waiting.pop_front() {
-                (item.done)(Done::NotProposed);
-            }
+        let has_expired = |item: &mut Item| item.queued.elapsed() > deadline;
+        while let Some(item) = self.waiting.pop_front_if(has_expired) {
+            (item.done)(Done::NotProposed);
         }
         let mut given_up = Vec::new();
         let members = self
@@ -468,27 +463,16 @@ impl Link {
                 answered.recv().await.unwrap_or((0, LinkAnswer::Broken))
             }
             Self::Remote { answered, .. } => match answered.message().await {
-                Ok(Some(proto::AppendAnswer {
-                    seq,
-                    answer,
-                    leader,
-                    ..
-                })) if answer.is_empty() => (
-                    seq,
-                    LinkAnswer::NotLeader((leader != 0).then_some(NodeId(leader))),
-                ),
-                Ok(Some(proto::AppendAnswer {
-                    seq,
-                    answer,
-                    last_words,
-                    index,
-                    ..
-                })) => match PartitionAnswer::decode(answer) {
+                Ok(Some(reply)) if reply.answer.is_empty() => {
+                    let leader = (reply.leader != 0).then_some(NodeId(reply.leader));
+                    (reply.seq, LinkAnswer::NotLeader(leader))
+                }
+                Ok(Some(reply)) => match PartitionAnswer::decode(reply.answer) {
                     Ok(PartitionAnswer::Append(answer)) => {
-                        let last_words = last_words.into_iter().map(Into::into).collect();
-                        (seq, LinkAnswer::Answer(index, answer, last_words))
+                        let wills = reply.last_words.into_iter().map(Into::into).collect();
+                        (reply.seq, LinkAnswer::Answer(reply.index, answer, wills))
                     }
-                    _ => (seq, LinkAnswer::Broken),
+                    _ => (reply.seq, LinkAnswer::Broken),
                 },
                 Ok(None) | Err(_) => (0, LinkAnswer::Broken),
             },

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::control::ControlPlane;
+use crate::partitions::query::partition_id;
 use crate::proto;
 
 /// A node that keeps lagging gets this fraction of `will_wait`. An outbox sends nothing during the wait, and would fill up.
@@ -142,9 +143,7 @@ impl TailBarrier {
         &self,
         request: &proto::PassedRequest,
     ) -> Result<proto::PassedReply, Status> {
-        let partition = u16::try_from(request.partition)
-            .map_err(|_| Status::invalid_argument("no such partition"))?;
-        let passed = self.passed_here(PartitionId(partition), request.index);
+        let passed = self.passed_here(partition_id(request.partition)?, request.index);
         match tokio::time::timeout(ANSWER_WITHIN, passed).await {
             Ok(()) => Ok(proto::PassedReply {}),
             Err(_) => Err(Status::deadline_exceeded("the tail lags behind that index")),

@@ -7,7 +7,7 @@ use magpie_history::Error;
 use magpie_state::partition::{PartitionCommand, queueable};
 use magpie_state::published_ms;
 
-use super::{Archive, READ_BYTES, RuleSeries};
+use super::{Archive, RuleSeries};
 
 impl Archive {
     /// As [`rules`](Self::rules), but the times of the floors cover the messages that were published while a rule was added.
@@ -39,14 +39,7 @@ impl Archive {
         let applied = self.group.wait_applied(of.extent.floor.index).await;
         applied.map_err(|_| Error::Closed)?;
         while next < end {
-            let range = self
-                .group
-                .read_log(self.access, next..end, READ_BYTES)
-                .await;
-            let range = range.map_err(|source| Error::Io {
-                path: "log".into(),
-                source,
-            })?;
+            let range = self.read_log(next..end).await?;
             for (index, command) in &range.commands {
                 let Ok(PartitionCommand::Append(batch)) = PartitionCommand::decode(command) else {
                     continue;

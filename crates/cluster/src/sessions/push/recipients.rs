@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::round::Summary;
 use crate::partitions::groups::Groups;
-use crate::partitions::query::partition_id;
+use crate::partitions::query::{partition_id, replica, unavailable};
 use crate::proto;
 use crate::share::ShareParts;
 
@@ -121,7 +121,7 @@ pub(super) async fn ask(
             break;
         }
     }
-    let asking = parts.asking();
+    let asking = parts.control.asking();
     let replies = (0..parts.partitions).map(|sessions| {
         let request = proto::RecipientsRequest {
             sessions: u32::from(sessions),
@@ -147,12 +147,8 @@ pub(crate) async fn serve(
     if request.messages.len() > MESSAGES_MAX {
         return Err(Status::invalid_argument("too many messages"));
     }
-    let group = groups
-        .partition(partition_id(request.sessions)?)
-        .ok_or_else(|| Status::failed_precondition("this node has no replica of that partition"))?;
-    let unavailable = |error: magpie_raft::ReadError| Status::unavailable(error.to_string());
-    let index = group.read_index().await.map_err(unavailable)?;
-    group.wait_applied(index).await.map_err(unavailable)?;
+    let group = replica(groups, partition_id(request.sessions)?)?;
+    group.catch_up().await.map_err(unavailable)?;
     let mut reply = proto::RecipientsReply::default();
     let mut bytes_left = request.bytes_max.min(PAGE_BYTES) as usize;
     let mut after = request.after.as_str();

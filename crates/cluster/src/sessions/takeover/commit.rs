@@ -73,8 +73,7 @@ impl Takeover {
             replaces,
         };
         let records: Vec<_> = std::iter::once(record).chain(note).collect();
-        let done = stream.commit_for_certain(&records).await;
-        match done.map_err(|_| Error::Stopping)? {
+        match stream.commit_for_certain(&records).await? {
             Done::Taken {
                 attached,
                 committed,

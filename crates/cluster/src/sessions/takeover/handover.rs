@@ -97,16 +97,10 @@ mod tests {
         }
     }
 
-    #[test]
-    fn what_was_bound_in_the_last_moment_keeps_its_identifier() {
-        let mut session = StoredSession {
+    fn stored(inflight: Vec<Inflight>) -> StoredSession {
+        StoredSession {
             is_restored: false,
-            inflight: vec![
-                inflight(1, 10, Stage::Released),
-                inflight(2, 11, Stage::Published),
-                inflight(3, 12, Stage::Published),
-                inflight(5, 9, Stage::Published),
-            ],
+            inflight,
             session: Epoch(1),
             attached: None,
             session_expiry_s: 60,
@@ -117,7 +111,17 @@ mod tests {
             replays: magpie_state::StoredReplays::default(),
             last_seen_ms: None,
             owner: None,
-        };
+        }
+    }
+
+    #[test]
+    fn what_was_bound_in_the_last_moment_keeps_its_identifier() {
+        let mut session = stored(vec![
+            inflight(1, 10, Stage::Released),
+            inflight(2, 11, Stage::Published),
+            inflight(3, 12, Stage::Published),
+            inflight(5, 9, Stage::Published),
+        ]);
         let progress = SessionProgress {
             cursors: vec![Cursor {
                 partition: PartitionId(0),
@@ -144,20 +148,7 @@ mod tests {
             copy,
             ..inflight(number, 10, Stage::Published)
         };
-        let mut session = StoredSession {
-            is_restored: false,
-            inflight: vec![copy(1, 9), copy(2, 18)],
-            session: Epoch(1),
-            attached: None,
-            session_expiry_s: 60,
-            subscriptions: Vec::new(),
-            earlier: Vec::new(),
-            cursors: Vec::new(),
-            lost: 0,
-            replays: magpie_state::StoredReplays::default(),
-            last_seen_ms: None,
-            owner: None,
-        };
+        let mut session = stored(vec![copy(1, 9), copy(2, 18)]);
         let progress = SessionProgress {
             cursors: Vec::new(),
             inflight: vec![copy(2, 18)],
@@ -173,20 +164,7 @@ mod tests {
             inflight(1, 10, Stage::Released),
             inflight(2, 11, Stage::Released),
         );
-        let mut session = StoredSession {
-            is_restored: false,
-            inflight: vec![first, second],
-            session: Epoch(1),
-            attached: None,
-            session_expiry_s: 60,
-            subscriptions: Vec::new(),
-            earlier: Vec::new(),
-            cursors: Vec::new(),
-            lost: 0,
-            replays: magpie_state::StoredReplays::default(),
-            last_seen_ms: None,
-            owner: None,
-        };
+        let mut session = stored(vec![first, second]);
         let progress = SessionProgress {
             cursors: Vec::new(),
             // What is released stands behind what is not, in the order of the releases.

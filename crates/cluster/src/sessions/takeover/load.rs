@@ -10,7 +10,7 @@ use tonic::{Request, Status};
 
 use super::{Takeover, taken_over};
 use crate::interface::group_ids::group_of;
-use crate::partitions::query::here_or_leader;
+use crate::partitions::query::{ReadContext, here_or_leader};
 use crate::{Error, proto};
 
 /// How long the local replica gets to apply the attach before the leader is asked.
@@ -46,15 +46,15 @@ impl Takeover {
     /// Reads the session from a replica that has applied the attach of `epoch`.
     async fn read(&self, client: &ClientId, epoch: Epoch) -> Result<Option<StoredSession>, Error> {
         let parts = &self.inner.parts;
-        here_or_leader(
-            &parts.leaders,
-            &parts.stop,
-            parts.deadline,
-            || self.load_here(client, epoch, LOCAL_WITHIN),
-            || self.load_from_leader(client, epoch),
-            Error::Unknown("loading the client's session timed out"),
-        )
-        .await
+        let context = ReadContext {
+            asking: parts.control.asking(),
+            stop: &parts.stop,
+            deadline: parts.deadline,
+        };
+        let here = || self.load_here(client, epoch, LOCAL_WITHIN);
+        let leader = || self.load_from_leader(client, epoch);
+        let too_late = Error::Unknown("loading the client's session timed out");
+        here_or_leader(context, here, leader, too_late).await
     }
 
     /// Reads from the local replica. Returns `None` if there is none, if it is still being copied, or if it lags.
