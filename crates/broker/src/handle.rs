@@ -15,7 +15,7 @@ use magpie_transport::{Peer, Transport};
 
 use crate::auth::memberships::UserMemberships;
 use crate::clock;
-use crate::mailbox::{Mailbox, MailboxConfig};
+use crate::mailbox::{Mailbox, MailboxConfig, MailboxEvent};
 
 /// The shared view of one connection. The connection task owns all other state.
 #[derive(Debug)]
@@ -121,6 +121,11 @@ impl Handle {
             share_session: OnceLock::new(),
             is_paused: AtomicBool::new(false),
         }
+    }
+
+    /// Posts an event whose effects need no undoing. A closed connection needs no result, so the event is then dropped.
+    pub(crate) fn notify(&self, event: MailboxEvent) {
+        let _ = self.mailbox.post(event);
     }
 
     /// The connection's identity in share groups.

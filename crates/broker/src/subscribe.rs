@@ -500,7 +500,7 @@ async fn note(cluster: Cluster, handle: Arc<Handle>, record: Record) {
         return;
     };
     let committed = cluster.commit(client, record).await;
-    let _ = handle.mailbox.post(MailboxEvent::Settled(Box::new(Settled {
+    handle.notify(MailboxEvent::Settled(Box::new(Settled {
         committed,
         ..Settled::at_once()
     })));

@@ -57,6 +57,6 @@ fn check_connection(access: &Access, policy: &Policy, rules_changed: bool, handl
         handle.mailbox.evict(why);
     } else if rules_changed && !identity.subject.is_superuser {
         // A closed connection needs no check.
-        let _ = handle.mailbox.post(MailboxEvent::RulesChanged);
+        handle.notify(MailboxEvent::RulesChanged);
     }
 }

@@ -365,10 +365,7 @@ async fn verify_token(
 ) {
     let answer = node.access.authenticator.authenticate_by_token(&request);
     let result = answer.await.map(Box::new);
-    // A closed connection needs no result.
-    let _ = handle
-        .mailbox
-        .post(MailboxEvent::Authenticated { ticket, result });
+    handle.notify(MailboxEvent::Authenticated { ticket, result });
 }
 
 async fn run_authenticators(
@@ -383,8 +380,5 @@ async fn run_authenticators(
     if let Ok(identity) = &result {
         rehash::upgrade_hash(&node.access, &node.cluster, &policy, &request, identity);
     }
-    // A closed connection needs no result.
-    let _ = handle
-        .mailbox
-        .post(MailboxEvent::Authenticated { ticket, result });
+    handle.notify(MailboxEvent::Authenticated { ticket, result });
 }

@@ -57,7 +57,7 @@ pub(crate) async fn answer(cluster: Cluster, handle: Arc<Handle>, request: ReadR
         }
     };
     // A closed connection loses nothing here: its session only advances by messages that it takes.
-    let _ = handle.mailbox.post(MailboxEvent::Read(Box::new(answer)));
+    handle.notify(MailboxEvent::Read(Box::new(answer)));
 }
 
 /// Reads the next retained messages. It fails only if the error comes before any message was found.

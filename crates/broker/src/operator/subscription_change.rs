@@ -55,9 +55,7 @@ pub(crate) async fn connected(
         let (reply_to, reply) = oneshot::channel();
         let change = Box::new((change.clone(), reply_to));
         // For a closed connection, the sender is dropped and no outcome arrives.
-        let _ = handle
-            .mailbox
-            .post(MailboxEvent::ChangeSubscription(change));
+        handle.notify(MailboxEvent::ChangeSubscription(change));
         asked.push((client.clone(), reply));
     }
     let deadline = Instant::now() + ANSWERED_WITHIN;

@@ -46,12 +46,7 @@ pub(crate) async fn run(
             Err(error) => Some(refusal(&error)),
         };
         if let Some(result) = reason.map(Err) {
-            // A closed connection needs no result.
-            return drop(
-                handle
-                    .mailbox
-                    .post(MailboxEvent::Attached { ticket, result }),
-            );
+            return handle.notify(MailboxEvent::Attached { ticket, result });
         }
     }
     // This comes first: after the attach, the older connections can no longer change the session.

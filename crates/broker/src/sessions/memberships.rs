@@ -261,10 +261,8 @@ async fn update_user(cluster: &Cluster, user: &Text, handles: Vec<Arc<Handle>>) 
             memberships: Arc::clone(&memberships),
             reply_to,
         };
-        // A closed mailbox returns the event, which drops the sender.
-        let _ = handle
-            .mailbox
-            .post(MailboxEvent::Memberships(Box::new(update)));
+        // A closed mailbox drops the event, and with it the sender.
+        handle.notify(MailboxEvent::Memberships(Box::new(update)));
         replies.push(reply);
     }
     let mut watch = Watch::default();

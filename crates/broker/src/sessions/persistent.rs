@@ -125,8 +125,7 @@ impl PersistentSession {
             for (record, tickets, answer) in submissions {
                 let handle = Arc::clone(&handle);
                 let done = move |submitted: Submitted| {
-                    // A closed connection needs no result.
-                    let _ = handle.mailbox.post(MailboxEvent::Stored {
+                    handle.notify(MailboxEvent::Stored {
                         tickets,
                         answer,
                         is_stored: is_stored(&submitted),
@@ -171,7 +170,7 @@ impl PersistentSession {
                     releasing.await.map(drop)
                 }
             };
-            let _ = handle.mailbox.post(MailboxEvent::Released {
+            handle.notify(MailboxEvent::Released {
                 ticket,
                 is_released: released.is_ok(),
             });

@@ -281,9 +281,7 @@ impl SubscribeContext<'_> {
         let handle = Arc::clone(self.handle);
         task::spawn(async move {
             // A closed connection needs no result; the commit stays with its session.
-            let _ = handle
-                .mailbox
-                .post(MailboxEvent::Settled(Box::new(settling.await)));
+            handle.notify(MailboxEvent::Settled(Box::new(settling.await)));
         });
         None
     }
@@ -293,10 +291,7 @@ impl SubscribeContext<'_> {
         let (shares, handle) = (Arc::clone(self.shares), Arc::clone(self.handle));
         task::spawn(async move {
             shares.left(&filters).await;
-            // A closed connection needs no result.
-            let _ = handle
-                .mailbox
-                .post(MailboxEvent::Settled(Box::new(Settled::at_once())));
+            handle.notify(MailboxEvent::Settled(Box::new(Settled::at_once())));
         });
     }
 

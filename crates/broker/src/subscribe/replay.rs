@@ -188,7 +188,7 @@ pub(crate) async fn read_step(
         }
     }
     // If the connection has closed, the next one reads the stored step again.
-    let _ = handle.mailbox.post(MailboxEvent::Replayed(Box::new(read)));
+    handle.notify(MailboxEvent::Replayed(Box::new(read)));
 }
 
 /// Finds the unacknowledged messages of a stored session's open step, which may have left the log.

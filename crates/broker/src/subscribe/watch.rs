@@ -132,8 +132,7 @@ pub(super) async fn pass_all(
             ends.filter_map(|(partition, index)| Some((partition, Position::end_of(index?))));
         let _ = tokio::time::timeout(READ_WITHIN, read(&handle, ends.collect())).await;
     }
-    // A closed connection needs no result.
-    let _ = handle.mailbox.post(MailboxEvent::Watched {
+    handle.notify(MailboxEvent::Watched {
         number,
         watched: Vec::new(),
     });

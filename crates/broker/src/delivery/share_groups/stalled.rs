@@ -139,7 +139,7 @@ pub(super) async fn watch(
                 && shares.cluster.allows(Version::FOURTH)
             {
                 // A closed connection has already returned its messages.
-                let _ = handle.mailbox.post(MailboxEvent::Stalled);
+                handle.notify(MailboxEvent::Stalled);
             }
             if detector.raises_alarm(now) {
                 stalled.extend(handle.client().cloned());
