@@ -77,8 +77,8 @@ impl StoreFiles {
         Ok(Self { dir, runs, names })
     }
 
-    /// The store, without erased entries. `current` returns a test for whether an entry is erased, by the erasures that are known at the time
-    /// of the call. Every [view](Series::view) and every write of a run begins with that call.
+    /// The store, without erased entries. `current` returns a test for whether an entry is erased, by the erasures that are known when it
+    /// is called. Every [view](Series::view) and every write of a run begins with that call.
     pub fn filtered_by<F>(self, current: impl Fn() -> F + Send + Sync + 'static) -> Store
     where
         F: Fn(&Entry<'_>) -> bool + Send + Sync + 'static,
