@@ -13,15 +13,17 @@ pub(crate) type FilterSource = Arc<dyn Fn() -> Filter + Send + Sync>;
 /// An entry that a read passes. It may be erased, because readers count those too, and continue behind them.
 ///
 /// ```no_run
-/// # let found: magpie_history::Found<'_> = unimplemented!();
-/// let body = found.entry().map(|entry| entry.body);
+/// fn read(found: magpie_history::Found<'_>) {
+///     let body = found.entry().map(|entry| entry.body);
+/// }
 /// ```
 ///
 /// There is no way around the filter:
 ///
 /// ```compile_fail,E0616
-/// # let found: magpie_history::Found<'_> = unimplemented!();
-/// let body = found.unfiltered.body;
+/// fn read(found: magpie_history::Found<'_>) {
+///     let body = found.unfiltered.body;
+/// }
 /// ```
 pub struct Found<'a> {
     /// The Topic Name.

@@ -17,13 +17,15 @@ use crate::{Entry, Error, Series, Span};
 /// An open directory. It cannot be read until it has its filter:
 ///
 /// ```no_run
-/// # let files: magpie_history::StoreFiles = unimplemented!();
-/// let view = files.filtered_by(|| |entry| entry.sender == b"ann").series(1).view();
+/// fn read(files: magpie_history::StoreFiles) {
+///     let view = files.filtered_by(|| |entry| entry.sender == b"ann").series(1).view();
+/// }
 /// ```
 ///
 /// ```compile_fail,E0599
-/// # let files: magpie_history::StoreFiles = unimplemented!();
-/// let view = files.series(1).view();
+/// fn read(files: magpie_history::StoreFiles) {
+///     let view = files.series(1).view();
+/// }
 /// ```
 pub struct StoreFiles {
     dir: PathBuf,
