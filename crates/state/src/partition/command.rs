@@ -116,7 +116,7 @@ pub enum PartitionCommand {
         /// The cluster's format. A partition's format never decreases.
         to: Version,
     },
-    /// Switches session events on or off. The leader proposes it when the [state](super::PartitionState::makes_events) differs from its
+    /// Switches session events on or off. The leader proposes it when the [state](super::PartitionState::emits_events) differs from its
     /// configuration.
     SetEvents {
         /// True starts the events, false stops them.
