@@ -21,9 +21,9 @@ use hyper_util::service::TowerToHyperService;
 use magpie_audit::Audit;
 use magpie_broker::Node;
 use magpie_cluster::Cluster;
+use magpie_dial::{TcpListener, TcpStream};
 use magpie_transport::Https;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
@@ -250,7 +250,9 @@ async fn in_time(limit: Duration, request: Request, next: Next) -> Response {
 /// Returns the socket and its address as bound.
 async fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
     let failed = |error| Error::Bind(address, error);
-    let socket = TcpListener::bind(address).await.map_err(failed)?;
+    let socket = TcpListener::bind(&address.to_string())
+        .await
+        .map_err(failed)?;
     let bound = socket.local_addr().map_err(failed)?;
     Ok((socket, bound))
 }

@@ -13,9 +13,8 @@ use hyper::header::{self, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use magpie_dial::Names;
+use magpie_dial::{Connector, Names};
 use parking_lot::RwLock;
 use tracing::debug;
 
@@ -33,7 +32,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const USER_AGENT: HeaderValue =
     HeaderValue::from_static(concat!("magpie/", env!("CARGO_PKG_VERSION")));
 
-type Connections = Client<HttpsConnector<HttpConnector<Names>>, Full<Bytes>>;
+type Connections = Client<HttpsConnector<Connector>, Full<Bytes>>;
 
 /// An HTTP client. Clones share their connections and CA certificates.
 #[derive(Debug, Clone)]
@@ -71,8 +70,7 @@ impl Clients {
                     ))
                 })?,
         };
-        let mut http = names.connector(CONNECT_WITHIN);
-        http.enforce_http(false);
+        let http = names.connector(CONNECT_WITHIN);
         let connector = builder.https_or_http().enable_http1().wrap_connector(http);
         let mut builder = Client::builder(TokioExecutor::new());
         builder

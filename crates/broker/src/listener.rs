@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use magpie_codec::ReasonCode;
+use magpie_dial::TcpStream;
 use magpie_transport::{Kind, Listener, Peer, Stream, Transport, UpgradeRefusal};
-use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use magpie_codec::TopicFilter;
+use magpie_dial::TcpListener;
 use magpie_raft::Registry;
 use magpie_rpc::{Channels, Directory, Guard, Identity, MESSAGE_BYTES_MAX, NodeTls, Secret};
 use magpie_state::control::Settings;
@@ -15,7 +16,6 @@ use magpie_state::{NodeIncarnation, PartitionId};
 use magpie_storage::{DataDir, KeyValue, Log, RealDisk, SledStore};
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes as Services;

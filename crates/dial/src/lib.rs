@@ -1,30 +1,24 @@
-//! How connections to other machines begin.
+//! The TCP sockets of a node, and how its connections to other machines begin.
 //!
 //! A name server that is dead costs each look-up some seconds, until the system asks the next one. So the time to connect begins when the
 //! addresses are known, and those that were found last serve until the system answers. Several addresses of a name are tried, up to four.
 
+mod connector;
 mod names;
+#[cfg(debug_assertions)]
+pub mod simulated;
+mod socket;
 
-use std::error::Error as _;
 use std::io;
 use std::time::Duration;
 
-use hyper_util::client::legacy::connect::HttpConnector;
-use tokio::net::TcpStream;
 use tower::Service as _;
 
+pub use connector::Connector;
 pub use names::Names;
+pub use socket::{TcpListener, TcpStream};
 
 impl Names {
-    /// Connects to where these names lead, in `within` after a name was looked up; each address has its share of that.
-    #[must_use]
-    pub fn connector(&self, within: Duration) -> HttpConnector<Self> {
-        let mut connector = HttpConnector::new_with_resolver(self.clone());
-        connector.set_connect_timeout(Some(within));
-        connector.set_nodelay(true);
-        connector
-    }
-
     /// A connection to `HOST:PORT`.
     ///
     /// # Errors
@@ -42,9 +36,8 @@ impl Names {
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let connecting = self.connector(within).call(url).await;
         connecting.map(|io| io.into_inner()).map_err(|error| {
-            let cause = error.source();
-            let cause = cause.and_then(|cause| cause.downcast_ref::<io::Error>());
-            match cause {
+            let cause = error.source().unwrap_or(&*error);
+            match cause.downcast_ref::<io::Error>() {
                 Some(cause) => io::Error::new(cause.kind(), cause.to_string()),
                 None => io::Error::other(error.to_string()),
             }

@@ -198,8 +198,7 @@ impl Node {
 
 /// The MQTT listeners open only when the node is ready, but a port that is in use should fail the start at once.
 fn check_can_bind(address: SocketAddr) -> Result<(), Error> {
-    std::net::TcpListener::bind(address)
-        .map(drop)
+    magpie_transport::check_can_bind(address)
         .map_err(|error| Error::Start(format!("cannot listen for MQTT on {address}: {error}")))
 }
 

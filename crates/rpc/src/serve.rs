@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
+use magpie_dial::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -106,7 +106,7 @@ async fn accept(
 }
 
 /// Completes the TLS handshake. Unless TLS is required, the first byte decides whether there is one. Returns `None` if that byte does not arrive in time.
-async fn open(stream: TcpStream, tls: Option<&NodeTls>) -> io::Result<Option<Socket>> {
+async fn open(mut stream: TcpStream, tls: Option<&NodeTls>) -> io::Result<Option<Socket>> {
     if let Some(tls) = tls.filter(|tls| !tls.is_optional()) {
         return tls.accept(stream).await.map(Some);
     }

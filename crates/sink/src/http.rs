@@ -11,10 +11,9 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use magpie_dial::Names;
+use magpie_dial::{Connector, Names};
 use magpie_failpoint::{wall_clock, wall_ms};
 use rustls::RootCertStore;
 use tokio::time::{Instant, timeout_at};
@@ -33,7 +32,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const DRAIN_BYTES_MAX: usize = 64 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-type Connections = Client<HttpsConnector<HttpConnector<Names>>, Full<Bytes>>;
+type Connections = Client<HttpsConnector<Connector>, Full<Bytes>>;
 
 /// An HTTP receiver, with one connection for each request in flight.
 pub(crate) struct Webhook {
@@ -60,8 +59,7 @@ impl Webhook {
             true => trust::roots(destination.ca.as_deref())?,
             false => RootCertStore::empty(),
         };
-        let mut tcp = Names::default().connector(CONNECT_TIMEOUT);
-        tcp.enforce_http(false);
+        let tcp = Names::default().connector(CONNECT_TIMEOUT);
         let connector = HttpsConnectorBuilder::new()
             .with_tls_config(trust::client_config(roots))
             .https_or_http()

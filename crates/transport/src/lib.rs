@@ -20,7 +20,7 @@ pub use magpie_framing::upgrade::Refusal as UpgradeRefusal;
 pub use network::TrustedNetwork;
 pub use opening::{OpeningError, open, proxy_header};
 pub use peer::{Peer, Transport};
-pub use sockets::{BindError, Kind, Listener, Listening, bind};
+pub use sockets::{BindError, Kind, Listener, Listening, bind, check_can_bind};
 pub use stream::Stream;
 pub use tls::{Loaded, Tls, load_tls, why_certificate_refused};
 pub use websocket_config::WebSocketConfig;

@@ -4,8 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use magpie_dial::TcpListener;
 use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
-use tokio::net::TcpListener;
 
 use crate::listener_config::ListenerConfig;
 use crate::peer::Transport;
@@ -34,6 +34,14 @@ pub struct Listening {
     pub wss: Option<SocketAddr>,
     /// Whether only this machine can reach one of them.
     pub has_loopback: bool,
+}
+
+/// Checks that a listener could be opened on `address` now.
+///
+/// # Errors
+/// Those of the operating system.
+pub fn check_can_bind(address: SocketAddr) -> io::Result<()> {
+    TcpListener::bind_with(address, |it| open(it, Duration::ZERO)).map(drop)
 }
 
 /// A bound socket that accepts nobody yet.
@@ -85,7 +93,8 @@ pub fn bind(
         config.addresses().into_iter().zip(transports)
     {
         let Some(address) = address else { continue };
-        let socket = open(address, config.tcp_keepalive).map_err(|error| BindError {
+        let socket = TcpListener::bind_with(address, |it| open(it, config.tcp_keepalive));
+        let socket = socket.map_err(|error| BindError {
             address,
             why: explain(&error),
         })?;
@@ -102,7 +111,7 @@ pub fn bind(
     Ok((listeners, listening))
 }
 
-fn open(address: SocketAddr, keepalive: Duration) -> io::Result<TcpListener> {
+fn open(address: SocketAddr, keepalive: Duration) -> io::Result<std::net::TcpListener> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM,
@@ -122,7 +131,7 @@ fn open(address: SocketAddr, keepalive: Duration) -> io::Result<TcpListener> {
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     socket.listen(4096)?;
-    TcpListener::from_std(socket.into())
+    Ok(socket.into())
 }
 
 fn explain(error: &io::Error) -> String {
@@ -153,11 +162,14 @@ mod tests {
             (ListenerConfig::default().tcp_keepalive, true),
             (Duration::ZERO, false),
         ] {
-            let listener = open(address, keepalive).unwrap();
+            let listener = TcpListener::bind_with(address, |it| open(it, keepalive)).unwrap();
             let connecting = TcpStream::connect(listener.local_addr().unwrap());
             let (accepted, _client) = tokio::join!(listener.accept(), connecting);
             let (accepted, _) = accepted.unwrap();
-            assert_eq!(SockRef::from(&accepted).keepalive().unwrap(), expected);
+            assert_eq!(
+                SockRef::from(accepted.real().unwrap()).keepalive().unwrap(),
+                expected
+            );
         }
     }
 

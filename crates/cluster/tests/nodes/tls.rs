@@ -153,7 +153,12 @@ async fn is_reached(client: Option<&TlsFiles>, server: Option<&TlsFiles>) -> boo
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let directory = Directory::default();
     directory.set(NodeId(2), listener.local_addr().unwrap().to_string());
-    let serving = magpie_rpc::serve(listener, server.map(load), Routes::default(), pending());
+    let serving = magpie_rpc::serve(
+        listener.into(),
+        server.map(load),
+        Routes::default(),
+        pending(),
+    );
     tokio::spawn(serving);
     let incarnation = Incarnation {
         counter: 1,

@@ -236,7 +236,7 @@ impl Nodes {
             directory.set(NodeId(id), listener.local_addr().unwrap().to_string());
             let services = Routes::new(registry.service(&guard));
             magpie_task::spawn(magpie_rpc::serve(
-                listener,
+                listener.into(),
                 None,
                 services,
                 std::future::pending(),

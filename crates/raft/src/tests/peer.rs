@@ -32,7 +32,7 @@ pub(super) fn start(node: &Node) -> mpsc::Receiver<Opened> {
         node.channels.directory().set(PEER, address);
         let services = Routes::new(RaftServer::new(Peer { opened }));
         magpie_task::spawn(magpie_rpc::serve(
-            listener,
+            listener.into(),
             None,
             services,
             std::future::pending(),

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, fallocate, fdatasync, statfs, statvfs};
+use rustix::fs::{FallocateFlags, fallocate, statfs, statvfs};
 
 use super::{Disk, DiskFile, descriptors};
 
@@ -111,6 +111,6 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        Ok(fdatasync(&self.0)?)
+        self.0.sync_data()
     }
 }

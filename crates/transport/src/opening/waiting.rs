@@ -4,8 +4,8 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::task::{Context, Poll, Waker};
 
+use magpie_dial::TcpStream;
 use tokio::io::{Interest, ReadBuf};
-use tokio::net::TcpStream;
 
 /// Resolves when `is_enough` of the first `BYTES_MAX` bytes says so, or nothing more will come; takes none of them. Looks again at all of
 /// them whenever some come.
@@ -16,6 +16,9 @@ pub(super) async fn wait_for<const BYTES_MAX: usize>(
     socket: &TcpStream,
     mut is_enough: impl FnMut(&[u8]) -> io::Result<bool>,
 ) -> io::Result<()> {
+    let Some(socket) = socket.real() else {
+        return Ok(());
+    };
     loop {
         let is_last = socket.ready(Interest::READABLE).await?.is_read_closed();
         let looked = socket.try_io(Interest::READABLE, || {

@@ -221,7 +221,7 @@ impl Nodes {
                 .add_service(formation)
                 .add_service(members);
             magpie_task::spawn(magpie_rpc::serve(
-                listener,
+                listener.into(),
                 None,
                 services,
                 std::future::pending(),

@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use rustix::fs::{FallocateFlags, fallocate, fdatasync};
+use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
 use crate::disk::{Disk as _, RealDisk};
@@ -121,8 +121,8 @@ impl Room {
     /// Returns when what was written to the file, and its length, survive a loss of power.
     pub(super) fn sync(&self) -> Result<(), Error> {
         let (bytes, _) = self.held()?;
-        if let Err(errno) = fdatasync(&self.file) {
-            self.fail(Error::io("sync", &self.path)(errno.into()));
+        if let Err(error) = self.file.sync_data() {
+            self.fail(Error::io("sync", &self.path)(error));
         }
         if let Some(error) = self.failed.get() {
             return Err(error.clone());

@@ -1,0 +1,198 @@
+//! The TCP sockets of a node. In a release they are tokio's; in a debug build they may belong to the simulation.
+
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+#[cfg(debug_assertions)]
+use crate::simulated;
+
+/// A TCP connection.
+#[derive(Debug)]
+pub enum TcpStream {
+    /// A socket of the operating system.
+    Real(tokio::net::TcpStream),
+    /// A socket of the simulation.
+    #[cfg(debug_assertions)]
+    Simulated(Box<simulated::Stream>),
+}
+
+/// Evaluates one expression for either kind of socket.
+macro_rules! either {
+    ($socket:expr, $it:ident => $call:expr) => {
+        match $socket {
+            Self::Real($it) => $call,
+            #[cfg(debug_assertions)]
+            Self::Simulated($it) => $call,
+        }
+    };
+}
+
+impl TcpStream {
+    /// The socket of the operating system; `None` in a simulation.
+    #[must_use]
+    pub const fn real(&self) -> Option<&tokio::net::TcpStream> {
+        match self {
+            Self::Real(it) => Some(it),
+            #[cfg(debug_assertions)]
+            Self::Simulated(_) => None,
+        }
+    }
+
+    /// Waits for bytes, and copies them without consuming them.
+    ///
+    /// # Errors
+    /// Those of the socket.
+    pub async fn peek(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        either!(self, it => it.peek(buffer).await)
+    }
+
+    /// The address of the other end.
+    ///
+    /// # Errors
+    /// The other end has disconnected.
+    pub fn peer_addr(&self) -> io::Result<SocketAddr> {
+        either!(self, it => it.peer_addr())
+    }
+
+    /// Sets `TCP_NODELAY`.
+    ///
+    /// # Errors
+    /// The socket is broken.
+    pub fn set_nodelay(&self, is_on: bool) -> io::Result<()> {
+        self.real().map_or(Ok(()), |it| it.set_nodelay(is_on))
+    }
+}
+
+impl Connection for TcpStream {
+    fn connected(&self) -> Connected {
+        self.real()
+            .map_or_else(Connected::new, Connection::connected)
+    }
+}
+
+impl AsyncRead for TcpStream {
+    #[inline]
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        either!(self.get_mut(), it => it.pinned().poll_read(cx, buffer))
+    }
+}
+
+impl AsyncWrite for TcpStream {
+    #[inline]
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        either!(self.get_mut(), it => it.pinned().poll_write(cx, bytes))
+    }
+
+    #[inline]
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        either!(self.get_mut(), it => it.pinned().poll_write_vectored(cx, slices))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    #[inline]
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        either!(self.get_mut(), it => it.pinned().poll_flush(cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        either!(self.get_mut(), it => it.pinned().poll_shutdown(cx))
+    }
+}
+
+/// Gives tokio's stream the accessor that the simulated one has.
+trait Pinned: Unpin + Sized {
+    fn pinned(&mut self) -> Pin<&mut Self> {
+        Pin::new(self)
+    }
+}
+
+impl Pinned for tokio::net::TcpStream {}
+
+/// A listening TCP socket.
+#[derive(Debug)]
+pub enum TcpListener {
+    /// A socket of the operating system.
+    Real(tokio::net::TcpListener),
+    /// A socket of the simulation.
+    #[cfg(debug_assertions)]
+    Simulated(simulated::Listener),
+}
+
+impl From<tokio::net::TcpListener> for TcpListener {
+    fn from(listener: tokio::net::TcpListener) -> Self {
+        Self::Real(listener)
+    }
+}
+
+impl TcpListener {
+    /// Listens on `HOST:PORT`.
+    ///
+    /// # Errors
+    /// Those of the operating system.
+    pub async fn bind(address: &str) -> io::Result<Self> {
+        #[cfg(debug_assertions)]
+        if let Some(network) = simulated::network() {
+            let address = address.parse().map_err(io::Error::other)?;
+            return Ok(Self::Simulated(simulated::Listener::new(network, address)));
+        }
+        tokio::net::TcpListener::bind(address).await.map(Self::Real)
+    }
+
+    /// Listens on the socket that `open` makes for `address`, which must not block. A simulation does not call it.
+    ///
+    /// # Errors
+    /// Those of `open`.
+    pub fn bind_with(
+        address: SocketAddr,
+        open: impl FnOnce(SocketAddr) -> io::Result<std::net::TcpListener>,
+    ) -> io::Result<Self> {
+        #[cfg(debug_assertions)]
+        if let Some(network) = simulated::network() {
+            return Ok(Self::Simulated(simulated::Listener::new(network, address)));
+        }
+        tokio::net::TcpListener::from_std(open(address)?).map(Self::Real)
+    }
+
+    /// Waits for the next connection. Cancel safe.
+    ///
+    /// # Errors
+    /// Those of the operating system, usually a lack of file descriptors.
+    pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        match self {
+            Self::Real(it) => {
+                let (stream, remote) = it.accept().await?;
+                Ok((TcpStream::Real(stream), remote))
+            }
+            #[cfg(debug_assertions)]
+            Self::Simulated(it) => it.accept().await,
+        }
+    }
+
+    /// The bound address.
+    ///
+    /// # Errors
+    /// Those of the operating system.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        either!(self, it => it.local_addr())
+    }
+}
