@@ -1,0 +1,92 @@
+//! Runs one plan in a process of its own, because a simulation takes over its process and leaves its threads behind.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use anyhow::Context as _;
+use serde::{Deserialize, Serialize};
+
+use crate::plan::Plan;
+use crate::record::Violation;
+use crate::{os, story, world};
+
+/// The real time after which a run counts as stuck in a loop.
+const STUCK_AFTER: Duration = Duration::from_secs(300);
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    pub(crate) violations: Vec<Violation>,
+    pub(crate) digest: u64,
+    pub(crate) simulated: Duration,
+    pub(crate) counts: BTreeMap<String, u64>,
+    pub(crate) story: String,
+}
+
+/// `log` is a filter for the nodes' logs, as in the setting `log_level`.
+pub(crate) fn run(plan: &Plan, log: &str) -> anyhow::Result<Outcome> {
+    let in_memory = tempfile::tempdir_in("/dev/shm")
+        .ok()
+        .filter(|it| has_room(it.path()));
+    let dir = in_memory.map_or_else(tempfile::tempdir, Ok)?;
+    fs::write(dir.path().join("plan"), serde_json::to_vec(plan)?)?;
+    let mut command = Command::new(std::env::current_exe()?);
+    command
+        .env_clear()
+        .args(["--log", log, "--child"])
+        .arg(dir.path());
+    os::fix_addresses(&mut command);
+    let (mut child, began) = (command.stdin(Stdio::null()).spawn()?, Instant::now());
+    let status = loop {
+        match child.try_wait()? {
+            Some(status) => break status,
+            None if began.elapsed() > STUCK_AFTER => child.kill()?,
+            None => thread::sleep(Duration::from_millis(20)),
+        }
+    };
+    let Ok(outcome) = fs::read(dir.path().join("outcome")) else {
+        let violations = vec![Violation::new("the run ends", status)];
+        return Ok(Outcome {
+            violations,
+            ..Outcome::default()
+        });
+    };
+    serde_json::from_slice(&outcome).context("the outcome of a run")
+}
+
+/// A container's shared memory is often too small for the nodes' preallocated files.
+fn has_room(dir: &Path) -> bool {
+    rustix::fs::statvfs(dir).is_ok_and(|it| it.f_bavail * it.f_frsize > 4 << 30)
+}
+
+/// The child's side of [`run`].
+pub(crate) fn serve(dir: &Path, log: &str) -> anyhow::Result<()> {
+    let plan: Plan = serde_json::from_slice(&fs::read(dir.join("plan"))?)?;
+    story::collect_logs(log);
+    // The metrics recorder's clock calibrates itself against real time when it is first read.
+    quanta::Instant::now();
+    let (dir, on_panic) = (dir.canonicalize()?, dir.to_owned());
+    std::panic::set_hook(Box::new(move |panic| {
+        finish(&on_panic, vec![Violation::new("nothing panics", panic)]);
+    }));
+    // The main thread's stack address depends on the length of its arguments.
+    let driver = thread::Builder::new().stack_size(16 << 20);
+    let _ = driver
+        .spawn(move || finish(&dir, world::run(plan, &dir)))?
+        .join();
+    Ok(())
+}
+
+fn finish(dir: &Path, violations: Vec<Violation>) -> ! {
+    let outcome = Outcome {
+        violations,
+        digest: story::digest(),
+        simulated: os::now(),
+        counts: story::counts(),
+        story: story::text(),
+    };
+    let written = serde_json::to_vec(&outcome).map(|it| fs::write(dir.join("outcome"), it));
+    std::process::exit(i32::from(!matches!(written, Ok(Ok(())))))
+}

@@ -1,0 +1,158 @@
+//! The network stack of each machine: a turmoil host that carries bytes between turmoil's sockets and the pipes of the machine's process.
+//!
+//! It runs apart from the process, as a kernel does. So a frozen node still accepts connections, and a dead one refuses them.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use magpie_dial::simulated::{Network, Stream};
+use tokio::io::{copy_bidirectional, duplex};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use turmoil::net::{TcpListener, TcpStream};
+
+use crate::os::{lock, threads};
+
+const PIPE_BYTES: usize = 64 << 10;
+const QUEUE_MAX: usize = 4096;
+
+/// The queue of requests to each machine's stack.
+static STACKS: Mutex<Vec<mpsc::Sender<Request>>> = Mutex::new(Vec::new());
+
+enum Request {
+    Listen(u16, mpsc::Sender<Stream>),
+    Connect(String, oneshot::Sender<io::Result<Stream>>),
+    CloseAll,
+}
+
+/// The network as the nodes see it.
+pub(crate) struct Stacks;
+
+impl Network for Stacks {
+    fn listen(&self, port: u16) -> mpsc::Receiver<Stream> {
+        let (accepted, receiver) = mpsc::channel(QUEUE_MAX);
+        request(own_machine(), Request::Listen(port, accepted));
+        receiver
+    }
+
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+        let (done, connected) = oneshot::channel();
+        request(own_machine(), Request::Connect(address.to_owned(), done));
+        Box::pin(async { connected.await.map_err(io::Error::other)? })
+    }
+}
+
+fn own_machine() -> usize {
+    threads::process().expect("a node's thread").machine
+}
+
+fn request(machine: usize, request: Request) {
+    let sent = lock(&STACKS)[machine].try_send(request);
+    assert!(sent.is_ok(), "the stack takes requests in every tick");
+}
+
+/// Closes the sockets of a machine's process, which has died.
+pub(crate) fn close_all(machine: usize) {
+    request(machine, Request::CloseAll);
+}
+
+/// Adds the next machine to the simulation.
+pub(crate) fn add_machine(sim: &mut turmoil::Sim<'_>, name: &str) {
+    let (sender, requests) = mpsc::channel(QUEUE_MAX);
+    lock(&STACKS).push(sender);
+    let requests = RefCell::new(Some(requests));
+    sim.host(name, move || {
+        let mut requests = requests.take().expect("turmoil never restarts a host");
+        async move {
+            let mut sockets = JoinSet::new();
+            while let Some(request) = requests.recv().await {
+                match request {
+                    Request::Listen(port, to) => drop(sockets.spawn_local(listen(port, to))),
+                    Request::Connect(to, done) => drop(sockets.spawn_local(connect(to, done))),
+                    Request::CloseAll => sockets.shutdown().await,
+                }
+                while sockets.try_join_next().is_some() {}
+            }
+            Ok(())
+        }
+    });
+}
+
+async fn listen(port: u16, accepted: mpsc::Sender<Stream>) {
+    let mut connections = JoinSet::new();
+    let accepting = async {
+        // The port's previous listener may not have noticed yet that it was closed.
+        let listener = loop {
+            match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
+                Ok(listener) => break listener,
+                Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
+            }
+        };
+        while let Ok((socket, _)) = listener.accept().await {
+            let accepted = accepted.clone();
+            connections.spawn_local(carry(socket, move |it| drop(accepted.try_send(it))));
+            while connections.try_join_next().is_some() {}
+        }
+    };
+    tokio::select! {
+        () = accepting => {}
+        () = accepted.closed() => {}
+    }
+    connections.join_all().await;
+}
+
+async fn connect(address: String, mut done: oneshot::Sender<io::Result<Stream>>) {
+    let socket = tokio::select! {
+        socket = TcpStream::connect(address.as_str()) => socket,
+        () = done.closed() => return,
+    };
+    match socket {
+        Ok(socket) => carry(socket, |it| drop(done.send(Ok(it)))).await,
+        Err(error) => drop(done.send(Err(error))),
+    }
+}
+
+async fn carry(mut socket: TcpStream, hand_over: impl FnOnce(Stream)) {
+    let (mut pipe, other_end) = duplex(PIPE_BYTES);
+    hand_over(Stream::new(other_end, socket.peer_addr().expect("known")));
+    // An error resets the connection.
+    let _ = copy_bidirectional(&mut socket, &mut pipe).await;
+}
+
+/// The links that faults have cut. Faults overlap, so a link heals when the last of them ends.
+#[derive(Default)]
+pub(crate) struct Links(RefCell<BTreeMap<[String; 2], u32>>);
+
+impl Links {
+    /// Delays everything between two hosts until the link heals, as TCP's retransmissions do.
+    pub(crate) fn cut(&self, a: &str, b: &str) {
+        self.change(a, b, 1);
+        turmoil::hold(a, b);
+    }
+
+    /// Drops what `from` sends to `to`. turmoil does not retransmit, so connections that lose bytes hang until they time out.
+    pub(crate) fn cut_one_way(&self, from: &str, to: &str) {
+        if self.change(from, to, 1) == 1 {
+            turmoil::partition_oneway(from, to);
+        }
+    }
+
+    pub(crate) fn heal(&self, a: &str, b: &str) {
+        if self.change(a, b, -1) == 0 {
+            turmoil::release(a, b);
+        }
+    }
+
+    fn change(&self, a: &str, b: &str, by: i32) -> u32 {
+        let mut cuts = self.0.borrow_mut();
+        let count = cuts.entry([a.min(b), a.max(b)].map(String::from));
+        let count = count.or_default();
+        *count = count.strict_add_signed(by);
+        *count
+    }
+}

@@ -1,0 +1,61 @@
+//! What the simulation puts in the place of the operating system: time, entropy, the scheduling of threads, and the durability of files.
+//!
+//! [`interpose`] defines the libc functions through which the standard library and our dependencies reach these, so the nodes need no hooks
+//! for them. Only threads that descend from [`threads::run`] are simulated; for all others the functions are the real ones.
+
+pub(crate) mod disk;
+mod interpose;
+pub(crate) mod threads;
+
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use disk::Disk;
+pub(crate) use interpose::fix_addresses;
+
+/// The simulated time since the start, in nanoseconds. It does not advance while any thread can run.
+static NOW_NS: AtomicU64 = AtomicU64::new(0);
+static RANDOM: Mutex<fastrand::Rng> = Mutex::new(fastrand::Rng::with_seed(0));
+
+/// One run of a node's binary: the threads that descend from its first one.
+pub(crate) struct Process {
+    pub(crate) machine: usize,
+    pub(crate) disk: Arc<Disk>,
+    /// As by SIGSTOP.
+    pub(crate) is_frozen: AtomicBool,
+    /// As by SIGKILL: its threads never run again, and no destructor does.
+    pub(crate) is_dead: AtomicBool,
+    /// How far its wall clock is ahead.
+    pub(crate) skew_ms: AtomicI64,
+}
+
+impl Process {
+    pub(crate) fn new(machine: usize, disk: Arc<Disk>) -> Arc<Self> {
+        Arc::new(Self {
+            machine,
+            disk,
+            is_frozen: false.into(),
+            is_dead: false.into(),
+            skew_ms: 0.into(),
+        })
+    }
+}
+
+pub(crate) fn now() -> Duration {
+    Duration::from_nanos(NOW_NS.load(Relaxed))
+}
+
+pub(crate) fn advance(by: Duration) {
+    NOW_NS.fetch_add(by.as_nanos() as u64, Relaxed);
+}
+
+/// The source of all choices that the plan leaves open, and of the nodes' entropy.
+pub(crate) fn random() -> MutexGuard<'static, fastrand::Rng> {
+    lock(&RANDOM)
+}
+
+/// One thread runs at a time, so these locks are free unless a thread waits while it holds one, which none may.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

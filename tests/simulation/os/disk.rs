@@ -1,0 +1,292 @@
+//! A machine's disk: real files, and a record of what a power loss would do to them.
+//!
+//! A power loss undoes any of the sectors that were overwritten since a file's last sync, cuts what was appended since, and may return a
+//! directory to the files that it had at its last sync. Directories themselves are durable at once. So is everything that sled has written: it
+//! loses only its buffers, and the suites with real power loss cover the rest.
+
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Seek as _};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::{Process, interpose, lock, now, random, threads};
+use crate::story::count;
+
+const SECTOR_BYTES: u64 = 512;
+
+pub(crate) struct Disk {
+    pub(crate) root: PathBuf,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// By inode.
+    files: BTreeMap<u64, Tracked>,
+    /// The files of each directory at its last sync, with their inodes.
+    directories: BTreeMap<PathBuf, BTreeMap<OsString, u64>>,
+    /// No sync returns before this time.
+    stalled_until: Duration,
+    /// The process dies in the sync at which this reaches zero.
+    syncs_to_live: Option<u32>,
+}
+
+struct Tracked {
+    /// Keeps the content after an unlink, and the inode from being used again.
+    file: File,
+    synced_bytes: u64,
+    /// The offset and earlier content of each write since the last sync.
+    overwritten: Vec<(u64, Vec<u8>)>,
+}
+
+impl Disk {
+    pub(crate) fn new(root: PathBuf) -> Arc<Self> {
+        let state = Mutex::default();
+        Arc::new(Self { root, state })
+    }
+
+    pub(crate) fn stall(&self, time: Duration) {
+        lock(&self.state).stalled_until = now() + time;
+    }
+
+    /// Kills the process during one of its next syncs, which is where a crash does most harm.
+    pub(crate) fn kill_in_sync(&self, after: Option<u32>) {
+        lock(&self.state).syncs_to_live = after;
+    }
+
+    pub(super) fn before_write(&self, file: &File, offset: u64, count: usize) {
+        let Some(path) = self.modelled_path(file) else {
+            return;
+        };
+        let mut state = lock(&self.state);
+        let tracked = state.track(&path).expect("an open file");
+        let mut earlier = vec![0; count];
+        tracked.file.read_at(&mut earlier, offset).expect("a read");
+        tracked.overwritten.push((offset, earlier));
+    }
+
+    /// Takes some time, and then makes durable what was written before the call.
+    pub(super) fn sync(&self, process: &Process, file: &File) {
+        let path = self.modelled_path(file);
+        let mut state = lock(&self.state);
+        let note = path.map(|path| state.begin_sync(path).expect("an open file"));
+        state.syncs_to_live = state.syncs_to_live.map(|it| it.saturating_sub(1));
+        if state.syncs_to_live == Some(0) {
+            count("fault: death during a sync");
+            process.is_dead.store(true, Relaxed);
+        }
+        let stall = state.stalled_until.saturating_sub(now());
+        drop(state);
+        let latency = Duration::from_millis(random().u64(..8).saturating_sub(5));
+        threads::sleep(stall + latency);
+        if let Some(note) = note {
+            lock(&self.state).end_sync(note);
+        }
+    }
+
+    /// Closes the files of a dead process, which releases its locks.
+    pub(crate) fn close_files(&self) -> io::Result<()> {
+        let (null, state) = (File::open("/dev/null")?, lock(&self.state));
+        let ours: Vec<_> = state.files.values().map(|it| it.file.as_raw_fd()).collect();
+        for entry in fs::read_dir("/proc/self/fd")? {
+            let entry = entry?;
+            let descriptor = entry.file_name().to_string_lossy().parse();
+            let descriptor = descriptor.map_err(io::Error::other)?;
+            let is_here = fs::read_link(entry.path()).is_ok_and(|it| it.starts_with(&self.root));
+            if is_here && !ours.contains(&descriptor) {
+                interpose::revoke(descriptor, &null);
+            }
+        }
+        Ok(())
+    }
+
+    /// Loses or tears what was not synced. All that remains is durable.
+    pub(crate) fn lose_power(&self) -> io::Result<()> {
+        let mut state = lock(&self.state);
+        for directory in self.modelled_directories(&self.root)? {
+            let present = state.list(&directory)?;
+            let synced = state.directories.remove(&directory).unwrap_or_default();
+            let is_reverted = present != synced && random().bool();
+            for inode in if is_reverted { &synced } else { &present }.values() {
+                state.files.get_mut(inode).expect("tracked").tear()?;
+            }
+            if is_reverted {
+                count("disk: a directory reverted");
+                state.revert(&directory, &present, &synced)?;
+            }
+            let listing = state.list(&directory)?;
+            for inode in listing.values() {
+                let tracked = state.files.get_mut(inode).expect("tracked");
+                tracked.synced_bytes = tracked.file.metadata()?.len();
+            }
+            state.directories.insert(directory, listing);
+        }
+        Ok(())
+    }
+
+    /// Replaces the disk with an empty one.
+    pub(crate) fn wipe(&self) -> io::Result<()> {
+        *lock(&self.state) = State::default();
+        fs::remove_dir_all(&self.root)
+    }
+
+    /// Calls `visit` with the path and content of every file.
+    pub(crate) fn read_all(dir: &Path, visit: &mut impl FnMut(&Path, &[u8])) -> io::Result<()> {
+        for entry in fs::read_dir(dir)? {
+            match entry?.path() {
+                path if path.is_dir() => Self::read_all(&path, visit)?,
+                path => visit(&path, &fs::read(&path)?),
+            }
+        }
+        Ok(())
+    }
+
+    /// The file's path, unless it is deleted or sled's.
+    fn modelled_path(&self, file: &File) -> Option<PathBuf> {
+        let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()?;
+        (self.is_modelled(&path) && path.exists()).then_some(path)
+    }
+
+    fn is_modelled(&self, path: &Path) -> bool {
+        let inside = path.strip_prefix(&self.root);
+        inside.is_ok_and(|it| !it.to_string_lossy().starts_with("db"))
+    }
+
+    fn modelled_directories(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        let mut found = Vec::new();
+        if dir.is_dir() && self.is_modelled(dir) {
+            found.push(dir.to_owned());
+            for entry in fs::read_dir(dir)? {
+                found.extend(self.modelled_directories(&entry?.path())?);
+            }
+        }
+        found.sort();
+        Ok(found)
+    }
+}
+
+/// The state that a running sync will make durable.
+enum Sync {
+    File {
+        inode: u64,
+        bytes: u64,
+        writes: usize,
+    },
+    Directory(PathBuf, BTreeMap<OsString, u64>),
+}
+
+impl State {
+    fn track(&mut self, path: &Path) -> io::Result<&mut Tracked> {
+        Ok(match self.files.entry(fs::metadata(path)?.ino()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(Tracked {
+                file: File::options().read(true).write(true).open(path)?,
+                synced_bytes: 0,
+                overwritten: Vec::new(),
+            }),
+        })
+    }
+
+    fn list(&mut self, directory: &Path) -> io::Result<BTreeMap<OsString, u64>> {
+        let mut listing = BTreeMap::new();
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            if entry.file_type()?.is_file() {
+                let inode = self.track(&entry.path())?.file.metadata()?.ino();
+                listing.insert(entry.file_name(), inode);
+            }
+        }
+        Ok(listing)
+    }
+
+    fn begin_sync(&mut self, path: PathBuf) -> io::Result<Sync> {
+        if path.is_dir() {
+            let listing = self.list(&path)?;
+            return Ok(Sync::Directory(path, listing));
+        }
+        let tracked = self.track(&path)?;
+        let metadata = tracked.file.metadata()?;
+        Ok(Sync::File {
+            inode: metadata.ino(),
+            bytes: metadata.len(),
+            writes: tracked.overwritten.len(),
+        })
+    }
+
+    fn end_sync(&mut self, sync: Sync) {
+        match sync {
+            Sync::File {
+                inode,
+                bytes,
+                writes,
+            } => {
+                if let Some(it) = self.files.get_mut(&inode) {
+                    it.synced_bytes = bytes;
+                    it.overwritten.drain(..writes.min(it.overwritten.len()));
+                }
+            }
+            Sync::Directory(path, mut listing) => {
+                // A later sync of the directory may have ended first.
+                listing.retain(|_, inode| self.files.contains_key(inode));
+                let earlier = self.directories.insert(path, listing).unwrap_or_default();
+                for inode in earlier.values() {
+                    let is_listed = self.directories.values().flatten().any(|it| it.1 == inode);
+                    let is_deleted =
+                        |it: &Tracked| it.file.metadata().is_ok_and(|it| it.nlink() == 0);
+                    if !is_listed && self.files.get(inode).is_some_and(is_deleted) {
+                        self.files.remove(inode);
+                    }
+                }
+            }
+        }
+    }
+
+    fn revert(
+        &self,
+        directory: &Path,
+        present: &BTreeMap<OsString, u64>,
+        synced: &BTreeMap<OsString, u64>,
+    ) -> io::Result<()> {
+        for (name, inode) in present {
+            if synced.get(name) != Some(inode) {
+                fs::remove_file(directory.join(name))?;
+            }
+        }
+        for (name, inode) in synced {
+            if present.get(name) != Some(inode) {
+                let mut content = &self.files[inode].file;
+                content.rewind()?;
+                io::copy(&mut content, &mut File::create(directory.join(name))?)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Tracked {
+    fn tear(&mut self) -> io::Result<()> {
+        let bytes = self.file.metadata()?.len();
+        // All sectors are lost, none, or each by chance.
+        let lost_in_two = random().u32(..=2);
+        for (offset, earlier) in self.overwritten.drain(..).rev() {
+            count("disk: an unsynced write at a power loss");
+            let (mut at, end) = (offset, offset + earlier.len() as u64);
+            while at < end {
+                let next = (at + 1).next_multiple_of(SECTOR_BYTES).min(end);
+                if random().u32(..2) < lost_in_two {
+                    let sector = &earlier[(at - offset) as usize..(next - offset) as usize];
+                    self.file.write_all_at(sector, at)?;
+                }
+                at = next;
+            }
+        }
+        let kept = random().u64(self.synced_bytes.min(bytes)..=bytes);
+        self.file.set_len(kept)
+    }
+}

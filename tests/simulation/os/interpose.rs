@@ -1,0 +1,262 @@
+//! The libc functions that the simulation replaces. The linker prefers these definitions to libc's.
+#![expect(unsafe_code, reason = "defines and calls functions of the C library")]
+
+use std::ffi::{CStr, c_char, c_int, c_long, c_uint, c_void};
+use std::fs::File;
+use std::mem::ManuallyDrop;
+use std::os::fd::{AsRawFd as _, FromRawFd as _, RawFd};
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+use libc::{clockid_t, off64_t, pthread_t, timespec};
+
+use super::threads::{self, Thread, is_simulated};
+use super::{now, random};
+
+/// The monotonic clock at the start. Code that subtracts from the current instant needs a past.
+const BOOTED: Duration = Duration::from_secs(1_000_000);
+/// The wall clock at the start: 2027-01-01.
+const EPOCH: Duration = Duration::from_secs(1_798_761_600);
+
+/// libc's function of this name.
+macro_rules! real {
+    ($name:literal as $type:ty) => {{
+        static FOUND: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
+        if FOUND.load(Relaxed).is_null() {
+            FOUND.store(libc::dlsym(libc::RTLD_NEXT, $name.as_ptr()), Relaxed);
+        }
+        std::mem::transmute::<*mut c_void, $type>(FOUND.load(Relaxed))
+    }};
+}
+
+type Start = extern "C" fn(*mut c_void) -> *mut c_void;
+
+/// Turns off address space randomization in a child, because some hash tables take their seeds from addresses. If a sandbox refuses that,
+/// the child runs all the same, and may not repeat exactly.
+pub(crate) fn fix_addresses(command: &mut Command) {
+    // SAFETY: the closure makes one system call.
+    unsafe {
+        command.pre_exec(|| {
+            libc::personality(libc::ADDR_NO_RANDOMIZE as _);
+            Ok(())
+        });
+    }
+}
+
+/// Closes the file behind a descriptor of a dead process. The number stays taken, because that process's objects still own it.
+pub(super) fn revoke(descriptor: RawFd, null: &File) {
+    // SAFETY: both descriptors are open.
+    unsafe { libc::dup2(null.as_raw_fd(), descriptor) };
+}
+
+pub(super) fn real_futex(word: &AtomicU32, operation: c_int, value: u32) {
+    let operation = (operation | libc::FUTEX_PRIVATE_FLAG) as usize;
+    let arguments = [word.as_ptr() as usize, operation, value as usize, 0, 0, 0];
+    // SAFETY: `word` is a live, aligned integer, and there is no timeout.
+    unsafe { real_syscall(libc::SYS_futex, arguments) };
+}
+
+unsafe fn real_syscall(number: c_long, [a, b, c, d, e, f]: [usize; 6]) -> c_long {
+    unsafe {
+        real!(c"syscall" as unsafe extern "C" fn(c_long, ...) -> c_long)(number, a, b, c, d, e, f)
+    }
+}
+
+fn fail(errno: c_int) -> c_long {
+    // SAFETY: the location is the calling thread's.
+    unsafe { *libc::__errno_location() = errno };
+    -1
+}
+
+const fn duration(time: &timespec) -> Duration {
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+/// The real function is variadic. On 64-bit Linux, integer arguments are passed in the same registers either way.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn syscall(
+    number: c_long,
+    a: usize,
+    b: usize,
+    c: usize,
+    d: usize,
+    e: usize,
+    f: usize,
+) -> c_long {
+    unsafe {
+        match number {
+            libc::SYS_futex if is_simulated() => futex(a as _, b as c_int, c as u32, d as _),
+            libc::SYS_getrandom => getrandom(a as _, b, c as c_uint) as c_long,
+            _ => real_syscall(number, [a, b, c, d, e, f]),
+        }
+    }
+}
+
+/// Every lock, condition variable and channel of the standard library, parking_lot and tokio waits here.
+unsafe fn futex(
+    word: *const AtomicU32,
+    operation: c_int,
+    value: u32,
+    timeout: *const timespec,
+) -> c_long {
+    // A wake-up has no such argument.
+    let timeout = || unsafe { timeout.as_ref() }.map(duration);
+    let deadline = match operation & !libc::FUTEX_PRIVATE_FLAG {
+        libc::FUTEX_WAKE => return threads::wake(word as usize, value as usize) as c_long,
+        libc::FUTEX_WAIT => timeout().map(|it| now().saturating_add(it)),
+        libc::FUTEX_WAIT_BITSET => timeout().map(|it| it.saturating_sub(BOOTED)),
+        other => panic!("futex operation {other} is not simulated"),
+    };
+    if unsafe { &*word }.load(Relaxed) != value {
+        return fail(libc::EAGAIN);
+    }
+    match threads::wait(word as usize, deadline.unwrap_or(Duration::MAX)) {
+        true => 0,
+        false => fail(libc::ETIMEDOUT),
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: c_uint) -> isize {
+    if !is_simulated() {
+        let arguments = [buffer as usize, length, flags as usize, 0, 0, 0];
+        return unsafe { real_syscall(libc::SYS_getrandom, arguments) } as isize;
+    }
+    if length > 0 {
+        random().fill(unsafe { std::slice::from_raw_parts_mut(buffer, length) });
+    }
+    length as isize
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int {
+    if !is_simulated() {
+        type Real = unsafe extern "C" fn(clockid_t, *mut timespec) -> c_int;
+        return unsafe { real!(c"clock_gettime" as Real)(clock, time) };
+    }
+    let reading = match clock {
+        libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => {
+            let skew_ms = threads::process().map_or(0, |it| it.skew_ms.load(Relaxed));
+            let epoch_ms = (EPOCH.as_millis() as u64).saturating_add_signed(skew_ms);
+            Duration::from_millis(epoch_ms) + now()
+        }
+        _ => BOOTED + now(),
+    };
+    unsafe {
+        (*time).tv_sec = reading.as_secs() as _;
+        (*time).tv_nsec = reading.subsec_nanos().into();
+    }
+    0
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn nanosleep(time: *const timespec, left: *mut timespec) -> c_int {
+    unsafe { clock_nanosleep(libc::CLOCK_MONOTONIC, 0, time, left) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn clock_nanosleep(
+    clock: clockid_t,
+    flags: c_int,
+    time: *const timespec,
+    left: *mut timespec,
+) -> c_int {
+    if !is_simulated() {
+        type Real = unsafe extern "C" fn(clockid_t, c_int, *const timespec, *mut timespec) -> c_int;
+        return unsafe { real!(c"clock_nanosleep" as Real)(clock, flags, time, left) };
+    }
+    assert_eq!(flags, 0, "a sleep until a time is not simulated");
+    threads::sleep(duration(unsafe { &*time }));
+    0
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn sched_yield() -> c_int {
+    if !is_simulated() {
+        return unsafe { real_syscall(libc::SYS_sched_yield, [0; 6]) } as c_int;
+    }
+    threads::yield_now();
+    0
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn pthread_create(
+    handle: *mut pthread_t,
+    attributes: *const c_void,
+    start: Start,
+    argument: *mut c_void,
+) -> c_int {
+    extern "C" fn simulated(launch: *mut c_void) -> *mut c_void {
+        // SAFETY: made below, and never freed.
+        let (thread, start, argument) = unsafe { *launch.cast::<(&Thread, Start, *mut c_void)>() };
+        thread.begin();
+        start(argument);
+        threads::end()
+    }
+    type Real = unsafe extern "C" fn(*mut pthread_t, *const c_void, Start, *mut c_void) -> c_int;
+    unsafe {
+        let create = real!(c"pthread_create" as Real);
+        if !is_simulated() {
+            return create(handle, attributes, start, argument);
+        }
+        let thread = threads::add(0);
+        let launch = Box::into_raw(Box::new((thread, start, argument)));
+        let code = create(handle, attributes, simulated, launch.cast());
+        assert_eq!(code, 0, "cannot start a thread");
+        thread.set_handle(*handle);
+        0
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn pthread_join(handle: pthread_t, result: *mut *mut c_void) -> c_int {
+    if !is_simulated() {
+        type Real = unsafe extern "C" fn(pthread_t, *mut *mut c_void) -> c_int;
+        return unsafe { real!(c"pthread_join" as Real)(handle, result) };
+    }
+    threads::join(handle);
+    0
+}
+
+/// sled has one pool of threads for all its databases, so these must outlive the node that has started them.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn pthread_setname_np(handle: pthread_t, name: *const c_char) -> c_int {
+    unsafe {
+        if is_simulated() && CStr::from_ptr(name).to_bytes().starts_with(b"sled-io") {
+            threads::enter(None);
+        }
+        type Real = unsafe extern "C" fn(pthread_t, *const c_char) -> c_int;
+        real!(c"pthread_setname_np" as Real)(handle, name)
+    }
+}
+
+unsafe fn borrow(descriptor: c_int) -> ManuallyDrop<File> {
+    ManuallyDrop::new(unsafe { File::from_raw_fd(descriptor) })
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn pwrite64(file: c_int, bytes: *const u8, count: usize, at: off64_t) -> isize {
+    unsafe {
+        if let Some(process) = threads::process() {
+            process.disk.before_write(&borrow(file), at as u64, count);
+        }
+        let arguments = [file as usize, bytes as usize, count, at as usize, 0, 0];
+        real_syscall(libc::SYS_pwrite64, arguments) as isize
+    }
+}
+
+/// Nothing is really synced, because the real machine does not lose power.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn fsync(file: c_int) -> c_int {
+    if let Some(process) = threads::process() {
+        process.disk.sync(&process, &*unsafe { borrow(file) });
+    }
+    0
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn fdatasync(file: c_int) -> c_int {
+    unsafe { fsync(file) }
+}

@@ -1,0 +1,55 @@
+//! The webhook that receives the sink's messages.
+
+use std::convert::Infallible;
+use std::net::Ipv4Addr;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Empty};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use turmoil::net::TcpListener;
+
+use crate::story::{count, tell};
+use crate::world::World;
+
+pub(super) const PORT: u16 = 80;
+
+pub(crate) async fn serve(world: Rc<World>) {
+    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await;
+    let listener = listener.expect("a free port");
+    while let Ok((socket, _)) = listener.accept().await {
+        let world = Rc::clone(&world);
+        let service = service_fn(move |request| respond(Rc::clone(&world), request));
+        let server = hyper::server::conn::http1::Builder::new();
+        tokio::task::spawn_local(server.serve_connection(TokioIo::new(socket), service));
+    }
+}
+
+async fn respond(
+    world: Rc<World>,
+    request: Request<Incoming>,
+) -> Result<Response<Empty<Bytes>>, Infallible> {
+    let status = match request.into_body().collect().await {
+        Ok(body) if world.receiver_faults.get() == 0 => {
+            let events: Vec<Value> = serde_json::from_slice(&body.to_bytes()).expect("a batch");
+            let mut record = world.record.borrow_mut();
+            for event in events {
+                let payload = event["data"].as_str().unwrap_or_default();
+                tell("receiver", format_args!("accepts {payload}"));
+                let message = record.identify(payload.as_bytes());
+                record.sunk.extend(message);
+            }
+            204
+        }
+        _ => {
+            count("sink: a request failed");
+            503
+        }
+    };
+    let response = Response::builder().status(status).body(Empty::new());
+    Ok(response.expect("a valid status"))
+}
