@@ -8,6 +8,8 @@ use std::{env, fs, thread};
 
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::simulated;
+
 /// The variable of the environment that names the file with the armed points.
 pub const FILE_VARIABLE: &str = "FAILPOINTS_FILE";
 /// The variable of the environment that says by how many seconds this node's wall clock is ahead.
@@ -54,11 +56,14 @@ pub fn is_armed() -> bool {
         });
         Some(file)
     });
-    IS_ARMED.load(Ordering::Relaxed)
+    IS_ARMED.load(Ordering::Relaxed) || simulated::installed().is_some()
 }
 
 /// The process came to a point.
 pub fn hit<T: AsRef<[u8]>>(name: &str, about: impl IntoIterator<Item = T>) {
+    if let Some(simulation) = simulated::installed() {
+        return simulation.reach(name);
+    }
     let mut points = points();
     let Some(point) = points.iter_mut().find(|point| point.name == name) else {
         return;

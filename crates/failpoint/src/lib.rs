@@ -1,4 +1,5 @@
-//! Fail points: named places between two steps where a debug build dies at once, as by kill -9, panics, or is slow; and a wall clock that may be wrong.
+//! Fail points: named places between two steps where a debug build dies at once, as by kill -9, panics, or is slow; a wall clock that may be wrong; and
+//! [sizes](Size) that the simulation may make tiny.
 //!
 //! In a release a fail point is no code at all, and the clock is the system's. In a debug build, a process that has `FAILPOINTS_FILE` in its
 //! environment watches the file of that name. Each line of the file arms one point:
@@ -14,11 +15,15 @@
 
 #[cfg(debug_assertions)]
 mod armed;
+#[cfg(debug_assertions)]
+pub mod simulated;
+mod size;
 
 use std::time::SystemTime;
 
 #[cfg(debug_assertions)]
 pub use armed::{CLOCK_VARIABLE, FILE_VARIABLE, hit, is_armed};
+pub use size::Size;
 
 /// A place where a test can stop the process: a name, and slices of bytes that tell what it is about. Evaluates nothing unless some point is
 /// armed.

@@ -4,6 +4,7 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 use magpie_codec::{QoS, RetainHandling, TopicFilter, TopicName};
+use magpie_failpoint::Size;
 use magpie_session::{Delivery, SubscriptionState, Token};
 use magpie_state::{ClientId, Cursor, LogMessage, PartitionId, StoredSubscription};
 
@@ -12,7 +13,7 @@ use crate::origin::{Origin, Positions};
 use crate::subscriptions::has_lanes;
 
 /// A read ends with the page that reaches this many messages ...
-const MESSAGES_MAX: usize = 256;
+const MESSAGES_MAX: Size<usize> = Size::new(256, "retained page", 1);
 /// ... or bytes of topics and payloads ...
 const BYTES_MAX: usize = 256 << 10;
 /// ... or after this many pages, because many filters may match nothing.
@@ -93,7 +94,7 @@ impl RetainedRead {
     /// The next page to read; `None` if this read is full or complete.
     pub fn poll_page(&mut self) -> Option<PageQuery<'_>> {
         while self.scans.pop_front_if(|it| it.upto.is_empty()).is_some() {}
-        let is_full = self.deliveries.len() >= MESSAGES_MAX || self.bytes >= BYTES_MAX;
+        let is_full = self.deliveries.len() >= MESSAGES_MAX.get() || self.bytes >= BYTES_MAX;
         if is_full || self.pages >= PAGES_MAX {
             return None;
         }

@@ -8,6 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use magpie_failpoint::Size;
 use magpie_rpc::MESSAGE_BYTES_MAX;
 use magpie_state::{LogExcerpt, Version};
 use openraft::raft::SnapshotResponse;
@@ -27,7 +28,7 @@ use super::wire;
 use super::wire::Client;
 
 /// The approximate size of a chunk of rows.
-const CHUNK_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: Size<usize> = Size::new(256 << 10, "log read", 300);
 /// A longer chunk is split into several messages. Release 0.2.0 takes whole rows only, so a chunk that fits into one message is never split.
 const PART_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 16;
 /// The minimum average throughput of a transfer, enforced after a grace period.
@@ -201,7 +202,9 @@ impl AllRows {
     pub(super) fn next(&mut self) -> io::Result<Option<Vec<StoredRow>>> {
         match &mut self.next_rows {
             NextRows::After(after) => {
-                let rows = self.checkpoint.rows_after(after.as_deref(), CHUNK_BYTES)?;
+                let rows = self
+                    .checkpoint
+                    .rows_after(after.as_deref(), CHUNK_BYTES.get())?;
                 for (key, value) in &rows {
                     self.excerpt.observe(key, value).map_err(io::Error::other)?;
                 }
@@ -219,7 +222,7 @@ impl AllRows {
                 // The read lock on the checkpoint keeps these entries from being purged. Any that the log lacks arrived in an earlier
                 // snapshot, and are already rows of the checkpoint.
                 range.start = range.start.max(self.log.range().start);
-                let entries = self.log.read_blocking(range.clone(), CHUNK_BYTES)?;
+                let entries = self.log.read_blocking(range.clone(), CHUNK_BYTES.get())?;
                 let Some(last) = entries.last() else {
                     return Ok(None);
                 };

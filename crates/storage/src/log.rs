@@ -42,6 +42,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
+use magpie_failpoint::Size;
 use parking_lot::{Mutex, RwLock};
 
 use crate::GroupId;
@@ -85,14 +86,11 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
+        let segment_mib = if cfg!(debug_assertions) { 17 } else { 64 };
         Self {
-            segment_bytes: if cfg!(debug_assertions) {
-                17 << 20
-            } else {
-                64 << 20
-            },
+            segment_bytes: Size::new(segment_mib << 20, "log segment", 64 << 10).get(),
             spare_segments: 2,
-            cache_bytes: 64 << 20,
+            cache_bytes: Size::new(64 << 20, "cache", 1000).get(),
             queue_bytes: 64 << 20,
             soft_free_bytes: 192 << 20,
             hard_free_bytes: 32 << 20,

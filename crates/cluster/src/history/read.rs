@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use magpie_codec::{TopicFilter, TopicName};
-use magpie_failpoint::wall_ms;
+use magpie_failpoint::{Size, wall_ms};
 use magpie_history::{
     BlockWriter, Entry, Found, Selection, Span, Topics, View, entries, newest_first, scan,
 };
@@ -31,7 +31,7 @@ pub const HISTORY_SELECTIONS_MAX: usize = 1000;
 /// The most bytes of messages in one reply, apart from the last message.
 const REPLY_BYTES_MAX: usize = 2 << 20;
 /// A selection stops after this many entries, even if it hid or skipped them all.
-const VISITS_MAX: u32 = 200_000;
+const VISITS_MAX: Size<u32> = Size::new(200_000, "history page", 5);
 /// The timeout of one replica's answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
@@ -313,7 +313,7 @@ impl Reader {
                 // The replicated floor lags behind the retention period.
                 completeness.floor = completeness.floor.max(Position(found.position));
             }
-            match visits >= VISITS_MAX {
+            match visits >= VISITS_MAX.get() {
                 true => ControlFlow::Break(cursor_at(found)),
                 false => ControlFlow::Continue(()),
             }

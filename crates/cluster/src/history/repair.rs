@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magpie_failpoint::wall_ms;
+use magpie_failpoint::{Size, wall_ms};
 use magpie_history::{BlockWriter, Error, Found, Selection, Span, View, scan};
 use magpie_state::partition::{HistoryCommand, HistoryGap, PartitionCommand, SinkProgress};
 use magpie_state::{NodeId, PartitionId, Position, Version};
@@ -23,7 +23,7 @@ use crate::partitions::replica_task::propose;
 use crate::proto;
 
 /// The size of one reply, unless a single message is larger.
-const PAGE_BYTES: usize = 1 << 20;
+const PAGE_BYTES: Size<usize> = Size::new(1 << 20, "history page", 300);
 const PAGE_WITHIN: Duration = Duration::from_secs(10);
 /// A copy leaves this much free space, so that the log keeps accepting messages.
 const FREE_BYTES_MIN: u64 = 256 << 20;
@@ -203,7 +203,7 @@ pub(super) async fn read_page(
                 Some(entry) => block.push(entry),
                 None => erased_bytes += found.bytes(),
             }
-            match block.bytes().len() + erased_bytes >= PAGE_BYTES {
+            match block.bytes().len() + erased_bytes >= PAGE_BYTES.get() {
                 true => ControlFlow::Break(cursor_at(found)),
                 false => ControlFlow::Continue(()),
             }

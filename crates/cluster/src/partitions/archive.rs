@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use magpie_failpoint::Size;
 use magpie_history::{Entry, Error, Series, Span, Store, StoreFiles};
 use magpie_raft::{LogRange, RawAccess};
 use magpie_state::partition::{
@@ -25,15 +26,15 @@ use super::replica_task::Partition;
 use super::sink_notes::SinkNotes;
 
 /// Bytes of the log that are read at once.
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
 /// Entries that are applied within this time are archived together.
 const LINGER: Duration = Duration::from_millis(200);
 /// The pause while a snapshot takes the log's place.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 /// The memory for unflushed messages on one node, shared by its partitions.
-const BUFFER_BYTES: usize = 32 << 20;
+const BUFFER_BYTES: Size<usize> = Size::new(32 << 20, "history file", 500);
 /// The least share of one partition.
-const BUFFER_BYTES_MIN: usize = 512 << 10;
+const BUFFER_BYTES_MIN: Size<usize> = Size::new(512 << 10, "history file", 200);
 
 /// The history of one replica.
 pub(crate) struct Archive {
@@ -180,11 +181,14 @@ impl Archive {
         let partitions = configured.map_or(1, |(_, partitions)| usize::from(partitions));
         let bytes: usize = rules.iter().map(|it| it.series.buffered_bytes()).sum();
         (flushed < trimmed && trimmed <= archived)
-            || bytes >= BUFFER_BYTES_MIN.max(BUFFER_BYTES / partitions)
+            || bytes >= BUFFER_BYTES_MIN.get().max(BUFFER_BYTES.get() / partitions)
     }
 
     async fn read_log(&self, range: Range<u64>) -> Result<LogRange, Error> {
-        let read = self.group.read_log(self.access, range, READ_BYTES).await;
+        let read = self
+            .group
+            .read_log(self.access, range, READ_BYTES.get())
+            .await;
         read.map_err(|source| Error::Io {
             path: "log".into(),
             source,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_codec::TopicFilter;
+use magpie_failpoint::Size;
 use magpie_state::{LogMessage, NodeId, PartitionId, Position, Record};
 use tonic::Status;
 
@@ -21,9 +22,9 @@ use crate::partitions::query::{
 use crate::proto;
 
 /// The most bytes of records in one response, unless a single record is larger.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const ANSWER_BYTES_MAX: Size<usize> = Size::new(1 << 20, "queue page", 300);
 /// The most positions in one request.
-const POSITIONS_MAX: usize = 8192;
+const POSITIONS_MAX: Size<usize> = Size::new(8192, "queue page", 2);
 /// How often a read checks that the node which it waits for is still reachable.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
@@ -66,7 +67,7 @@ impl Selection<'_> {
     async fn read(self, index: &PartitionIndex) -> std::io::Result<index::Fetched> {
         match self {
             Self::Matching(fetch) => {
-                let bytes_max = fetch.bytes_max.min(ANSWER_BYTES_MAX);
+                let bytes_max = fetch.bytes_max.min(ANSWER_BYTES_MAX.get());
                 index.fetch(&fetch.filters, fetch.after, bytes_max).await
             }
             Self::At(positions) => index.fetch_at(positions).await,
@@ -122,7 +123,7 @@ impl<'a> Reader<'a> {
     /// Reads the messages at a prefix of these ascending positions, about 1 MiB.
     // Boxed, or each crate that awaits a caller of this would compile the read again.
     pub(crate) fn at(self, positions: &'a [Position]) -> BoxFuture<'a, Result<Fetched, Error>> {
-        let some = &positions[..positions.len().min(POSITIONS_MAX)];
+        let some = &positions[..positions.len().min(POSITIONS_MAX.get())];
         Box::pin(self.retrying(Selection::At(some)))
     }
 
@@ -181,13 +182,13 @@ pub(crate) async fn serve(
     let index = groups.index(partition).ok_or_else(no_replica)?;
     let fetched = if request.positions.is_empty() {
         let filters = topic_filters(request.filters)?;
-        let bytes_max = (request.bytes_max as usize).min(ANSWER_BYTES_MAX);
+        let bytes_max = (request.bytes_max as usize).min(ANSWER_BYTES_MAX.get());
         index
             .fetch(&filters, Position(request.after), bytes_max)
             .await
     } else {
         let positions: Vec<Position> = request.positions.into_iter().map(Position).collect();
-        if positions.len() > POSITIONS_MAX || !positions.is_sorted() {
+        if positions.len() > POSITIONS_MAX.get() || !positions.is_sorted() {
             return Err(Status::invalid_argument(
                 "positions are too many or not sorted",
             ));

@@ -17,6 +17,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_failpoint::Size;
 use magpie_state::partition::{PartitionCommand, PartitionState};
 use magpie_state::{PartitionId, Position};
 use parking_lot::Mutex;
@@ -39,10 +40,10 @@ const ROUNDS_PER_RETENTION: u32 = 8;
 const ROUND_MIN: Duration = Duration::from_millis(100);
 const ROUND_MAX: Duration = Duration::from_secs(10);
 /// The most messages and topics in one batch.
-const MESSAGES_MAX: usize = 32_768;
+const MESSAGES_MAX: Size<usize> = Size::new(32_768, "trim", 10);
 const TOPICS_MAX: usize = 8192;
 /// Bytes of records that one trim keeps. Replicas copy them at their next checkpoint, and the next trim waits for the leader's checkpoint.
-const KEEP_BYTES_MAX: u64 = 4 << 20;
+const KEEP_BYTES_MAX: Size<u64> = Size::new(4 << 20, "trim", 2000);
 /// The longest wait for a checkpoint.
 const CHECKPOINT_WITHIN: Duration = Duration::from_secs(30);
 /// How long the positions of skipped records are remembered after a trim, for tails that lag.
@@ -215,7 +216,7 @@ pub(crate) async fn trim(
     batches: &mut usize,
 ) -> Option<()> {
     while group.with_state(PartitionState::trimmed) < settled {
-        let young = index.oldest_young(settled, MESSAGES_MAX, TOPICS_MAX);
+        let young = index.oldest_young(settled, MESSAGES_MAX.get(), TOPICS_MAX);
         let young = young.await.ok()?;
         let mut needed = undelivered_query.ask(partition, &young).await?;
         if group.with_state(PartitionState::share_generation) > 0 {
@@ -279,7 +280,7 @@ fn in_steps(
         }
         let index = message.position.index();
         let last: Option<&Position> = keep.last();
-        if bytes >= KEEP_BYTES_MAX && last.is_some_and(|last| last.index() < index) {
+        if bytes >= KEEP_BYTES_MAX.get() && last.is_some_and(|last| last.index() < index) {
             steps.push((index - 1, std::mem::take(&mut keep)));
             bytes = 0;
         }
@@ -300,7 +301,7 @@ pub(crate) async fn sweep(
     batches: usize,
 ) -> Option<()> {
     for _ in 0..batches {
-        let kept = index.kept_after(*swept, MESSAGES_MAX, TOPICS_MAX, u64::MAX);
+        let kept = index.kept_after(*swept, MESSAGES_MAX.get(), TOPICS_MAX, u64::MAX);
         let kept = kept.await.ok()?;
         let Some(last) = kept.messages.last() else {
             *swept = Position::START;

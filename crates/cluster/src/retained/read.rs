@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use magpie_codec::{TopicFilter, TopicName};
+use magpie_failpoint::Size;
 use magpie_state::partition::{PartitionState, Retained};
 use magpie_state::{LogMessage, PartitionId, Position, Publish, Record};
 use tonic::Status;
@@ -16,7 +17,7 @@ use crate::partitions::query::{ReadContext, here_or_leader, partition_id};
 use crate::{Error, proto};
 
 /// Maximum number of messages in a page.
-const PAGE_MESSAGES: usize = 256;
+const PAGE_MESSAGES: Size<usize> = Size::new(256, "retained page", 1);
 /// A page also ends with the message that reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
 /// How long the local replica gets to apply the index before the leader is asked.
@@ -110,8 +111,9 @@ async fn read(
     let group = groups.partition(partition)?;
     let applied = group.wait_applied(at_least);
     tokio::time::timeout(within, applied).await.ok()?.ok()?;
-    let found = group
-        .with_state(|state: &PartitionState| state.retained_matching(filter, after, PAGE_MESSAGES));
+    let found = group.with_state(|state: &PartitionState| {
+        state.retained_matching(filter, after, PAGE_MESSAGES.get())
+    });
     Some(Page::cut(found))
 }
 
@@ -123,7 +125,7 @@ struct Page {
 
 impl Page {
     fn cut(found: Vec<Retained>) -> Self {
-        let is_full = found.len() == PAGE_MESSAGES;
+        let is_full = found.len() == PAGE_MESSAGES.get();
         let mut page = Self {
             messages: Vec::with_capacity(found.len()),
             next: None,
@@ -245,9 +247,9 @@ mod tests {
     fn a_page_ends_by_count_or_bytes_and_says_where_it_goes_on() {
         let few = Page::cut((0..3).map(|number| retained(number, 1, None)).collect());
         assert_eq!((few.messages.len(), few.next), (3, None));
-        let many = (0..PAGE_MESSAGES).map(|number| retained(number, 1, None));
+        let many = (0..PAGE_MESSAGES.get()).map(|number| retained(number, 1, None));
         let many = Page::cut(many.collect());
-        assert_eq!(many.messages.len(), PAGE_MESSAGES);
+        assert_eq!(many.messages.len(), PAGE_MESSAGES.get());
         assert_eq!(many.next.unwrap().as_str(), "t/0255");
         let large = (0..9).map(|number| retained(number, 300_000, None));
         let large = Page::cut(large.collect());

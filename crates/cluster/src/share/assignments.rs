@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use magpie_codec::{QoS, TopicFilter};
+use magpie_failpoint::Size;
 use magpie_rpc::MESSAGE_BYTES_MAX;
 use magpie_state::partition::{Assigned, PartitionState};
 use magpie_state::{JoinId, LogMessage, NodeId, NodeIncarnation, PartitionId, Position};
@@ -22,7 +23,7 @@ use crate::queued::fetch::Reader;
 use crate::tail::Feeds;
 
 /// The approximate number of assignments per read. The assignments of one log entry are never split.
-const ASSIGNMENTS_PER_READ: usize = 1024;
+const ASSIGNMENTS_PER_READ: Size<usize> = Size::new(1024, "queue page", 2);
 /// A chunk for another node ends when it reaches this size.
 const CHUNK_BYTES: usize = 1 << 20;
 /// The most bytes of an encoded assignment, without its filter.
@@ -219,7 +220,7 @@ async fn next_assignments(
     loop {
         applied.mark_unchanged();
         let (assigned, upto, _) = group.with_state(|state: &PartitionState| {
-            state.assigned_to(holder, after, ASSIGNMENTS_PER_READ)
+            state.assigned_to(holder, after, ASSIGNMENTS_PER_READ.get())
         });
         if !assigned.is_empty() {
             return (assigned, upto);

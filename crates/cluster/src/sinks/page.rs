@@ -4,7 +4,7 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use magpie_codec::{ClusterMark, MessageId, TopicName};
-use magpie_failpoint::wall_ms;
+use magpie_failpoint::{Size, wall_ms};
 use magpie_history::{Entry, Error, Found, Selection, Span, Topics, View, scan};
 use magpie_sink::{BATCH_BYTES, Event};
 use magpie_state::partition::{SinkCursor, SinkWindow};
@@ -17,9 +17,9 @@ use crate::history::read::topics_of;
 use crate::partitions::archive::{Archive, RuleSeries, archived_of};
 
 /// A page has up to this many messages, rounded up to whole batches, and about [`BATCH_BYTES`].
-const PAGE_MESSAGES: usize = 2000;
+const PAGE_MESSAGES: Size<usize> = Size::new(2000, "sink page", 2);
 /// A page ends after this many entries, even if it has skipped them all.
-const VISITS_MAX: u32 = 200_000;
+const VISITS_MAX: Size<u32> = Size::new(200_000, "sink page", 5);
 
 /// Consecutive messages of one window.
 pub(super) struct Page {
@@ -154,7 +154,10 @@ impl PageReader {
             positions: Vec::new(),
             window: (*done, upto),
         };
-        let (events_max, now_ms) = (PAGE_MESSAGES.next_multiple_of(self.batch_max), wall_ms());
+        let (events_max, now_ms) = (
+            PAGE_MESSAGES.get().next_multiple_of(self.batch_max),
+            wall_ms(),
+        );
         let (mut bytes, mut visits) = (0, 0);
         let end = scan(views, selection, |found| {
             let entry = is_wanted(found).then(|| found.entry()).flatten();
@@ -172,7 +175,7 @@ impl PageReader {
                 _ => page.has_skipped = true,
             }
             visits += 1;
-            if page.events.len() < events_max && visits < VISITS_MAX {
+            if page.events.len() < events_max && visits < VISITS_MAX.get() {
                 return ControlFlow::Continue(());
             }
             let topic = std::str::from_utf8(found.topic).ok();

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use magpie_failpoint::Size;
 use magpie_raft::{Observer, RawAccess};
 use magpie_state::partition::{AppendAnswer, PartitionAnswer, PartitionState};
 use magpie_state::{LogMessage, PartitionId, Position};
@@ -19,7 +20,7 @@ use super::entry::{Entry, Refused};
 use crate::partitions::replica_task::Partition;
 
 /// Maximum bytes of commands in a feed. A reader that is further behind reads the log.
-const FEED_BYTES: usize = 8 << 20;
+const FEED_BYTES: Size<usize> = Size::new(8 << 20, "cache", 1000);
 /// Entries older than this are kept only up to [`FEED_BYTES_ALWAYS`], so that memory use follows the load.
 const FED_FOR: Duration = Duration::from_secs(5);
 const FEED_BYTES_ALWAYS: usize = 512 << 10;
@@ -216,7 +217,7 @@ impl Ring {
         self.entries.push_back(entry);
         self.applied_at.push_back(now);
         while self.entries.len() > 1
-            && (self.bytes > FEED_BYTES
+            && (self.bytes > FEED_BYTES.get()
                 || (self.bytes > FEED_BYTES_ALWAYS && now - self.applied_at[0] > FED_FOR))
         {
             self.applied_at.pop_front();

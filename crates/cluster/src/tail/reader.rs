@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use magpie_failpoint::Size;
 use magpie_raft::RaftGroup;
 use magpie_state::partition::{PartitionState, Skip};
 use tokio::sync::watch;
@@ -10,7 +11,7 @@ use super::entry::{Entry, Refused};
 use super::feed::{Fed, Feed};
 
 /// Approximate size of one read.
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
 
 /// The result of a read.
 pub(crate) enum Read {
@@ -53,7 +54,7 @@ impl Reader {
     pub(crate) async fn next(&mut self) -> Read {
         loop {
             let applied = *self.applied.borrow_and_update();
-            match self.feed.read(self.position + 1, applied, READ_BYTES) {
+            match self.feed.read(self.position + 1, applied, READ_BYTES.get()) {
                 Fed::Entries { entries, upto } if upto > self.position => {
                     self.move_to(upto);
                     return Read::Entries { entries, upto };
@@ -73,7 +74,11 @@ impl Reader {
         let Some(&access) = self.feed.access.get() else {
             return Read::Stopped;
         };
-        let range = match self.group.read_log(access, from..end, READ_BYTES).await {
+        let range = match self
+            .group
+            .read_log(access, from..end, READ_BYTES.get())
+            .await
+        {
             Ok(range) => range,
             Err(error) => {
                 tracing::error!(group = %self.group.group().0, %error, "cannot read the log");

@@ -5,12 +5,15 @@ use std::io::{BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use magpie_failpoint::Size;
+
 use super::{MAGIC, Summary, remove_file, trailer_crc};
 use crate::block::{put_bytes, put_number};
 use crate::{BlockWriter, Entry, Error, Span};
 
 /// A block ends with the entry that reaches this size.
-const BLOCK_BYTES: usize = if cfg!(test) { 256 } else { 32 << 10 };
+const BLOCK_BYTES: Size<usize> =
+    Size::new(if cfg!(test) { 256 } else { 32 << 10 }, "history file", 256);
 const BUFFER_BYTES: usize = 256 << 10;
 /// A large run is synced in steps, so that its writes do not delay the log's.
 const SYNC_EVERY_BYTES: u64 = 16 << 20;
@@ -76,7 +79,7 @@ impl RunWriter {
         summary.messages += 1;
         self.note_sender(entry.sender);
         self.block.push(entry);
-        match self.block.bytes().len() >= BLOCK_BYTES {
+        match self.block.bytes().len() >= BLOCK_BYTES.get() {
             true => self.end_block(),
             false => Ok(()),
         }

@@ -3,6 +3,8 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
+use magpie_failpoint::Size;
+
 use super::Series;
 use crate::cursor::{Cursor, merge};
 use crate::filter::Filter;
@@ -10,7 +12,7 @@ use crate::run::{Run, RunWriter};
 use crate::{Entry, Error, Found, Order, Selection, Span, Summary, View, entries};
 
 /// The number of neighbours in a merge.
-const MERGE_WIDTH: usize = 8;
+const MERGE_WIDTH: Size<usize> = Size::new(8, "history file", 2);
 /// A merged run is at least this many times as large as its largest input, which bounds how often an entry is rewritten.
 const MERGE_GROWTH: u64 = 4;
 /// Runs below this size count as equally large.
@@ -275,9 +277,9 @@ fn choose_merge(runs: &[Summary], limits: MergeLimits) -> Option<Range<usize>> {
             && latest_ms.saturating_sub(earliest_ms) <= limits.period_ms;
         is_allowed.then_some(bytes)
     };
-    let groups = runs.windows(MERGE_WIDTH).enumerate();
+    let groups = runs.windows(MERGE_WIDTH.get()).enumerate();
     let (_, first) = groups
         .filter_map(|(first, group)| Some((cost(group)?, first)))
         .min()?;
-    Some(first..first + MERGE_WIDTH)
+    Some(first..first + MERGE_WIDTH.get())
 }

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
+use magpie_failpoint::Size;
 use magpie_state::{ClientId, LogMessage, Position, Replay, ReplayChange, ReplayCursor};
 
 /// The most messages in a step. A node's death repeats this many at QoS 1.
-const MESSAGES_MAX: u32 = 1000;
+const MESSAGES_MAX: Size<u32> = Size::new(1000, "replay step", 4);
 /// A step ends with the page that reaches this many bytes.
 const BYTES_MAX: usize = 256 << 10;
 /// A step ends when it has capacity for fewer messages than this.
-const MESSAGES_MIN: u32 = 100;
+const MESSAGES_MIN: Size<u32> = Size::new(100, "replay step", 2);
 
 /// Collects the pages of one step. For each part in turn, its driver reads up to [`limit`](Self::limit) messages and calls
 /// [`handle_page`](Self::handle_page). A part without a page is read in a later step.
@@ -126,14 +127,15 @@ impl ReplayRead {
         if self.is_resumed() {
             return Some(self.parts[at].cursor.open);
         }
-        let left = MESSAGES_MAX.saturating_sub(self.messages);
-        (left >= MESSAGES_MIN && self.bytes < BYTES_MAX).then_some(left)
+        let left = MESSAGES_MAX.get().saturating_sub(self.messages);
+        (left >= MESSAGES_MIN.get() && self.bytes < BYTES_MAX).then_some(left)
     }
 
     /// Takes the page of a part.
     pub fn handle_page(&mut self, at: usize, page: ReplayPage) {
-        let open = self.limit(at).unwrap_or(MESSAGES_MAX);
-        self.messages += u32::try_from(page.items.len()).unwrap_or(MESSAGES_MAX);
+        let most = MESSAGES_MAX.get();
+        let open = self.limit(at).unwrap_or(most);
+        self.messages += u32::try_from(page.items.len()).unwrap_or(most);
         self.bytes += page
             .items
             .iter()

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hashbrown::HashMap;
+use magpie_failpoint::Size;
 use parking_lot::Mutex;
 
 /// Commands kept, in bytes.
-const CACHE_BYTES: usize = 8 << 20;
+const CACHE_BYTES: Size<usize> = Size::new(8 << 20, "cache", 1000);
 /// An older command goes when the next one comes.
 const CACHED_FOR: Duration = Duration::from_secs(2);
 
@@ -32,7 +33,7 @@ impl Cache {
 
     pub(super) fn put(&self, index: u64, command: &Bytes) {
         let mut inner = self.inner.lock();
-        if command.len() > CACHE_BYTES / 8 {
+        if command.len() > CACHE_BYTES.get() / 8 {
             return;
         }
         // A copy: the command is a slice of all that was read at once.
@@ -45,7 +46,7 @@ impl Cache {
             inner.order.push_back((index, now));
         }
         while let Some(&(oldest, since)) = inner.order.front()
-            && (inner.bytes > CACHE_BYTES || now - since > CACHED_FOR)
+            && (inner.bytes > CACHE_BYTES.get() || now - since > CACHED_FOR)
         {
             inner.order.pop_front();
             if let Some(gone) = inner.commands.remove(&oldest) {

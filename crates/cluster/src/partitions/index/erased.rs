@@ -2,12 +2,13 @@
 
 use std::io;
 
+use magpie_failpoint::Size;
 use magpie_state::{Erasures, Position};
 
 use super::PartitionIndex;
 
 /// The most messages, and bytes of records, in one step.
-const MESSAGES_MAX: usize = 8192;
+const MESSAGES_MAX: Size<usize> = Size::new(8192, "trim", 3);
 const BYTES_MAX: u64 = 4 << 20;
 
 impl PartitionIndex {
@@ -22,7 +23,7 @@ impl PartitionIndex {
     ) -> io::Result<Option<(Vec<Position>, Position)>> {
         let installs = self.group.installs();
         let kept = self
-            .kept_after(after, MESSAGES_MAX, MESSAGES_MAX, BYTES_MAX)
+            .kept_after(after, MESSAGES_MAX.get(), MESSAGES_MAX.get(), BYTES_MAX)
             .await?;
         let Some(last) = kept.messages.last().map(|it| it.position) else {
             return Ok(None);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magpie_codec::TopicName;
+use magpie_failpoint::Size;
 use magpie_raft::Stored;
 use magpie_state::partition::{PartitionCommand, PartitionState, Skip, queueable};
 use magpie_state::{Position, Record, published_ms};
@@ -14,7 +15,7 @@ use super::PartitionIndex;
 use super::topic_index::{Found, TopicIndex};
 
 /// Bytes of the log read at once.
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
 /// What is applied meanwhile is read together.
 const LINGER: Duration = Duration::from_millis(100);
 /// Pause after a failure, and while a snapshot takes its place.
@@ -93,7 +94,7 @@ impl PartitionIndex {
             };
             let range = self
                 .group
-                .read_log(self.access, next..upto + 1, READ_BYTES)
+                .read_log(self.access, next..upto + 1, READ_BYTES.get())
                 .await?;
             if range.first > next {
                 // Purged before it was read, which it is only when the checkpoint has what is needed of it.
@@ -233,7 +234,7 @@ fn load_rows(stored: &Stored, trimmed: u64, held: &[Position]) -> io::Result<Top
     let mut after: Option<Vec<u8>> = None;
     let prefix = [PartitionState::MESSAGE_ROWS];
     loop {
-        let rows = stored.rows_after(&prefix, after.as_deref(), READ_BYTES)?;
+        let rows = stored.rows_after(&prefix, after.as_deref(), READ_BYTES.get())?;
         let Some((last, _)) = rows.last() else {
             return Ok(index);
         };

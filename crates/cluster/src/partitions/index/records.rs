@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use magpie_failpoint::Size;
 use magpie_raft::Stored;
 use magpie_state::partition::PartitionState;
 use magpie_state::{Erasures, Position};
@@ -14,7 +15,7 @@ use super::follow::Followed;
 use super::topic_index::Found;
 
 /// Bytes read from the log at once.
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES: Size<usize> = Size::new(1 << 20, "log read", 300);
 
 /// Some messages' records, one after the other.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -128,7 +129,7 @@ fn command(
             _ => {}
         }
     }
-    *ahead = stored.commands(index..end, READ_BYTES)?;
+    *ahead = stored.commands(index..end, READ_BYTES.get())?;
     for (index, command) in &*ahead {
         cache.put(*index, command);
     }

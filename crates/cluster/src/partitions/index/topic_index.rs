@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use magpie_codec::{TopicFilter, TopicName};
+use magpie_failpoint::Size;
 use magpie_state::Position;
 
 use super::columns::{Columns, Placed};
@@ -21,7 +22,7 @@ const TOPICS_LOOKED_AT: usize = 4096;
 /// Following the chain of a topic costs so many times what going past a message does.
 const CHAIN_COST: u64 = 8;
 /// Records of so many different entries at most are found at once: each entry is read.
-const ENTRIES_MAX: usize = 2048;
+const ENTRIES_MAX: Size<usize> = Size::new(2048, "queue page", 2);
 /// Kept messages that are gone are swept out when there are more than this, and more than are there.
 const GONE_MAX: u32 = 4096;
 /// Lost messages that are remembered, to tell sessions of them.
@@ -531,7 +532,9 @@ impl Taken {
         let last = self.search.found.last();
         let is_new = last.is_none_or(|last| last.position.index() != message.position.index());
         let bytes = self.bytes.saturating_add(message.bytes as usize);
-        if last.is_some() && (bytes > self.bytes_max || (is_new && self.entries == ENTRIES_MAX)) {
+        if last.is_some()
+            && (bytes > self.bytes_max || (is_new && self.entries == ENTRIES_MAX.get()))
+        {
             return false;
         }
         self.bytes = bytes;

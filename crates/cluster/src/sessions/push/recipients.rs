@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use magpie_access::{Action, Modes, Policy, Subject};
 use magpie_codec::{Text, TopicName};
+use magpie_failpoint::Size;
 use magpie_state::partition::{NewestMessage, PartitionState};
 use magpie_state::{Basis, ClientId, PartitionId, Position};
 use tonic::Status;
@@ -15,7 +16,7 @@ use crate::proto;
 use crate::share::ShareParts;
 
 /// The most messages in one query, and the size of their names at which it ends.
-const MESSAGES_MAX: usize = 1024;
+const MESSAGES_MAX: Size<usize> = Size::new(1024, "push step", 1);
 const QUERY_BYTES: usize = 256 << 10;
 /// The size of a page, which the session partitions share, and the least share of one partition.
 const PAGE_BYTES: u32 = 1 << 20;
@@ -109,7 +110,7 @@ pub(super) async fn ask(
     may_wait: bool,
 ) -> Option<Page> {
     let (mut messages, mut bytes) = (Vec::new(), 0);
-    for Summary { newest, .. } in summaries.iter().take(MESSAGES_MAX) {
+    for Summary { newest, .. } in summaries.iter().take(MESSAGES_MAX.get()) {
         messages.push(proto::NewestMessage {
             topic: newest.topic.as_str().to_owned(),
             position: newest.position.0,
@@ -144,7 +145,7 @@ pub(crate) async fn serve(
     request: proto::RecipientsRequest,
 ) -> Result<proto::RecipientsReply, Status> {
     let partition = partition_id(request.partition)?;
-    if request.messages.len() > MESSAGES_MAX {
+    if request.messages.len() > MESSAGES_MAX.get() {
         return Err(Status::invalid_argument("too many messages"));
     }
     let group = replica(groups, partition_id(request.sessions)?)?;

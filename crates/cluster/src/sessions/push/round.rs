@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_failpoint::wall_ms;
+use magpie_failpoint::{Size, wall_ms};
 use magpie_state::partition::{NewestMessage, OpenRound};
 use magpie_state::{ClientId, Position, Publish, Record};
 
 use crate::partitions::index::PartitionIndex;
 
 /// The size of one read from the topic index.
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES: Size<usize> = Size::new(1 << 20, "push step", 300);
 /// A round ends early when its summaries take this much memory. The next round continues from there.
 const ROUND_BYTES_MAX: usize = 32 << 20;
 
@@ -69,7 +69,7 @@ impl Round {
         upto: Position,
     ) -> Option<Position> {
         while after < upto {
-            let fetched = index.fetch(filters, after, READ_BYTES).await.ok()?;
+            let fetched = index.fetch(filters, after, READ_BYTES.get()).await.ok()?;
             let (mut records, now_ms) = (fetched.records.bytes, wall_ms());
             let positions = fetched.records.positions.into_iter();
             for position in positions.take_while(|it| *it <= upto) {
