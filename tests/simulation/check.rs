@@ -1,48 +1,100 @@
-//! Checks the record against `docs/explanation/guarantees.md`. It shares no logic with the broker.
+//! Checks the record against `docs/explanation/guarantees.md`, and the reference pages that it links. It shares no logic with the broker.
 //!
 //! For each reader and message it derives *must*, *may* or *must not*. A request without an answer may have taken effect, or not.
 
+mod access;
 mod deliveries;
+mod disks;
+mod facts;
+mod history;
+mod order;
+mod owed;
+mod push;
+mod retained;
 mod sessions;
-mod stored;
+mod wills;
+mod workers;
 
-use crate::plan::Plan;
-use crate::record::{At, Message, MessageId, Record, Violation};
+use std::fmt::Display;
 
-pub(crate) use stored::disks;
+use crate::record::{At, Delivery, Record, Session, Violation};
+
+pub(crate) use disks::{disks, leftovers};
 
 /// Finds events that must never happen.
-pub(crate) fn safety(record: &Record, plan: &Plan) -> Vec<Violation> {
-    let mut found = Vec::new();
+pub(crate) fn safety(record: &Record) -> Vec<Violation> {
+    let mut found = Found::default();
     for session in &record.sessions {
         deliveries::are_allowed(record, session, &mut found);
         deliveries::are_unique(record, session, &mut found);
-        deliveries::are_in_order(record, session, &mut found);
+        access::is_enforced(record, session, &mut found);
+        order::per_publisher(record, session, &mut found);
+        retained::are_current(record, session, &mut found);
+        history::notices_have_a_cause(record, session, &mut found);
     }
-    sessions::are_present(record, plan, &mut found);
-    sessions::no_undue_will(record, plan, &mut found);
-    stored::retained_are_current(record, &mut found);
-    stored::history_is_complete(record, &mut found);
-    stored::all_see_one_order(record, &mut found);
-    found
+    for read in &record.reads {
+        history::is_complete(record, read, &mut found);
+        history::has_nothing_else(record, read, &mut found);
+        access::covers_the_page(record, read, &mut found);
+    }
+    access::refusals_have_a_cause(record, &mut found);
+    sessions::are_present(record, &mut found);
+    sessions::a_minority_answers_nothing(record, &mut found);
+    wills::none_is_undue(record, &mut found);
+    wills::precede_later_messages(record, &mut found);
+    order::is_the_same_for_all(record, &mut found);
+    push::names_only_recipients(record, &mut found);
+    workers::share_exactly_once(record, &mut found);
+    found.0
 }
 
-/// Finds events that must happen, and have not yet.
-pub(crate) fn liveness(record: &Record, plan: &Plan) -> Vec<Violation> {
-    let mut found = Vec::new();
-    for session in record.sessions.iter().filter(|it| !it.has_ended) {
-        deliveries::are_complete(record, session, &mut found);
-        stored::retained_are_delivered(record, session, &mut found);
+/// Finds events that must happen before the devices that are away return, and have not yet.
+pub(crate) fn liveness_while_away(record: &Record) -> Vec<Violation> {
+    let mut found = Found::default();
+    for session in record.sessions.iter().filter(|it| it.ended == At::NEVER) {
+        deliveries::reach_a_connected_subscriber(record, session, &mut found);
+        push::names_an_absent_device(record, session, &mut found);
     }
-    deliveries::reach_the_group(record, &mut found);
-    sessions::due_wills_are_published(record, plan, &mut found);
-    if plan.has_sink {
-        stored::sink_is_complete(record, &mut found);
-    }
-    found
+    wills::due_ones_are_published(record, &mut found);
+    found.0
 }
 
-pub(crate) fn matches(filter: &str, topic: &str) -> bool {
+/// Finds events that must happen once all devices are connected, and have not yet.
+pub(crate) fn liveness(record: &Record) -> Vec<Violation> {
+    let mut found = Found::default();
+    for session in record.sessions.iter().filter(|it| it.ended == At::NEVER) {
+        owed::are_delivered(record, session, &mut found);
+        retained::are_delivered(record, session, &mut found);
+    }
+    wills::due_ones_are_published(record, &mut found);
+    workers::group_gets_all(record, &mut found);
+    workers::sink_gets_all(record, &mut found);
+    found.0
+}
+
+#[derive(Default)]
+struct Found(Vec<Violation>);
+
+impl Found {
+    fn add(&mut self, guarantee: &str, detail: impl Display) {
+        self.0.push(Violation::new(guarantee, detail));
+    }
+
+    fn delivery(&mut self, guarantee: &str, session: &Session, delivery: &Delivery) {
+        let (
+            device,
+            Delivery {
+                message, topic, at, ..
+            },
+        ) = (session.device, delivery);
+        self.add(
+            guarantee,
+            format_args!("device{device} got {message} on {topic} at {:?}", at.time),
+        );
+    }
+}
+
+fn matches(filter: &str, topic: &str) -> bool {
     let mut levels = topic.split('/');
     for wanted in filter.split('/') {
         match levels.next() {
@@ -52,43 +104,4 @@ pub(crate) fn matches(filter: &str, topic: &str) -> bool {
         }
     }
     levels.next().is_none()
-}
-
-impl Message {
-    /// After this moment no further copy of it can be stored. An earlier attempt may still be on its way when a retry is acknowledged.
-    const fn settled(&self) -> At {
-        match self.copies_max {
-            1 => self.span.answered,
-            _ => At::NEVER,
-        }
-    }
-}
-
-impl Record {
-    fn message(&self, id: MessageId) -> &Message {
-        &self.messages[id.0]
-    }
-
-    /// The acknowledged messages of a filter that no erasure can have covered by `until`.
-    fn promised(&self, filter: &str, until: At) -> impl Iterator<Item = (MessageId, &Message)> {
-        let all = (0..).map(MessageId).zip(&self.messages);
-        all.filter(move |(_, it)| {
-            it.span.is_answered() && matches(filter, &it.topic) && !self.may_be_erased(it, until)
-        })
-    }
-
-    fn may_be_erased(&self, message: &Message, until: At) -> bool {
-        let mut erasures = self.erasures.iter().filter(|it| it.0 == message.topic);
-        erasures.any(|(_, it)| it.sent < until && !it.precedes(message.span))
-    }
-
-    /// From when on the message is certainly erased.
-    fn erased(&self, message: &Message) -> At {
-        let erasures = self.erasures.iter().filter(|it| it.0 == message.topic);
-        let covering = erasures.filter(|(_, it)| message.settled() < it.sent);
-        covering
-            .map(|(_, it)| it.answered)
-            .min()
-            .unwrap_or(At::NEVER)
-    }
 }

@@ -1,7 +1,7 @@
 //! Runs one plan in a process of its own, because a simulation takes over its process and leaves its threads behind.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
@@ -14,7 +14,10 @@ use crate::record::Violation;
 use crate::{os, story, world};
 
 /// The real time after which a run counts as stuck in a loop.
-const STUCK_AFTER: Duration = Duration::from_secs(300);
+const STUCK_AFTER: Duration = Duration::from_secs(600);
+const PREFIX: &str = "magpie-simulation-";
+/// The variable that chooses one of the faults in `planted.patch`.
+const PLANTED: &str = "PLANTED";
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Outcome {
@@ -27,14 +30,14 @@ pub(crate) struct Outcome {
 
 /// `log` is a filter for the nodes' logs, as in the setting `log_level`.
 pub(crate) fn run(plan: &Plan, log: &str) -> anyhow::Result<Outcome> {
-    let in_memory = tempfile::tempdir_in("/dev/shm")
-        .ok()
-        .filter(|it| has_room(it.path()));
-    let dir = in_memory.map_or_else(tempfile::tempdir, Ok)?;
+    let prefix = format!("{PREFIX}{:010}-", std::process::id());
+    let dir = tempfile::TempDir::with_prefix_in(prefix, scratch())?;
     fs::write(dir.path().join("plan"), serde_json::to_vec(plan)?)?;
     let mut command = Command::new(std::env::current_exe()?);
     command
         .env_clear()
+        .env("TMPDIR", dir.path())
+        .envs(std::env::var(PLANTED).map(|it| (PLANTED, it)))
         .args(["--log", log, "--child"])
         .arg(dir.path());
     os::fix_addresses(&mut command);
@@ -56,9 +59,25 @@ pub(crate) fn run(plan: &Plan, log: &str) -> anyhow::Result<Outcome> {
     serde_json::from_slice(&outcome).context("the outcome of a run")
 }
 
-/// A container's shared memory is often too small for the nodes' preallocated files.
-fn has_room(dir: &Path) -> bool {
-    rustix::fs::statvfs(dir).is_ok_and(|it| it.f_bavail * it.f_frsize > 4 << 30)
+/// Shared memory, unless it is too small for the nodes' preallocated files, as in many containers.
+fn scratch() -> PathBuf {
+    match rustix::fs::statvfs("/dev/shm") {
+        Ok(it) if it.f_blocks * it.f_frsize > 4 << 30 => "/dev/shm".into(),
+        _ => std::env::temp_dir(),
+    }
+}
+
+/// Removes the directories of runners that were interrupted.
+pub(crate) fn clean_up() {
+    for entry in fs::read_dir(scratch()).into_iter().flatten().flatten() {
+        let name = entry.file_name().display().to_string();
+        let runner = name
+            .strip_prefix(PREFIX)
+            .and_then(|it| it.split('-').next()?.parse::<u32>().ok());
+        if runner.is_some_and(|it| !Path::new(&format!("/proc/{it}")).exists()) {
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
 }
 
 /// The child's side of [`run`].
@@ -80,6 +99,8 @@ pub(crate) fn serve(dir: &Path, log: &str) -> anyhow::Result<()> {
 }
 
 fn finish(dir: &Path, violations: Vec<Violation>) -> ! {
+    // Its own disk may be full.
+    os::threads::leave();
     let outcome = Outcome {
         violations,
         digest: story::digest(),

@@ -1,6 +1,7 @@
 //! A machine: its disk, the node's process on it, and the supervisor that restarts that process.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -8,17 +9,19 @@ use std::time::Duration;
 
 use magpie_node::config::{Layers, NodeConfig};
 use magpie_node::{Error, Handle, Metrics, Node, Status, Stop};
+use tokio::sync::oneshot;
 
 use crate::network;
 use crate::os::disk::Disk;
 use crate::os::{Process, lock, threads};
-use crate::plan::Plan;
+use crate::plan::{LIVE, Plan};
+use crate::record::PREVIEW_BYTES;
 use crate::story::{count, tell};
 
 pub(crate) const MQTT_PORT: u16 = 1883;
 pub(crate) const HTTP_PORT: u16 = 9883;
 const CLUSTER_PORT: u16 = 7883;
-/// The cluster secret and the API token.
+/// The cluster secret, the API token and the secret of tokens.
 pub(crate) const SECRET: &str = "the secret of the simulated cluster";
 
 pub(crate) fn name_of(machine: usize) -> String {
@@ -28,12 +31,15 @@ pub(crate) fn name_of(machine: usize) -> String {
 pub(crate) struct Machine {
     pub(crate) name: String,
     pub(crate) disk: Arc<Disk>,
-    index: usize,
-    layers: Layers,
+    pub(crate) index: usize,
+    settings: RefCell<BTreeMap<String, String>>,
     metrics: Metrics,
     running: RefCell<Option<Running>>,
     /// The number of faults that keep the supervisor from starting the node.
     pub(crate) held_down: Cell<u32>,
+    /// Whether its node belongs to the cluster, or is joining it.
+    pub(crate) is_in_use: Cell<bool>,
+    pub(crate) is_mounted: Cell<bool>,
 }
 
 struct Running {
@@ -52,30 +58,39 @@ impl Machine {
     /// `dir` must hold the file `secret`.
     pub(crate) fn new(index: usize, plan: &Plan, dir: &Path, metrics: Metrics) -> Self {
         let name = name_of(index);
-        let disk = Disk::new(dir.join(&name));
+        let disk = Disk::new(dir.join(&name), plan);
         let address = |machine| format!("{}:{CLUSTER_PORT}", name_of(machine));
         let seeds: Vec<_> = (0..plan.nodes).map(address).collect();
         let secret = dir.join("secret").display().to_string();
-        let layers = Layers::default()
-            .with("node_name", &name)
-            .with("data_dir", &disk.root.display().to_string())
-            .with("seeds", &seeds.join(","))
-            .with("cluster_advertise", &address(index))
-            .with("cluster_listen", &format!("0.0.0.0:{CLUSTER_PORT}"))
-            .with("mqtt_listen", &format!("0.0.0.0:{MQTT_PORT}"))
-            .with("http_listen", &format!("0.0.0.0:{HTTP_PORT}"))
-            .with("cluster_secret_file", &secret)
-            .with("api_token_file", &secret)
-            .with("allow_anonymous", "true");
-        let settings = plan.settings.iter();
+        let fixed = [
+            ("node_name", name.clone()),
+            ("seeds", seeds.join(",")),
+            ("cluster_advertise", address(index)),
+            ("cluster_listen", format!("0.0.0.0:{CLUSTER_PORT}")),
+            ("mqtt_listen", format!("0.0.0.0:{MQTT_PORT}")),
+            ("http_listen", format!("0.0.0.0:{HTTP_PORT}")),
+            ("cluster_secret_file", secret.clone()),
+            ("api_token_file", secret.clone()),
+            ("auth.jwt_secret_file", secret),
+            ("auth.jwt_superuser_claim", "root".into()),
+            ("allow_anonymous", "true".into()),
+            ("direct_filters", LIVE.into()),
+            ("cluster.push_interval", "1s".into()),
+            ("cluster.push_payload_bytes", format!("{PREVIEW_BYTES}B")),
+            ("cluster.route_linger", "2s".into()),
+        ];
+        let mut settings = plan.settings.clone();
+        settings.extend(fixed.map(|(key, value)| (key.to_owned(), value)));
         Self {
-            layers: settings.fold(layers, |layers, (key, value)| layers.with(key, value)),
+            settings: settings.into(),
             name,
             disk,
             index,
             metrics,
             running: RefCell::default(),
             held_down: Cell::default(),
+            is_in_use: Cell::new(index < plan.nodes),
+            is_mounted: Cell::new(true),
         }
     }
 
@@ -94,6 +109,19 @@ impl Machine {
             .is_some_and(|it| *it.status().borrow() == Status::Ready)
     }
 
+    /// Sets `cluster_id` for the next start.
+    pub(crate) fn pin_cluster(&self, id: &str) {
+        self.settings
+            .borrow_mut()
+            .insert("cluster_id".into(), id.into());
+    }
+
+    pub(crate) async fn keep_down(&self, time: Duration) {
+        self.held_down.update(|it| it + 1);
+        tokio::time::sleep(time).await;
+        self.held_down.update(|it| it - 1);
+    }
+
     /// As SIGTERM.
     pub(crate) fn stop(&self) {
         self.handle().inspect(|it| it.stop(Stop::Drain));
@@ -101,9 +129,9 @@ impl Machine {
 
     /// As SIGKILL.
     pub(crate) fn kill(&self) {
+        self.disk.kill_in_sync(None);
         if let Some(running) = self.running.take() {
             running.process.is_dead.store(true, Relaxed);
-            self.disk.kill_in_sync(None);
             self.disk.close_files().expect("a list of open files");
             network::close_all(self.index);
         }
@@ -113,13 +141,14 @@ impl Machine {
     pub(crate) fn supervise(&self) -> Result<(), Error> {
         let reports = self.running.borrow().as_ref().map(|it| it.reports.clone());
         match reports.map(|it| lock(&it).exit.take()) {
-            None if self.held_down.get() == 0 => self.start(),
+            None if self.held_down.get() == 0 && self.is_in_use.get() => self.start(),
             None | Some(None) => {}
             Some(Some(exit)) => {
                 tell(&self.name, format_args!("exits: {exit:?}"));
                 self.kill();
                 match exit {
                     Err(Error::DeclaredDown(_)) => count("node: declared down"),
+                    Err(Error::DiskFull(_)) => count("node: stopped for a full disk"),
                     other => return other,
                 }
             }
@@ -129,7 +158,17 @@ impl Machine {
 
     fn start(&self) {
         tell(&self.name, "starts");
-        let config = NodeConfig::load(&self.layers).expect("valid settings");
+        let dir = match self.is_mounted.get() {
+            true => self.disk.root.clone(),
+            false => self.disk.unmounted(),
+        };
+        let layers = Layers::default().with("data_dir", &dir.display().to_string());
+        let layers = self
+            .settings
+            .borrow()
+            .iter()
+            .fold(layers, |all, (key, value)| all.with(key, value));
+        let config = NodeConfig::load(&layers).expect("valid settings");
         let process = Process::new(self.index, Arc::clone(&self.disk));
         let reports = Arc::<Mutex<Reports>>::default();
         self.running.replace(Some(Running {
@@ -137,8 +176,7 @@ impl Machine {
             reports: Arc::clone(&reports),
         }));
         let metrics = self.metrics.clone();
-        let main = move || {
-            threads::enter(Some(process));
+        spawn(process, move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_time()
                 // A simulated thread keeps its stack when it ends.
@@ -152,8 +190,31 @@ impl Machine {
             }));
             lock(&reports).exit = Some(exit);
             std::mem::forget(runtime);
-        };
-        let thread = std::thread::Builder::new().stack_size(16 << 20);
-        thread.spawn(main).expect("a thread");
+        });
     }
+
+    /// Runs a command of the operator in a process of its own.
+    pub(crate) async fn run_tool<T: Send + 'static>(
+        &self,
+        tool: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let (process, (done, result)) = (
+            Process::new(self.index, Arc::clone(&self.disk)),
+            oneshot::channel(),
+        );
+        spawn(Arc::clone(&process), move || drop(done.send(tool())));
+        let result = result.await.expect("no panic");
+        process.is_dead.store(true, Relaxed);
+        self.disk.close_files().expect("a list of open files");
+        result
+    }
+}
+
+fn spawn(process: Arc<Process>, main: impl FnOnce() + Send + 'static) {
+    let thread = std::thread::Builder::new().stack_size(16 << 20);
+    let main = move || {
+        threads::enter(Some(process));
+        main();
+    };
+    thread.spawn(main).expect("a thread");
 }

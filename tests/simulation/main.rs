@@ -7,12 +7,14 @@
 mod supported {
     pub(crate) mod check;
     pub(crate) mod child;
+    pub(crate) mod hooks;
     pub(crate) mod machine;
     pub(crate) mod network;
     pub(crate) mod os;
     pub(crate) mod plan;
     pub(crate) mod record;
     pub(crate) mod runner;
+    pub(crate) mod scenario;
     pub(crate) mod shrink;
     pub(crate) mod story;
     pub(crate) mod workload;

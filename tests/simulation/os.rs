@@ -12,8 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use disk::Disk;
-pub(crate) use interpose::fix_addresses;
+pub(crate) use interpose::{children_cpu_time, fix_addresses, pin_to_core};
 
+/// The wall clock at the start: 2027-01-01.
+pub(crate) const EPOCH_MS: u64 = 1_798_761_600_000;
 /// The simulated time since the start, in nanoseconds. It does not advance while any thread can run.
 static NOW_NS: AtomicU64 = AtomicU64::new(0);
 static RANDOM: Mutex<fastrand::Rng> = Mutex::new(fastrand::Rng::with_seed(0));

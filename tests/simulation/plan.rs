@@ -2,46 +2,147 @@
 //!
 //! Any subset of a plan's steps is a valid plan, which is what makes it shrinkable. So every fault ends by itself.
 
+mod generate;
+
 use std::collections::BTreeMap;
 
-use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 
-/// Few topics, so that everything meets. History and the sink cover those below `chat/`.
-pub(crate) const TOPICS: [&str; 4] = ["chat/a", "chat/b", "chat/c", "state/x"];
-const FILTERS: [&str; 5] = ["chat/a", "chat/b", "chat/c", "chat/+", "state/x"];
+/// Open to all devices, unless a rule or a token denies them.
+pub(crate) const OPEN_CHATS: [&str; 2] = ["chat/a", "chat/b"];
+/// Each topic with the filter of its memberships. Only members may use them.
+pub(crate) const GROUPS: [(&str, &str); 2] = [("chat/g/a", "chat/g/a"), ("chat/g/b", "chat/g/b/#")];
+/// Without history, sink and push events.
+pub(crate) const STATE: &str = "state/x";
+/// In the direct class.
+pub(crate) const LIVE: &str = "live/x";
+pub(crate) const WILLS: &str = "state/wills";
+/// The filter of the history rule, the sink, push events and the share group.
 pub(crate) const CHATS: &str = "chat/#";
-pub(crate) const SHARED: &str = "$share/workers/chat/#";
+pub(crate) const USERS: usize = 2;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Plan {
     /// Decides what the plan leaves open: latencies, the order of threads, torn writes.
     pub(crate) seed: u64,
+    /// The nodes that form the cluster. There is one more machine.
     pub(crate) nodes: usize,
     pub(crate) settings: BTreeMap<String, String>,
+    /// The groups of [sizes](magpie_failpoint::Size) that are tiny.
+    pub(crate) tiny: Vec<String>,
     pub(crate) latency_max_ms: u64,
+    pub(crate) sync_max_ms: u64,
+    /// Whether the file systems can reserve space.
+    pub(crate) has_fallocate: bool,
+    /// The bytes that follow the mark of each payload.
+    pub(crate) padding: usize,
+    /// Whether devices have users and tokens, and the cluster has ACL rules.
+    pub(crate) has_access: bool,
+    /// Whether `$from/` and `$history/` are reserved.
     pub(crate) has_history: bool,
-    pub(crate) has_sink: bool,
+    /// The history rule at the start.
+    pub(crate) rule: Option<Rule>,
+    pub(crate) sink: Option<Sink>,
+    pub(crate) share_group: ShareGroup,
     pub(crate) devices: Vec<Profile>,
+    /// If set, all is deleted at the end, and after this many seconds nothing may be left.
+    pub(crate) empty_within_s: Option<u64>,
     /// Each with its time in milliseconds after the set-up, ascending.
     pub(crate) steps: Vec<(u64, Step)>,
+}
+
+/// The limits of the history rule.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Rule {
+    Ample,
+    ShortPeriod,
+    SmallBudget,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Sink {
+    Accepting,
+    /// Its receiver rejects some messages, which become dead letters.
+    Rejecting,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) enum ShareGroup {
+    AtLeastOnce,
+    ExactlyOnce,
+    Ordered,
 }
 
 /// How a device connects.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Profile {
+    pub(crate) role: Role,
     pub(crate) is_v5: bool,
-    pub(crate) is_persistent: bool,
-    pub(crate) has_will: bool,
+    /// The Session Expiry Interval. In MQTT 3, it is either 0 or [`Profile::LASTING_S`].
+    pub(crate) expiry_s: u32,
+    /// The Will Delay Interval, if it has a will. It then also publishes to [`WILLS`] after each CONNACK.
+    pub(crate) will_delay_s: Option<u32>,
     pub(crate) receive_maximum: u16,
-    /// It is a member of [`SHARED`], and has no other subscription.
-    pub(crate) is_worker: bool,
+    /// How long it takes for each message that it receives.
+    pub(crate) busy_ms: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Role {
+    /// With its user, which it names only if the plan [has access](Plan::has_access).
+    Phone(usize),
+    /// A superuser in the share group, without another subscription.
+    Worker,
+    /// A superuser that only subscribes.
+    Observer,
+}
+
+impl Profile {
+    /// Longer than any run.
+    pub(crate) const LASTING_S: u32 = 86_400;
+    pub(crate) const OBSERVER: Self = Self {
+        role: Role::Observer,
+        is_v5: true,
+        expiry_s: Self::LASTING_S,
+        will_delay_s: None,
+        receive_maximum: 100,
+        busy_ms: 0,
+    };
+}
+
+impl Plan {
+    /// Observers follow the plan's own devices.
+    pub(crate) fn profile(&self, device: usize) -> &Profile {
+        self.devices.get(device).unwrap_or(&Profile::OBSERVER)
+    }
+
+    /// The observer that subscribes to everything from the start.
+    pub(crate) const fn auditor(&self) -> usize {
+        self.devices.len()
+    }
+
+    /// The user whose permissions apply to a device.
+    pub(crate) fn user(&self, device: usize) -> Option<usize> {
+        match self.profile(device).role {
+            Role::Phone(user) if self.has_access => Some(user),
+            _ => None,
+        }
+    }
+
+    /// The most unacknowledged deliveries to a device.
+    pub(crate) fn window(&self, device: usize) -> usize {
+        let (profile, limit) = (self.profile(device), &self.settings["session.inflight_max"]);
+        let own = profile.is_v5.then_some(profile.receive_maximum.into());
+        own.unwrap_or(usize::MAX)
+            .min(limit.parse().expect("a number"))
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Step {
     Device(usize, Action),
     Backend(Call),
+    Change(Change),
     /// With its duration in milliseconds.
     Fault(Fault, u64),
 }
@@ -52,24 +153,36 @@ pub(crate) enum Action {
         topic: String,
         qos: u8,
         retain: bool,
+        /// Only in MQTT 5.
+        expires: bool,
         count: u32,
     },
     Subscribe {
         filter: String,
         qos: u8,
     },
-    /// Subscribes to `$from/all/TOPIC`.
+    JoinShareGroup,
+    /// Subscribes to `$from/START/FILTER`. It starts this many messages before the topic's newest, or with `all`.
     Replay {
-        topic: String,
+        filter: String,
         qos: u8,
+        back: Option<usize>,
     },
     Unsubscribe {
         filter: String,
     },
-    /// Ends the connection, and connects again after `ms`.
+    /// Publishes to `$history/TOPIC`.
+    ReadPage {
+        topic: String,
+    },
+    /// By AUTH in MQTT 5; otherwise the next CONNECT has the new token.
+    RenewToken {
+        denies: Option<(String, Right)>,
+    },
+    /// Ends the connection, and connects again after `ms`, or else when all faults have ended.
     Leave {
         how: Leave,
-        ms: u64,
+        ms: Option<u64>,
         clean_start: bool,
     },
     /// Reads and sends nothing.
@@ -86,26 +199,67 @@ pub(crate) enum Leave {
     Vanish,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Right {
+    Publish,
+    Subscribe,
+    History,
+    /// History from before a user joined a group.
+    EarlierHistory,
+}
+
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Call {
     /// With an idempotency key, and repeated until it succeeds.
     Publish {
         topic: String,
     },
+    /// Forwards from this many messages before the topic's newest, or else backwards.
     ReadHistory {
         topic: String,
         limit: u32,
+        back: Option<usize>,
     },
     EraseTopic {
         topic: String,
     },
+    EraseMessage {
+        topic: String,
+        back: usize,
+    },
     FlushErasures,
+}
+
+/// These run one at a time, and are repeated until they succeed.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Change {
+    /// Adds an ACL rule that denies this, or removes it if it exists.
+    ToggleDeny {
+        user: usize,
+        topic: String,
+        right: Right,
+    },
+    /// `lacks` are the rights that the membership does not give.
+    Join {
+        user: usize,
+        group: usize,
+        qos: u8,
+        lacks: Vec<Right>,
+    },
+    Leave {
+        user: usize,
+        group: usize,
+    },
+    SetRule(Option<Rule>),
+    EraseUser(usize),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Fault {
     Stop(usize),
     Kill(usize),
+    /// Kills the first node that reaches this fail point.
+    KillAt(String),
     /// During the node's sync of this number from now on, or at once.
     PowerLoss {
         node: usize,
@@ -113,134 +267,41 @@ pub(crate) enum Fault {
     },
     /// A power loss of all nodes.
     Blackout,
-    /// Waits until the cluster can do without the node. Other faults then wait until it has replaced it.
-    Wipe(usize),
     Freeze(usize),
     StallDisk(usize),
+    FillDisk {
+        node: usize,
+        free_mib: u64,
+    },
     Isolate(usize),
     Cut(usize, usize),
     CutOneWay(usize, usize),
+    /// Delays the node's traffic with the other nodes by random times.
+    Delay(usize),
     WrongClock {
         node: usize,
         ahead_ms: i64,
     },
-    Drain(usize),
     FailReceiver,
+    Drain(usize),
+    AddNode,
+    /// This and the following ones wait until the cluster is healthy, and other faults then wait for them.
+    RemoveNode(usize),
+    /// The node gets an empty disk.
+    ReplaceNode(usize),
+    /// All nodes start without their volumes.
+    Unmount,
+    /// Takes a backup, loses the cluster after the duration, and restores it.
+    Restore {
+        sources: Sources,
+        doubles_partitions: bool,
+    },
 }
 
-impl Plan {
-    /// Each seed uses only some kinds of steps, so that the rare combinations of those are common in it (swarm testing).
-    pub(crate) fn generate(seed: u64) -> Self {
-        let rng = &mut Rng::with_seed(seed);
-        let mut setting =
-            |key: &str, values: &[&str]| (key.to_owned(), pick(rng, values).to_owned());
-        let settings = [
-            setting("partitions", &["1", "2", "3"]),
-            setting("cluster.log_retain", &["1s", "1m"]),
-            setting("cluster.erase_within", &["10s", "1h"]),
-            setting("cluster.share_window", &["2", "256"]),
-            setting("session.inflight_max", &["2", "256"]),
-        ];
-        let workers = pick(rng, &[0, 0, 2]);
-        let devices = (0..rng.usize(2..=4) + workers).map(|index| Profile {
-            is_v5: rng.u8(..4) > 0,
-            is_persistent: index < workers || rng.u8(..4) > 0,
-            has_will: rng.bool(),
-            receive_maximum: pick(rng, &[1, 2, 100]),
-            is_worker: index < workers,
-        });
-        let mut plan = Self {
-            seed,
-            devices: devices.collect(),
-            nodes: pick(rng, &[3, 3, 3, 4]),
-            settings: settings.into(),
-            latency_max_ms: pick(rng, &[5, 20, 80]),
-            has_history: rng.u8(..4) > 0,
-            has_sink: rng.bool(),
-            steps: Vec::new(),
-        };
-        let mut swarm = |kinds| (0..kinds).filter(|_| rng.u8(..5) < 3).collect::<Vec<u8>>();
-        let (mut uses, faults) = (swarm(11), swarm(13));
-        uses.extend([0, 0, 0, 2]);
-        let (mut at, fault_in) = (0, pick(rng, &[8, 15, 30]));
-        for _ in 0..rng.usize(80..=160) {
-            at += pick(rng, &[0, 0, 5, 20, 100, 300, 1000]);
-            let step = match !faults.is_empty() && rng.u8(..fault_in) == 0 {
-                true => Some(plan.fault(pick(rng, &faults), rng)),
-                false => plan.use_of(pick(rng, &uses), rng),
-            };
-            plan.steps.extend(step.map(|step| (at, step)));
-        }
-        plan
-    }
-
-    fn use_of(&self, kind: u8, rng: &mut Rng) -> Option<Step> {
-        let device = rng.usize(..self.devices.len());
-        let subscribes = !self.devices[device].is_worker;
-        let (topic, chat) = (pick(rng, &TOPICS).into(), pick(rng, &TOPICS[..3]).into());
-        let (filter, qos) = (pick(rng, &FILTERS).into(), pick(rng, &[0, 1, 1, 2, 2]));
-        let ms = pick(rng, &[0, 50, 1000, 5000]);
-        let call = |call| Some(Step::Backend(call));
-        let action = match kind {
-            0 | 1 => Action::Publish {
-                topic,
-                qos,
-                retain: kind == 1,
-                count: pick(rng, &[1, 1, 3, 10]),
-            },
-            2 if subscribes => Action::Subscribe { filter, qos },
-            3 if subscribes => Action::Unsubscribe { filter },
-            4 if subscribes && self.has_history => Action::Replay {
-                topic: chat,
-                qos: qos.max(1),
-            },
-            5 => Action::Leave {
-                how: pick(rng, &[Leave::Disconnect, Leave::Close, Leave::Vanish]),
-                ms,
-                clean_start: subscribes && rng.u8(..6) == 0,
-            },
-            6 => Action::Stall { ms },
-            7 => return call(Call::Publish { topic }),
-            8 if self.has_history => {
-                let limit = pick(rng, &[2, 5, 1000]);
-                return call(Call::ReadHistory { topic: chat, limit });
-            }
-            9 if rng.u8(..3) == 0 => return call(Call::EraseTopic { topic }),
-            10 if rng.u8(..3) == 0 => return call(Call::FlushErasures),
-            _ => return None,
-        };
-        Some(Step::Device(device, action))
-    }
-
-    fn fault(&self, kind: u8, rng: &mut Rng) -> Step {
-        let node = rng.usize(..self.nodes);
-        let other = (node + rng.usize(1..self.nodes)) % self.nodes;
-        let fault = match kind {
-            0 => Fault::Stop(node),
-            1 => Fault::Kill(node),
-            2 => Fault::PowerLoss {
-                node,
-                in_sync: rng.u32(..6),
-            },
-            3 => Fault::Blackout,
-            4 => Fault::Wipe(node),
-            5 => Fault::Freeze(node),
-            6 => Fault::StallDisk(node),
-            7 => Fault::Isolate(node),
-            8 => Fault::Cut(node, other),
-            9 => Fault::CutOneWay(node, other),
-            10 => Fault::WrongClock {
-                node,
-                ahead_ms: pick(rng, &[-60_000, -3000, 3000, 60_000]),
-            },
-            11 => Fault::Drain(node),
-            _ => Fault::FailReceiver,
-        };
-        // The longest exceeds `cluster.down_after`.
-        Step::Fault(fault, pick(rng, &[100, 1000, 3000, 13_000]))
-    }
-}
-
-fn pick<T: Copy>(rng: &mut Rng, values: &[T]) -> T {
-    values[rng.usize(..values.len())]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Sources {
+    Backup,
+    BackupAndSurvivor,
+    /// Nothing is lost, so sessions are resumed.
+    AllDirectories,
 }

@@ -1,109 +1,75 @@
-//! What clients and backends did and saw. The workload writes it, and the checker reads nothing else.
+//! What clients, backends and the operator did and saw. The workload writes it, and the checker reads nothing else.
 
+mod payload;
+mod time;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use crate::os;
+pub(crate) use payload::{MessageId, PREVIEW_BYTES};
+pub(crate) use time::{At, Span, Timeline};
 
-/// A moment. All observers share one thread, so of two moments one is always the earlier.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct At {
-    pub(crate) time: Duration,
-    number: u64,
-}
+use crate::plan::{GROUPS, LIVE, Leave, Plan, Right, Rule, USERS};
 
-impl At {
-    pub(crate) const NEVER: Self = Self {
-        time: Duration::MAX,
-        number: 0,
-    };
+/// The Message Expiry Interval of the messages that have one.
+pub(crate) const EXPIRY_S: u32 = 2;
 
-    pub(crate) fn now() -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let (time, number) = (os::now(), NEXT.fetch_add(1, Ordering::Relaxed));
-        Self { time, number }
-    }
-}
-
-/// A request. It takes effect between these moments; without an answer, at any later time or never.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Span {
-    pub(crate) sent: At,
-    pub(crate) answered: At,
-}
-
-impl Span {
-    pub(crate) fn begin() -> Self {
-        let (sent, answered) = (At::now(), At::NEVER);
-        Self { sent, answered }
-    }
-
-    pub(crate) fn is_answered(self) -> bool {
-        self.answered != At::NEVER
-    }
-
-    pub(crate) fn precedes(self, other: Self) -> bool {
-        self.answered < other.sent
-    }
-}
-
-#[derive(Default)]
 pub(crate) struct Record {
+    pub(crate) plan: Plan,
     pub(crate) messages: Vec<Message>,
     pub(crate) sessions: Vec<Session>,
     pub(crate) connections: Vec<Connection>,
-    pub(crate) erasures: Vec<(String, Span)>,
+    pub(crate) refusals: Vec<Refusal>,
+    pub(crate) access: BTreeMap<Source, Timeline<Withheld>>,
+    pub(crate) rule: Timeline<Option<Rule>>,
+    pub(crate) erasures: Vec<(Erased, Span)>,
     pub(crate) reads: Vec<HistoryRead>,
+    pub(crate) pushes: Vec<Push>,
     /// The messages that the sink's receiver has accepted, in order.
     pub(crate) sunk: Vec<MessageId>,
-    pub(crate) faults: Vec<Span>,
+    pub(crate) dead_letters: BTreeSet<MessageId>,
+    pub(crate) faults: Vec<(Trouble, Span)>,
+    /// Changes of permissions, which may close connections.
+    pub(crate) revocations: Vec<Span>,
+    pub(crate) restores: Vec<Restore>,
     /// Violations that an observer has recognized by itself.
     pub(crate) violations: Vec<Violation>,
-}
-
-/// An index into [`Record::messages`], which is also the message's payload.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MessageId(pub(crate) usize);
-
-impl MessageId {
-    const MARK: &str = "<message ";
-
-    pub(crate) fn parse(payload: &[u8]) -> Option<Self> {
-        let text = str::from_utf8(payload).ok()?.strip_prefix(Self::MARK)?;
-        text.strip_suffix('>')?.parse().ok().map(Self)
-    }
-}
-
-impl fmt::Display for MessageId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}>", Self::MARK, self.0)
-    }
 }
 
 pub(crate) struct Message {
     pub(crate) topic: String,
     pub(crate) qos: u8,
     pub(crate) retain: bool,
-    /// The device; `None` for a backend and for a will.
-    pub(crate) publisher: Option<usize>,
+    pub(crate) expires: bool,
+    /// The device and the index of the connection of its last attempt; `None` for a backend and for a will.
+    pub(crate) publisher: Option<(usize, usize)>,
+    pub(crate) user: Option<usize>,
     /// From the first attempt to the successful acknowledgement.
     pub(crate) span: Span,
     /// How often it was sent.
     pub(crate) attempts: usize,
     /// How often it may be stored: once per attempt, unless the broker must recognize the retry or has refused it.
     pub(crate) copies_max: usize,
+    /// The broker's id of it, once a subscriber has seen one.
+    pub(crate) id: Option<String>,
 }
 
-/// A session as its device knows it: it begins with a CONNACK without Session Present.
+/// A session as its device knows it: it begins with a CONNACK without Session Present, or after a restore.
+#[derive(Clone)]
 pub(crate) struct Session {
     pub(crate) device: usize,
+    /// From when on it certainly exists.
+    pub(crate) began: At,
+    pub(crate) ended: At,
     pub(crate) subscriptions: Vec<Subscription>,
     /// Without repeats that the device recognizes by their QoS 2 packet id.
     pub(crate) deliveries: Vec<Delivery>,
-    pub(crate) has_ended: bool,
+    /// Also those from before a restore.
+    pub(crate) received: BTreeSet<MessageId>,
+    pub(crate) notices: Vec<Notice>,
 }
 
+#[derive(Clone)]
 pub(crate) struct Subscription {
     /// Without the prefix of a replay or a shared subscription.
     pub(crate) filter: String,
@@ -119,38 +85,109 @@ pub(crate) struct Subscription {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Kind {
     Plain,
-    Replay,
+    /// After this message, or from `all`.
+    Replay(Option<MessageId>),
     Shared,
 }
 
+#[derive(Clone)]
 pub(crate) struct Delivery {
     pub(crate) message: MessageId,
     pub(crate) topic: String,
     pub(crate) qos: u8,
     pub(crate) retain: bool,
+    pub(crate) dup: bool,
     pub(crate) at: At,
     /// An index into [`Record::connections`].
     pub(crate) connection: usize,
 }
 
+/// A message on `$from/gap`.
+#[derive(Clone)]
+pub(crate) struct Notice {
+    pub(crate) filter: String,
+    pub(crate) reason: String,
+    pub(crate) at: At,
+}
+
 pub(crate) struct Connection {
     pub(crate) device: usize,
+    pub(crate) node: usize,
     pub(crate) clean_start: bool,
     /// From CONNECT to a successful CONNACK.
     pub(crate) span: Span,
     pub(crate) session_present: bool,
     pub(crate) will: Option<MessageId>,
     pub(crate) ended: At,
-    pub(crate) sent_disconnect: bool,
+    /// `None` if the device did not end it by choice.
+    pub(crate) left: Option<Leave>,
 }
 
-/// All pages of a topic's history.
+/// A request that was refused as not authorized.
+pub(crate) struct Refusal {
+    pub(crate) device: usize,
+    pub(crate) filter: String,
+    pub(crate) right: Right,
+    pub(crate) span: Span,
+}
+
+/// What can take a right away. A device has a right unless one of its sources withholds it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Source {
+    /// With the user, and what the ACL rule denies.
+    Rule(usize, String, Right),
+    /// With the user and the group.
+    Membership(usize, usize),
+    /// With the device.
+    Token(usize),
+}
+
+/// Rights, each with its topic.
+pub(crate) type Withheld = Vec<(String, Right)>;
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Erased {
+    Topic(String),
+    Message(MessageId),
+    /// The user's sessions end too.
+    User(usize),
+}
+
+/// All pages of a topic's history, or one page of a device.
 pub(crate) struct HistoryRead {
     pub(crate) topic: String,
+    pub(crate) device: Option<usize>,
+    pub(crate) after: Option<MessageId>,
     pub(crate) span: Span,
     /// Oldest first.
     pub(crate) messages: Vec<MessageId>,
+    pub(crate) is_partial: bool,
     pub(crate) has_gap: bool,
+    pub(crate) complete_from_ms: u64,
+}
+
+/// A device that a push event has named.
+pub(crate) struct Push {
+    pub(crate) device: usize,
+    pub(crate) newest: MessageId,
+    /// The event's own id, which a redelivery repeats.
+    pub(crate) event: String,
+    pub(crate) at: At,
+}
+
+/// What the checker must know of a fault.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Trouble {
+    Isolated(usize),
+    WrongClock,
+    Other,
+}
+
+pub(crate) struct Restore {
+    /// From the start of the backup to the start of the new cluster.
+    pub(crate) span: Span,
+    /// Whether what happened in that time may be undone.
+    pub(crate) is_lossy: bool,
 }
 
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
@@ -167,35 +204,147 @@ impl Violation {
     }
 }
 
-impl Record {
-    /// Adds a message whose first attempt is about to be sent.
-    pub(crate) fn add_message(
-        &mut self,
-        topic: &str,
-        qos: u8,
-        retain: bool,
-        publisher: Option<usize>,
-    ) -> MessageId {
-        self.messages.push(Message {
+impl Message {
+    /// A backend's message whose first attempt is about to be sent.
+    pub(crate) fn new(topic: &str, qos: u8) -> Self {
+        Self {
             topic: topic.to_owned(),
             qos,
-            retain,
-            publisher,
+            retain: false,
+            expires: false,
+            publisher: None,
+            user: None,
             span: Span::begin(),
             attempts: 1,
             copies_max: 1,
+            id: None,
+        }
+    }
+
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.qos > 0 && self.topic != LIVE
+    }
+
+    /// After this moment no further copy of it can be stored. An earlier attempt may still be on its way when a retry is acknowledged.
+    pub(crate) const fn settled(&self) -> At {
+        match self.copies_max {
+            1 => self.span.answered,
+            _ => At::NEVER,
+        }
+    }
+}
+
+impl Session {
+    pub(crate) fn new(device: usize) -> Self {
+        Self {
+            device,
+            began: At::now(),
+            ended: At::NEVER,
+            subscriptions: Vec::new(),
+            deliveries: Vec::new(),
+            received: BTreeSet::new(),
+            notices: Vec::new(),
+        }
+    }
+}
+
+/// What a source withholds if it takes these rights on a topic. Whoever may not subscribe may not read history either.
+pub(crate) fn withheld(topic: &str, rights: &[Right]) -> Withheld {
+    let mut rights = rights.to_vec();
+    rights.extend(rights.contains(&Right::Subscribe).then_some(Right::History));
+    rights.extend(
+        rights
+            .contains(&Right::History)
+            .then_some(Right::EarlierHistory),
+    );
+    rights.into_iter().map(|it| (topic.into(), it)).collect()
+}
+
+/// What a user lacks without a membership.
+pub(crate) fn outside(group: usize) -> Withheld {
+    withheld(GROUPS[group].0, &[Right::Subscribe, Right::Publish])
+}
+
+impl Record {
+    pub(crate) fn new(plan: Plan) -> Self {
+        let memberships = (0..USERS).flat_map(|user| {
+            let of = move |group| {
+                (
+                    Source::Membership(user, group),
+                    Timeline::new(outside(group)),
+                )
+            };
+            (0..GROUPS.len()).map(of)
         });
+        Self {
+            access: memberships.collect(),
+            rule: Timeline::new(None),
+            plan,
+            messages: Vec::new(),
+            sessions: Vec::new(),
+            connections: Vec::new(),
+            refusals: Vec::new(),
+            erasures: Vec::new(),
+            reads: Vec::new(),
+            pushes: Vec::new(),
+            sunk: Vec::new(),
+            dead_letters: BTreeSet::new(),
+            faults: Vec::new(),
+            revocations: Vec::new(),
+            restores: Vec::new(),
+            violations: Vec::new(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, message: Message) -> MessageId {
+        self.messages.push(message);
         MessageId(self.messages.len() - 1)
+    }
+
+    pub(crate) fn message(&self, id: MessageId) -> &Message {
+        &self.messages[id.0]
+    }
+
+    pub(crate) fn source(&mut self, source: Source) -> &mut Timeline<Withheld> {
+        let timeline = self.access.entry(source);
+        timeline.or_insert_with(|| Timeline::new(Vec::new()))
     }
 
     /// The message with this payload. A payload that nobody has published is a violation.
     pub(crate) fn identify(&mut self, payload: &[u8]) -> Option<MessageId> {
-        let id = MessageId::parse(payload).filter(|id| id.0 < self.messages.len());
+        let id = MessageId::of_preview(payload).filter(|id| {
+            id.0 < self.messages.len() && id.payload(self.plan.padding).as_bytes() == payload
+        });
         if id.is_none() {
             let detail = format_args!("nobody published {}", payload.escape_ascii());
             self.violate("only published messages arrive", detail);
         }
         id
+    }
+
+    /// Of a topic's messages that have one known id, the one that is `back` before the newest, or else the oldest.
+    pub(crate) fn recent(&self, topic: &str, back: usize) -> Option<(MessageId, String)> {
+        let newest_first = self.messages.iter().enumerate().rev();
+        let known = newest_first
+            .filter(|(_, it)| it.topic == topic && it.settled() != At::NEVER)
+            .filter_map(|(index, it)| Some((MessageId(index), it.id.clone()?)));
+        known.take(back + 1).last()
+    }
+
+    /// Whether a restore may have undone this request.
+    pub(crate) fn may_be_undone(&self, span: Span) -> bool {
+        let mut restores = self.restores.iter();
+        restores.any(|it| it.is_lossy && it.span.overlaps(span))
+    }
+
+    /// Whether an erasure of its user may have ended a device's session between these moments.
+    pub(crate) fn may_be_signed_out(&self, device: usize, sent: At, answered: At) -> bool {
+        let user = self.plan.user(device).map(Erased::User);
+        let mut erasures = self
+            .erasures
+            .iter()
+            .filter(|it| Some(&it.0) == user.as_ref());
+        erasures.any(|it| it.1.overlaps(Span { sent, answered }))
     }
 
     pub(crate) fn violate(&mut self, guarantee: &str, detail: impl fmt::Display) {

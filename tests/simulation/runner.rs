@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use anyhow::Context as _;
 use clap::Parser;
 
 use crate::child::{self, Outcome};
@@ -27,6 +28,12 @@ struct Args {
     /// Start no further seed after this many seconds
     #[arg(long)]
     seconds: Option<u64>,
+    /// Start no further seed after a failure
+    #[arg(long)]
+    fail_fast: bool,
+    /// Print how often each fault, feature and rare case occurred
+    #[arg(long)]
+    counts: bool,
     /// Run this stored plan instead of seeds
     #[arg(long)]
     plan: Option<PathBuf>,
@@ -70,10 +77,15 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
     if let Some(dir) = &args.child {
         return child::serve(dir, &args.log).map(|()| ExitCode::FAILURE);
     }
+    child::clean_up();
     let (began, totals) = (Instant::now(), Mutex::new(Totals::default()));
-    let has_time = |_: &_| args.seconds.is_none_or(|it| began.elapsed().as_secs() < it);
-    let plans = Mutex::new(plans(&args)?.take_while(has_time));
-    let work = || {
+    let goes_on = |_: &_| {
+        args.seconds.is_none_or(|it| began.elapsed().as_secs() < it)
+            && !(args.fail_fast && lock(&totals).failed > 0)
+    };
+    let plans = Mutex::new(plans(&args)?.take_while(goes_on));
+    let work = |core| {
+        crate::os::pin_to_core(core);
         while let Some((name, plan)) = { || lock(&plans).next() }() {
             let outcome = run(&args, &name, plan)?;
             let mut totals = lock(&totals);
@@ -90,7 +102,7 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
     };
     thread::scope(|scope| {
         let cores = thread::available_parallelism()?.get();
-        let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+        let workers: Vec<_> = (0..cores).map(|it| scope.spawn(move || work(it))).collect();
         workers
             .into_iter()
             .try_for_each(|it| it.join().expect("no panic"))
@@ -101,13 +113,14 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
         simulated,
         counts,
     } = &*lock(&totals);
-    counts
-        .iter()
-        .for_each(|(what, count)| println!("{count:8} {what}"));
+    for (what, count) in counts.iter().filter(|_| args.counts) {
+        println!("{count:8} {what}");
+    }
     println!(
-        "{} simulated seconds in {} real ones",
+        "{} simulated seconds in {} real ones, and {:.0} of CPU time",
         simulated.as_secs(),
-        began.elapsed().as_secs()
+        began.elapsed().as_secs(),
+        crate::os::children_cpu_time().as_secs_f64()
     );
     let result = if *failed == 0 { "ok" } else { "FAILED" };
     println!("test result: {result}. {passed} passed; {failed} failed;");
@@ -130,7 +143,11 @@ fn plans(args: &Args) -> anyhow::Result<impl Iterator<Item = (String, Plan)> + S
     let mut stored = Vec::new();
     for file in files {
         let name = file.file_stem().unwrap_or_default().display().to_string();
-        stored.push((name, serde_json::from_slice(&fs::read(&file)?)?));
+        let read = || anyhow::Ok(serde_json::from_slice(&fs::read(&file)?)?);
+        stored.push((
+            name,
+            read().with_context(|| format!("cannot read the plan {}", file.display()))?,
+        ));
     }
     let first = args.seed.unwrap_or(1);
     let generated = (first..first.saturating_add(seeds))

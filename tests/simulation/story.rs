@@ -1,7 +1,7 @@
 //! The story of a run: what clients and the operator did and saw, and the nodes' logs, in the order of time.
 
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write as _};
+use std::fmt::{Debug, Display, Write as _};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
 use std::sync::Mutex;
@@ -32,8 +32,14 @@ fn line(who: impl Display, what: impl Display) -> String {
 }
 
 /// Counts a fault, a feature or a rare case, to show that runs reach it.
-pub(crate) fn count(what: &str) {
-    *lock(&COUNTS).entry(what.to_owned()).or_default() += 1;
+pub(crate) fn count(what: impl Display) {
+    *lock(&COUNTS).entry(what.to_string()).or_default() += 1;
+}
+
+/// The name of an enum's variant.
+pub(crate) fn kind(value: &impl Debug) -> String {
+    let text = format!("{value:?}");
+    text.chars().take_while(char::is_ascii_alphabetic).collect()
 }
 
 pub(crate) fn counts() -> BTreeMap<String, u64> {
@@ -49,13 +55,21 @@ pub(crate) fn digest() -> u64 {
     *lock(&DIGEST) ^ threads::trace()
 }
 
-/// Sends the nodes' logs to the story. They name files, whose paths differ between runs, so they are not part of the trace.
+/// Sends the nodes' logs to the story, and counts them by message. They name files, whose paths differ between runs, so they are not part of the trace.
 pub(crate) fn collect_logs(filter: &str) {
     struct Log;
     impl io::Write for Log {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             let who = threads::process().map_or_else(String::new, |it| name_of(it.machine));
-            let line = line(who, String::from_utf8_lossy(bytes).trim());
+            let text = String::from_utf8_lossy(bytes);
+            // The message without its fields.
+            let words = text.split_whitespace().take_while(|it| !it.contains('='));
+            let words: Vec<_> = words
+                .filter(|it| !it.contains(char::is_numeric))
+                .take(12)
+                .collect();
+            count(format_args!("log: {}", words.join(" ")));
+            let line = line(who, text.trim());
             lock(&STORY).push_str(&line);
             Ok(bytes.len())
         }

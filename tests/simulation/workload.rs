@@ -1,7 +1,13 @@
-//! Those who act on the cluster, through its public interfaces only: devices, backends, a sink's receiver, and faults.
+//! Those who act on the cluster, through its public interfaces only: devices, backends, the operator, a sink's receiver, and faults.
 
+pub(crate) mod api;
 pub(crate) mod backend;
+pub(crate) mod changes;
 pub(crate) mod device;
 pub(crate) mod faults;
+pub(crate) mod operator;
 pub(crate) mod receiver;
 mod session;
+pub(crate) mod teardown;
+mod token;
+mod wire;

@@ -1,98 +1,72 @@
-//! Session Present, and wills.
+//! Session Present, session expiry, and what a node without a quorum answers.
 
-use std::time::Duration;
+use super::Found;
+use super::facts::SLACK_S;
+use crate::plan::{Leave, Profile};
+use crate::record::{Connection, Record, Trouble};
 
-use crate::plan::Plan;
-use crate::record::{At, Connection, MessageId, Record, Violation};
-
-/// How long a fault may keep a node from reading a DISCONNECT, or from answering, after it has ended.
-const RECOVERY: Duration = Duration::from_secs(15);
-
-pub(super) fn are_present(record: &Record, plan: &Plan, found: &mut Vec<Violation>) {
-    for (index, it) in record
-        .connections
-        .iter()
-        .enumerate()
-        .filter(|it| it.1.span.is_answered())
-    {
-        let earlier = record.connections[..index]
-            .iter()
-            .filter(|other| other.device == it.device);
-        let is_persistent = plan
-            .devices
-            .get(it.device)
-            .is_none_or(|it| it.is_persistent);
-        let may = is_persistent && !it.clean_start && earlier.clone().next().is_some();
-        // An abandoned CONNECT with Clean Start may commit late.
-        let must = may
-            && earlier.clone().any(|it| it.span.is_answered())
-            && !earlier
-                .clone()
-                .any(|it| it.clean_start && !it.span.is_answered());
-        if (it.session_present && !may) || (!it.session_present && must) {
+pub(super) fn are_present(record: &Record, found: &mut Found) {
+    for it in record.connections.iter().filter(|it| it.span.is_answered()) {
+        if expected(record, it).is_some_and(|expected| expected != it.session_present) {
             let detail = format_args!(
                 "device{} got {} at {:?}",
                 it.device, it.session_present, it.span.answered.time
             );
-            found.push(Violation::new("Session Present is accurate", detail));
+            found.add("Session Present is accurate", detail);
         }
     }
 }
 
-/// The check for duplicates covers a will that is published twice.
-pub(super) fn no_undue_will(record: &Record, plan: &Plan, found: &mut Vec<Violation>) {
-    for (connection, will) in wills(record) {
-        let is_undue = match connection.ended {
-            At::NEVER => true,
-            ended => connection.sent_disconnect && !is_disturbed(record, ended),
-        };
-        if is_undue && is_published(record, plan, will) {
-            found.push(Violation::new(
-                "a will is published only when it is due",
-                will,
-            ));
+/// `None` if both values are valid.
+fn expected(record: &Record, this: &Connection) -> Option<bool> {
+    let earlier = record
+        .connections_of(this.device)
+        .filter(|it| it.span.sent < this.span.sent);
+    let Some(last) = earlier.clone().next_back().filter(|_| !this.clean_start) else {
+        return Some(false);
+    };
+    let previous = earlier.clone().rfind(|it| it.span.is_answered())?;
+    let mut restores = record.restores.iter();
+    if restores.any(|it| {
+        it.is_lossy
+            && previous.span.sent < it.span.answered
+            && it.span.answered < this.span.answered
+    }) {
+        return last.span.is_answered().then_some(false);
+    }
+    // An abandoned CONNECT with Clean Start may commit late.
+    let may_be_deleted = earlier
+        .clone()
+        .any(|it| it.clean_start && !it.span.is_answered())
+        || record.may_be_signed_out(this.device, previous.span.sent, this.span.answered);
+    let expiry_s = record.plan.profile(this.device).expiry_s;
+    let is_calm = last.left.is_some() && !record.is_disturbed(last.ended, this.span.answered);
+    if expiry_s == Profile::LASTING_S
+        || (is_calm && this.span.answered < last.ended.plus_s(expiry_s))
+    {
+        return (!may_be_deleted).then_some(true);
+    }
+    let has_expired =
+        last.left != Some(Leave::Vanish) && last.ended.plus_s(expiry_s + SLACK_S) < this.span.sent;
+    (is_calm && has_expired).then_some(false)
+}
+
+pub(super) fn a_minority_answers_nothing(record: &Record, found: &mut Found) {
+    let connects = record.connections.iter().map(|it| (it.node, it.span));
+    let replicated = record
+        .messages
+        .iter()
+        .filter(|it| it.is_replicated() && !record.may_be_dropped(it));
+    let publishes =
+        replicated.filter_map(|it| Some((record.connections[it.publisher?.1].node, it.span)));
+    for (node, request) in connects.chain(publishes) {
+        let mut isolations = record
+            .faults
+            .iter()
+            .filter(|it| it.0 == Trouble::Isolated(node));
+        if isolations.any(|(_, it)| it.sent < request.sent && request.answered < it.answered) {
+            let detail = format_args!("node{} did at {:?}", node + 1, request.answered.time);
+            found.add("a node without a quorum acknowledges nothing", detail);
         }
     }
-}
-
-pub(super) fn due_wills_are_published(record: &Record, plan: &Plan, found: &mut Vec<Violation>) {
-    let audited = record
-        .sessions
-        .iter()
-        .filter(|it| it.device == plan.devices.len());
-    let audited = audited
-        .flat_map(|it| &it.subscriptions)
-        .map(|it| it.span.answered)
-        .min();
-    for (it, will) in wills(record) {
-        let is_due = it.span.is_answered() && it.ended != At::NEVER && !it.sent_disconnect;
-        if is_due && audited < Some(it.ended) && !is_published(record, plan, will) {
-            found.push(Violation::new("a due will is published", will));
-        }
-    }
-}
-
-fn wills(record: &Record) -> impl Iterator<Item = (&Connection, MessageId)> {
-    record
-        .connections
-        .iter()
-        .filter_map(|it| Some((it, it.will?)))
-}
-
-/// The device after those of the plan subscribes to everything.
-fn is_published(record: &Record, plan: &Plan, will: MessageId) -> bool {
-    let audit = record
-        .sessions
-        .iter()
-        .filter(|it| it.device == plan.devices.len());
-    audit
-        .flat_map(|it| &it.deliveries)
-        .any(|it| it.message == will)
-}
-
-fn is_disturbed(record: &Record, at: At) -> bool {
-    let mut faults = record.faults.iter();
-    faults.any(|it| {
-        it.sent.time < at.time + Duration::from_secs(1) && at.time < it.answered.time + RECOVERY
-    })
 }

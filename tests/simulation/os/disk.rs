@@ -16,12 +16,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::{Process, interpose, lock, now, random, threads};
+use crate::plan::Plan;
 use crate::story::count;
 
+/// The size of every disk.
+pub(super) const BYTES: u64 = 100 << 30;
 const SECTOR_BYTES: u64 = 512;
 
 pub(crate) struct Disk {
     pub(crate) root: PathBuf,
+    pub(super) has_fallocate: bool,
+    sync_max_ms: u64,
     state: Mutex<State>,
 }
 
@@ -35,6 +40,8 @@ struct State {
     stalled_until: Duration,
     /// The process dies in the sync at which this reaches zero.
     syncs_to_live: Option<u32>,
+    /// While the disk is nearly full, the bytes that the node's files can take.
+    capacity: Option<u64>,
 }
 
 struct Tracked {
@@ -46,9 +53,39 @@ struct Tracked {
 }
 
 impl Disk {
-    pub(crate) fn new(root: PathBuf) -> Arc<Self> {
-        let state = Mutex::default();
-        Arc::new(Self { root, state })
+    pub(crate) fn new(root: PathBuf, plan: &Plan) -> Arc<Self> {
+        Arc::new(Self {
+            root,
+            has_fallocate: plan.has_fallocate,
+            sync_max_ms: plan.sync_max_ms,
+            state: Mutex::default(),
+        })
+    }
+
+    /// Fills the disk with the files of others, or removes those.
+    pub(crate) fn leave_free(&self, bytes: Option<u64>) {
+        lock(&self.state).capacity = bytes.map(|it| it + self.used_bytes());
+    }
+
+    pub(super) fn free_bytes(&self) -> u64 {
+        let capacity = lock(&self.state).capacity;
+        capacity.map_or(BYTES, |it| it.saturating_sub(self.used_bytes()))
+    }
+
+    /// Whether `count` bytes fit at an offset, or else at the end. A file's blocks count as being at its start.
+    pub(super) fn has_room(&self, file: &File, offset: Option<u64>, count: u64) -> bool {
+        if lock(&self.state).capacity.is_none() {
+            return true;
+        }
+        let Some(found) = file.metadata().ok().filter(fs::Metadata::is_file) else {
+            return true;
+        };
+        let end = offset.unwrap_or(found.len()) + count;
+        let has_room = end <= found.blocks() * SECTOR_BYTES + self.free_bytes();
+        if !has_room {
+            crate::story::count("disk: no space for a write");
+        }
+        has_room
     }
 
     pub(crate) fn stall(&self, time: Duration) {
@@ -83,11 +120,20 @@ impl Disk {
         }
         let stall = state.stalled_until.saturating_sub(now());
         drop(state);
-        let latency = Duration::from_millis(random().u64(..8).saturating_sub(5));
+        let latency = Duration::from_millis(
+            random()
+                .u64(..2 * self.sync_max_ms + 1)
+                .saturating_sub(self.sync_max_ms),
+        );
         threads::sleep(stall + latency);
         if let Some(note) = note {
             lock(&self.state).end_sync(note);
         }
+    }
+
+    /// The data directory of a node whose volume is not mounted.
+    pub(crate) fn unmounted(&self) -> PathBuf {
+        self.root.with_extension("unmounted")
     }
 
     /// Closes the files of a dead process, which releases its locks.
@@ -98,7 +144,8 @@ impl Disk {
             let entry = entry?;
             let descriptor = entry.file_name().to_string_lossy().parse();
             let descriptor = descriptor.map_err(io::Error::other)?;
-            let is_here = fs::read_link(entry.path()).is_ok_and(|it| it.starts_with(&self.root));
+            let is_here = fs::read_link(entry.path())
+                .is_ok_and(|it| it.starts_with(&self.root) || it.starts_with(self.unmounted()));
             if is_here && !ours.contains(&descriptor) {
                 interpose::revoke(descriptor, &null);
             }
@@ -136,15 +183,30 @@ impl Disk {
         fs::remove_dir_all(&self.root)
     }
 
-    /// Calls `visit` with the path and content of every file.
-    pub(crate) fn read_all(dir: &Path, visit: &mut impl FnMut(&Path, &[u8])) -> io::Result<()> {
-        for entry in fs::read_dir(dir)? {
-            match entry?.path() {
-                path if path.is_dir() => Self::read_all(&path, visit)?,
-                path => visit(&path, &fs::read(&path)?),
+    /// Moves the data directory away.
+    pub(crate) fn set_aside(&self, to: &Path) -> io::Result<()> {
+        *lock(&self.state) = State::default();
+        fs::rename(&self.root, to)
+    }
+
+    /// The paths of all files, below the root.
+    pub(crate) fn files(&self) -> Vec<PathBuf> {
+        let (mut found, mut unread) = (Vec::new(), vec![self.root.clone()]);
+        while let Some(path) = unread.pop() {
+            match fs::read_dir(&path) {
+                Ok(entries) => unread.extend(entries.flatten().map(|it| it.path())),
+                Err(_) => found.extend(path.strip_prefix(&self.root).map(PathBuf::from)),
             }
         }
-        Ok(())
+        found
+    }
+
+    fn used_bytes(&self) -> u64 {
+        let files = self
+            .files()
+            .into_iter()
+            .flat_map(|it| fs::metadata(self.root.join(it)));
+        files.map(|it| it.blocks() * SECTOR_BYTES).sum()
     }
 
     /// The file's path, unless it is deleted or sled's.

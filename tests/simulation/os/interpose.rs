@@ -13,12 +13,10 @@ use std::time::Duration;
 use libc::{clockid_t, off64_t, pthread_t, timespec};
 
 use super::threads::{self, Thread, is_simulated};
-use super::{now, random};
+use super::{EPOCH_MS, now, random};
 
 /// The monotonic clock at the start. Code that subtracts from the current instant needs a past.
 const BOOTED: Duration = Duration::from_secs(1_000_000);
-/// The wall clock at the start: 2027-01-01.
-const EPOCH: Duration = Duration::from_secs(1_798_761_600);
 
 /// libc's function of this name.
 macro_rules! real {
@@ -34,15 +32,50 @@ macro_rules! real {
 type Start = extern "C" fn(*mut c_void) -> *mut c_void;
 
 /// Turns off address space randomization in a child, because some hash tables take their seeds from addresses. If a sandbox refuses that,
-/// the child runs all the same, and may not repeat exactly.
+/// the child runs all the same, and may not repeat exactly. The child also ends with its parent.
 pub(crate) fn fix_addresses(command: &mut Command) {
-    // SAFETY: the closure makes one system call.
+    // SAFETY: the closure only makes system calls.
     unsafe {
         command.pre_exec(|| {
             libc::personality(libc::ADDR_NO_RANDOMIZE as _);
+            libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
             Ok(())
         });
     }
+}
+
+/// Keeps the calling thread and its children on the `index`th of its cores. Their threads take turns, which is quicker on one core, and they see
+/// the same number of cores on every machine.
+pub(crate) fn pin_to_core(index: usize) {
+    // SAFETY: all-zero bytes are an empty set, and both calls get its size.
+    unsafe {
+        let (mut cores, bytes): (libc::cpu_set_t, _) =
+            (std::mem::zeroed(), size_of::<libc::cpu_set_t>());
+        libc::sched_getaffinity(0, bytes, &raw mut cores);
+        if let Some(core) = (0..bytes * 8)
+            .filter(|it| libc::CPU_ISSET(*it, &cores))
+            .nth(index)
+        {
+            libc::CPU_ZERO(&mut cores);
+            libc::CPU_SET(core, &mut cores);
+            libc::sched_setaffinity(0, bytes, &raw const cores);
+        }
+    }
+}
+
+/// The CPU time of all children that have ended.
+pub(crate) fn children_cpu_time() -> Duration {
+    // SAFETY: all-zero bytes are a valid value, which the call overwrites.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_CHILDREN, &raw mut usage);
+        usage
+    };
+    let times = [usage.ru_utime, usage.ru_stime];
+    times
+        .map(|it| Duration::new(it.tv_sec as u64, it.tv_usec as u32 * 1000))
+        .iter()
+        .sum()
 }
 
 /// Closes the file behind a descriptor of a dead process. The number stays taken, because that process's objects still own it.
@@ -139,7 +172,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_i
     let reading = match clock {
         libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => {
             let skew_ms = threads::process().map_or(0, |it| it.skew_ms.load(Relaxed));
-            let epoch_ms = (EPOCH.as_millis() as u64).saturating_add_signed(skew_ms);
+            let epoch_ms = EPOCH_MS.saturating_add_signed(skew_ms);
             Duration::from_millis(epoch_ms) + now()
         }
         _ => BOOTED + now(),
@@ -240,10 +273,76 @@ unsafe fn borrow(descriptor: c_int) -> ManuallyDrop<File> {
 unsafe extern "C" fn pwrite64(file: c_int, bytes: *const u8, count: usize, at: off64_t) -> isize {
     unsafe {
         if let Some(process) = threads::process() {
+            if !process
+                .disk
+                .has_room(&borrow(file), Some(at as u64), count as u64)
+            {
+                return fail(libc::ENOSPC) as isize;
+            }
             process.disk.before_write(&borrow(file), at as u64, count);
         }
         let arguments = [file as usize, bytes as usize, count, at as usize, 0, 0];
         real_syscall(libc::SYS_pwrite64, arguments) as isize
+    }
+}
+
+/// Only files that are written from start to end use it, so a power loss needs no record of it.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn write(file: c_int, bytes: *const u8, count: usize) -> isize {
+    unsafe {
+        if threads::process().is_some_and(|it| !it.disk.has_room(&borrow(file), None, count as u64))
+        {
+            return fail(libc::ENOSPC) as isize;
+        }
+        real_syscall(
+            libc::SYS_write,
+            [file as usize, bytes as usize, count, 0, 0, 0],
+        ) as isize
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn fallocate(file: c_int, mode: c_int, at: off64_t, count: off64_t) -> c_int {
+    unsafe {
+        (match threads::process() {
+            Some(it) if !it.disk.has_fallocate => fail(libc::EOPNOTSUPP),
+            Some(it)
+                if !it
+                    .disk
+                    .has_room(&borrow(file), Some(at as u64), count as u64) =>
+            {
+                fail(libc::ENOSPC)
+            }
+            _ => real_syscall(
+                libc::SYS_fallocate,
+                [
+                    file as usize,
+                    mode as usize,
+                    at as usize,
+                    count as usize,
+                    0,
+                    0,
+                ],
+            ),
+        }) as c_int
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn fallocate64(file: c_int, mode: c_int, at: off64_t, count: off64_t) -> c_int {
+    unsafe { fallocate(file, mode, at, count) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn statvfs64(path: *const c_char, found: *mut libc::statvfs64) -> c_int {
+    type Real = unsafe extern "C" fn(*const c_char, *mut libc::statvfs64) -> c_int;
+    unsafe {
+        let code = real!(c"statvfs64" as Real)(path, found);
+        if let Some(process) = threads::process().filter(|_| code == 0) {
+            (*found).f_bavail = process.disk.free_bytes() / (*found).f_frsize;
+            (*found).f_blocks = super::disk::BYTES / (*found).f_frsize;
+        }
+        code
     }
 }
 

@@ -78,6 +78,11 @@ pub(crate) fn enter(process: Option<Arc<Process>>) {
     PROCESS.set(process);
 }
 
+/// Takes the calling thread out of the simulation, which then stands still.
+pub(crate) fn leave() {
+    CURRENT.set(None);
+}
+
 /// Runs the other threads until all of them wait.
 pub(crate) fn run_others() {
     let is_dead = |it: &Arc<Process>| it.is_dead.load(Ordering::Relaxed);

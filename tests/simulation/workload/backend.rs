@@ -1,196 +1,150 @@
-//! Calls of the HTTP API, by backends and the operator.
+//! What backends do: publish, read history, and erase.
 
 use std::rc::Rc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full};
-use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
-use turmoil::net::TcpStream;
+use tokio::time::sleep;
 
-use super::receiver;
-use crate::machine::{HTTP_PORT, Machine, SECRET, name_of};
-use crate::os::random;
-use crate::plan::{CHATS, Call};
-use crate::record::{At, HistoryRead, Span};
-use crate::story::{count, tell};
-use crate::world::{CLIENTS, World};
-
-const RESPONSE_WITHIN: Duration = Duration::from_secs(40);
-const RETRY_AFTER: Duration = Duration::from_millis(500);
-
-/// One request to one node. An error means that the outcome is unknown.
-pub(super) async fn request(
-    node: usize,
-    method: &str,
-    path: &str,
-    body: Option<&Value>,
-) -> anyhow::Result<(u16, Value)> {
-    let request = hyper::Request::builder()
-        .method(method)
-        .uri(format!("/api/v1{path}"))
-        .header("host", name_of(node))
-        .header("authorization", format!("Bearer {SECRET}"))
-        .header("content-type", "application/json")
-        .body(Full::new(Bytes::from(
-            body.map(Value::to_string).unwrap_or_default(),
-        )))?;
-    let exchange = async {
-        let socket = TcpStream::connect((name_of(node), HTTP_PORT)).await?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
-        tokio::task::spawn_local(connection);
-        let (head, body) = sender.send_request(request).await?.into_parts();
-        let body = serde_json::from_slice(&body.collect().await?.to_bytes());
-        anyhow::Ok((head.status.as_u16(), body.unwrap_or(Value::Null)))
-    };
-    let result = timeout(RESPONSE_WITHIN, exchange)
-        .await
-        .unwrap_or_else(|late| Err(late.into()));
-    let outcome = match &result {
-        Ok((status, body)) => format!("{status} {}", body["error"].as_str().unwrap_or_default()),
-        Err(error) => error.to_string(),
-    };
-    tell(
-        "backend",
-        format_args!("{method} {path} at {}: {outcome}", name_of(node)),
-    );
-    result
-}
-
-/// One request to any node; `None` unless it succeeds. Only a lack of availability may make it fail.
-async fn attempt(world: &World, method: &str, path: &str, body: Option<&Value>) -> Option<Value> {
-    let node = random().usize(..world.machines.len());
-    match request(node, method, path, body).await {
-        Ok((200..300, body)) => return Some(body),
-        Ok((503 | 504, _)) | Err(_) => {}
-        Ok((status, body)) => {
-            let detail = format_args!("{method} {path}: {status} {body}");
-            world
-                .record
-                .borrow_mut()
-                .violate("a valid request is accepted", detail);
-        }
-    }
-    sleep(RETRY_AFTER).await;
-    None
-}
-
-async fn insist(world: &World, method: &str, path: &str, body: Option<&Value>) -> Value {
-    loop {
-        if let Some(response) = attempt(world, method, path, body).await {
-            return response;
-        }
-    }
-}
-
-fn in_path(topic: &str) -> String {
-    topic.replace('/', "%2F").replace('#', "%23")
-}
-
-pub(crate) async fn set_up(world: &World) {
-    if world.plan.has_history {
-        let path = format!("/history-rules/{}", in_path(CHATS));
-        insist(world, "PUT", &path, Some(&json!({"for_s": 86_400}))).await;
-    }
-    if world.plan.has_sink {
-        let url = format!("http://{CLIENTS}:{}/", receiver::PORT);
-        let sink = json!({"url": url, "filters": [CHATS], "batch": 3, "probe": false});
-        insist(world, "POST", "/sinks/archive", Some(&sink)).await;
-    }
-}
+use super::api::{RETRY_AFTER, Request, in_path};
+use crate::plan::Call;
+use crate::record::{Erased, HistoryRead, Message, MessageId, Record, Span};
+use crate::story::{count, kind, tell};
+use crate::world::World;
 
 pub(crate) async fn call(world: Rc<World>, call: Call) {
+    count(format_args!("backend: {}", kind(&call)));
     match call {
-        Call::Publish { topic } => {
-            let id = world
-                .record
-                .borrow_mut()
-                .add_message(&topic, 1, false, None);
-            tell("backend", format_args!("publishes {id} to {topic}"));
-            let payload = id.to_string();
-            let body = json!({"topic": topic, "payload": payload, "qos": 1, "key": payload});
-            while attempt(&world, "POST", "/publish", Some(&body))
-                .await
-                .is_none()
-            {
-                count("publish: a retry with an idempotency key");
-            }
-            world.record.borrow_mut().messages[id.0].span.answered = At::now();
-        }
-        Call::ReadHistory { topic, limit } => read_history(&world, &topic, limit).await,
+        Call::Publish { topic } => publish(&world, &topic).await,
+        Call::ReadHistory { topic, limit, back } => read_history(&world, &topic, limit, back).await,
         Call::EraseTopic { topic } => {
-            let path = format!("/messages/{}", in_path(&topic));
-            tell("backend", format_args!("erases {topic}"));
-            let index = world.record.borrow().erasures.len();
-            world
-                .record
-                .borrow_mut()
-                .erasures
-                .push((topic, Span::begin()));
-            if attempt(&world, "DELETE", &path, None).await.is_some() {
-                count("erasure: done");
-                world.record.borrow_mut().erasures[index].1.answered = At::now();
+            let path = format!("messages/{}", in_path(&topic));
+            erase(&world, Erased::Topic(topic), path).await;
+        }
+        Call::EraseMessage { topic, back } => {
+            let recent = world.record.borrow().recent(&topic, back);
+            if let Some((message, id)) = recent {
+                let path = format!("messages/{}/{id}", in_path(&topic));
+                erase(&world, Erased::Message(message), path).await;
             }
         }
-        Call::FlushErasures => drop(attempt(&world, "POST", "/erasures/flush", None).await),
+        Call::FlushErasures => drop(Request::new("POST", "erasures/flush").attempt(&world).await),
     }
 }
 
-/// Reads all pages, newest first, each from any node.
-pub(crate) async fn read_history(world: &World, topic: &str, limit: u32) {
-    let mut read = HistoryRead {
+async fn publish(world: &World, topic: &str) {
+    let id = world.record.borrow_mut().add(Message::new(topic, 1));
+    tell("backend", format_args!("publishes {id} to {topic}"));
+    let payload = id.payload(world.plan.padding);
+    let body = json!({"topic": topic, "payload": payload, "qos": 1, "key": id.0.to_string()});
+    let retrying = || {
+        count("publish: a retry with an idempotency key");
+        let mut record = world.record.borrow_mut();
+        let is_forgotten = record.may_be_undone(record.message(id).span);
+        record.messages[id.0].copies_max += usize::from(is_forgotten);
+    };
+    Request::new("POST", "publish")
+        .with(body)
+        .insist_noting(world, retrying)
+        .await;
+    world.record.borrow_mut().messages[id.0].span.end();
+}
+
+/// One attempt. Returns whether it has succeeded.
+pub(super) async fn erase(world: &World, erased: Erased, path: String) -> bool {
+    tell("backend", format_args!("erases {erased:?}"));
+    let index = world.record.borrow().erasures.len();
+    world
+        .record
+        .borrow_mut()
+        .erasures
+        .push((erased, Span::begin()));
+    let answer = Request::new("DELETE", path).attempt(world).await;
+    let is_done = answer.is_some_and(|it| it["missing"][0].is_null());
+    if is_done {
+        world.record.borrow_mut().erasures[index].1.end();
+    }
+    is_done
+}
+
+/// Reads all pages, each from any node.
+pub(crate) async fn read_history(world: &World, topic: &str, limit: u32, back: Option<usize>) {
+    let (after, mut cursor) = back
+        .and_then(|it| world.record.borrow().recent(topic, it))
+        .unzip();
+    let (mut read, name) = (
+        begin_read(topic, after),
+        if after.is_some() { "after" } else { "before" },
+    );
+    while read.is_partial {
+        let from = cursor.map(|it| format!("&{name}={it}")).unwrap_or_default();
+        let path = format!("messages/{}?limit={limit}{from}", in_path(topic));
+        let page = Request::new("GET", path)
+            .accepting(&[404])
+            .insist(world)
+            .await;
+        let mut record = world.record.borrow_mut();
+        if page["error"].is_string() {
+            if record
+                .rule
+                .possible_until(crate::record::At::NEVER, Option::is_none)
+                < Some(read.span.sent)
+            {
+                record.violate("a rule covers its topics", format_args!("{topic}: {page}"));
+            }
+            return;
+        }
+        add_page(&mut record, &mut read, &page);
+        cursor = page["next"].as_str().map(String::from);
+    }
+    read.span.end();
+    let numbers: Vec<_> = read.messages.iter().map(|it| it.0).collect();
+    let from_s = read.complete_from_ms.saturating_sub(crate::os::EPOCH_MS) as f64 / 1000.0;
+    let story = format_args!(
+        "history of {topic} after {after:?}: {numbers:?}, complete from {from_s}, gap: {}",
+        read.has_gap
+    );
+    tell("backend", story);
+    world.record.borrow_mut().reads.push(read);
+}
+
+pub(super) fn begin_read(topic: &str, after: Option<MessageId>) -> HistoryRead {
+    HistoryRead {
         topic: topic.to_owned(),
+        device: None,
+        after,
         span: Span::begin(),
         messages: Vec::new(),
+        is_partial: true,
         has_gap: false,
-    };
-    let mut before = String::new();
-    loop {
-        let path = format!("/messages/{}?limit={limit}{before}", in_path(topic));
-        let page = insist(world, "GET", &path, None).await;
-        count("history: a page");
-        read.has_gap |= page["gap"] != false;
-        for message in page["messages"].as_array().into_iter().flatten() {
-            let payload = message["payload"].as_str().unwrap_or_default();
-            read.messages
-                .extend(world.record.borrow_mut().identify(payload.as_bytes()));
-        }
-        match page["next"].as_str() {
-            Some(next) => before = format!("&before={next}"),
-            None => break,
+        complete_from_ms: 0,
+    }
+}
+
+pub(super) fn add_page(record: &mut Record, read: &mut HistoryRead, page: &Value) {
+    let has_gap = page["gap"].as_bool().expect("a page");
+    count(if has_gap {
+        "history: a page with a gap"
+    } else {
+        "history: a page"
+    });
+    read.has_gap |= has_gap;
+    read.is_partial = page["next"].is_string();
+    read.complete_from_ms = read
+        .complete_from_ms
+        .max(page["complete_from_ms"].as_u64().expect("a page"));
+    for message in page["messages"].as_array().expect("a page") {
+        if let Some(id) =
+            record.identify(message["payload"].as_str().unwrap_or_default().as_bytes())
+        {
+            let at = read.after.map_or(0, |_| read.messages.len());
+            read.messages.insert(at, id);
         }
     }
-    read.messages.reverse();
-    read.span.answered = At::now();
-    let numbers: Vec<_> = read.messages.iter().map(|it| it.0).collect();
-    tell("backend", format_args!("history of {topic}: {numbers:?}"));
-    world.record.borrow_mut().reads.push(read);
 }
 
 /// Waits until the API says that no erased message is on any disk.
 pub(crate) async fn finish_erasures(world: &World) {
-    while insist(world, "POST", "/erasures/flush", None).await["pending"] != 0 {
-        sleep(RETRY_AFTER * 2).await;
-    }
-}
-
-/// Waits as an operator does before replacing a disk: until every node says that the cluster can do without it.
-pub(super) async fn await_redundancy(world: &World) {
-    loop {
-        sleep(RETRY_AFTER * 2).await;
-        let mut is_redundant = world.machines.iter().all(Machine::is_ready);
-        for node in 0..world.machines.len() {
-            let answer = request(node, "GET", "/drain", None).await;
-            is_redundant &=
-                answer.is_ok_and(|(status, it)| status == 200 && it["refusal"].is_null());
-        }
-        let nodes = insist(world, "GET", "/nodes", None).await;
-        let members = nodes["nodes"].as_array().map_or(0, Vec::len);
-        if is_redundant && members == world.machines.len() {
-            return;
-        }
+    while Request::new("POST", "erasures/flush").insist(world).await["pending"] != 0 {
+        sleep(RETRY_AFTER).await;
     }
 }

@@ -6,17 +6,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use bytes::BytesMut;
-use magpie_codec::{Decoder, Disconnect, Limits, Packet, ProtocolVersion, encode};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use magpie_codec::Packet;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use turmoil::net::TcpStream;
 
 use super::session::{ClientSession, KEEP_ALIVE};
+use super::wire::Wire;
 use crate::machine::{MQTT_PORT, name_of};
-use crate::os::random;
-use crate::plan::{Action, Leave, Profile};
+use crate::plan::{Action, Leave};
 use crate::story::{count, tell};
 use crate::world::World;
 
@@ -34,13 +32,14 @@ struct Shared {
     actions: RefCell<VecDeque<Action>>,
     has_action: Notify,
     is_idle: Cell<bool>,
+    is_asleep: Cell<bool>,
+    wakes: Notify,
 }
 
 impl Device {
-    pub(crate) fn start(world: &Rc<World>, index: usize, profile: Profile) -> Self {
-        let (device, nodes) = (Self::default(), world.machines.len());
-        let session = ClientSession::new(Rc::clone(world), index, profile);
-        tokio::task::spawn_local(device.clone().run(session, nodes));
+    pub(crate) fn start(world: &Rc<World>, index: usize) -> Self {
+        let device = Self::default();
+        tokio::task::spawn_local(device.clone().run(Rc::clone(world), index));
         device
     }
 
@@ -55,39 +54,48 @@ impl Device {
         self.0.is_idle.get()
     }
 
-    async fn run(self, mut session: ClientSession, nodes: usize) {
+    /// Whether it has left, and waits for [`wake`](Self::wake).
+    pub(crate) fn is_asleep(&self) -> bool {
+        self.0.is_asleep.get()
+    }
+
+    pub(crate) fn wake(&self) {
+        self.0.wakes.notify_waiters();
+    }
+
+    async fn run(self, world: Rc<World>, index: usize) {
+        let mut session = ClientSession::new(Rc::clone(&world), index);
         // Open, and never read again.
-        let mut abandoned = Vec::new();
+        let mut abandoned: Vec<Wire> = Vec::new();
         loop {
-            let node = name_of(random().usize(..nodes));
-            let connecting = timeout(
-                CLOSED_WITHIN,
-                TcpStream::connect((node.as_str(), MQTT_PORT)),
-            );
-            let Ok(Ok(socket)) = connecting.await else {
+            let node = world.any_node();
+            let connecting = TcpStream::connect((name_of(node), MQTT_PORT));
+            let Ok(Ok(socket)) = timeout(CLOSED_WITHIN, connecting).await else {
                 sleep(RECONNECT_AFTER).await;
                 continue;
             };
             let mut wire = Wire::new(socket, session.version());
-            tell(&session.name, format_args!("connects to {node}"));
-            let left = self.converse(&mut session, &mut wire).await;
+            let left = async {
+                connect(&mut session, &mut wire, node).await?;
+                for mut earlier in std::mem::take(&mut abandoned) {
+                    let _ = earlier.send(vec![session.publish_when_replaced()]).await;
+                }
+                self.converse(&mut session, &mut wire).await
+            };
+            let left = left.await;
             self.0.is_idle.set(false);
             session.connection_ended();
-            match left {
-                Ok((Leave::Vanish, pause)) => {
-                    abandoned.push(wire);
-                    sleep(pause).await;
-                }
-                Ok((_, pause)) => {
-                    drop(wire);
-                    sleep(pause).await;
-                }
-                Err(error) => {
-                    tell(&session.name, format_args!("loses its connection: {error}"));
-                    drop(wire);
-                    sleep(RECONNECT_AFTER).await;
-                }
+            let (how, pause) = left.unwrap_or_else(|error| {
+                tell(&session.name, format_args!("loses its connection: {error}"));
+                (Leave::Close, Some(RECONNECT_AFTER))
+            });
+            abandoned.extend((how == Leave::Vanish).then_some(wire));
+            self.0.is_asleep.set(pause.is_none());
+            match pause {
+                Some(pause) => sleep(pause).await,
+                None => self.0.wakes.notified().await,
             }
+            self.0.is_asleep.set(false);
         }
     }
 
@@ -96,39 +104,46 @@ impl Device {
         &self,
         session: &mut ClientSession,
         wire: &mut Wire,
-    ) -> anyhow::Result<(Leave, Duration)> {
-        wire.send(vec![session.connect()]).await?;
-        let connack = timeout(CONNACK_WITHIN, wire.receive()).await;
-        let Packet::ConnAck(connack) = connack.context("no CONNACK")?? else {
-            bail!(session.violate("the first packet is not CONNACK"));
-        };
-        wire.send(session.connected(&connack)?).await?;
+    ) -> anyhow::Result<(Leave, Option<Duration>)> {
         let (mut ping_at, mut awaits_ping) = (Instant::now() + KEEP_ALIVE / 2, false);
         loop {
-            // One SUBSCRIBE or UNSUBSCRIBE at a time keeps their order simple.
+            // One request at a time keeps their order simple.
             let next = || self.0.actions.borrow_mut().pop_front();
-            match session.may_act().then(next).flatten() {
+            let action = session.may_act().then(next).flatten();
+            action
+                .iter()
+                .for_each(|it| count(format_args!("device: {}", crate::story::kind(it))));
+            match action {
                 Some(Action::Leave {
                     how,
                     ms,
                     clean_start,
                 }) => {
                     tell(&session.name, format_args!("leaves: {how:?}"));
-                    count(&format!("device: {how:?}"));
                     session.leave(how, clean_start);
                     if how == Leave::Disconnect {
                         let _ = timeout(CLOSED_WITHIN, wire.disconnect()).await;
                     }
-                    return Ok((how, Duration::from_millis(ms)));
+                    return Ok((how, ms.map(Duration::from_millis)));
                 }
-                Some(Action::Stall { ms }) => sleep(Duration::from_millis(ms)).await,
+                Some(Action::Stall { ms }) => {
+                    // Several stalls in a row could exceed the Keep Alive.
+                    wire.send(vec![Packet::PingReq]).await?;
+                    sleep(Duration::from_millis(ms)).await;
+                }
                 Some(action) => wire.send(session.act(action)).await?,
                 None => {
                     self.0.is_idle.set(session.is_idle());
                     tokio::select! {
                         packet = wire.receive() => {
                             awaits_ping = false;
-                            wire.send(session.receive(packet?)?).await?;
+                            let packet = packet?;
+                            let busy = session.time_for(&packet);
+                            let answer = session.receive(packet)?;
+                            if !busy.is_zero() {
+                                sleep(busy).await;
+                            }
+                            wire.send(answer).await?;
                         }
                         () = self.0.has_action.notified() => {}
                         () = sleep_until(ping_at) => {
@@ -145,52 +160,11 @@ impl Device {
     }
 }
 
-/// A connection that carries packets.
-struct Wire {
-    socket: TcpStream,
-    version: ProtocolVersion,
-    decoder: Decoder,
-    unread: BytesMut,
-}
-
-impl Wire {
-    fn new(socket: TcpStream, version: ProtocolVersion) -> Self {
-        Self {
-            socket,
-            version,
-            decoder: Decoder::client(version, Limits::default()),
-            unread: BytesMut::new(),
-        }
-    }
-
-    async fn send(&mut self, packets: Vec<Packet>) -> anyhow::Result<()> {
-        let mut bytes = BytesMut::new();
-        for packet in &packets {
-            encode(self.version, packet, None, &mut bytes).expect("a valid packet");
-        }
-        Ok(self.socket.write_all(&bytes).await?)
-    }
-
-    /// Cancel safe.
-    async fn receive(&mut self) -> anyhow::Result<Packet> {
-        loop {
-            let decoded = self.decoder.decode(&mut self.unread);
-            if let Some(packet) = decoded.expect("the broker sends valid packets") {
-                return Ok(packet);
-            }
-            self.unread.reserve(4096);
-            if self.socket.read_buf(&mut self.unread).await? == 0 {
-                bail!("closed by the broker");
-            }
-        }
-    }
-
-    /// Sends DISCONNECT, and ignores all packets until the broker closes the connection.
-    async fn disconnect(&mut self) -> anyhow::Result<()> {
-        self.send(vec![Packet::Disconnect(Disconnect::default())])
-            .await?;
-        loop {
-            self.receive().await?;
-        }
-    }
+async fn connect(session: &mut ClientSession, wire: &mut Wire, node: usize) -> anyhow::Result<()> {
+    wire.send(vec![session.connect(node)]).await?;
+    let connack = timeout(CONNACK_WITHIN, wire.receive()).await;
+    let Packet::ConnAck(connack) = connack.context("no CONNACK")?? else {
+        bail!(session.violate("the first packet is not CONNACK"));
+    };
+    wire.send(session.connected(&connack)?).await
 }

@@ -5,63 +5,90 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::backend;
+use super::operator;
+use crate::hooks::ARMED;
 use crate::machine::Machine;
-use crate::plan::Fault;
-use crate::record::{At, Span};
-use crate::story::{count, tell};
-use crate::world::{CLIENTS, World, within};
+use crate::os::{lock, random};
+use crate::plan::{Fault, Sources};
+use crate::record::{Span, Trouble, Violation};
+use crate::story::{count, kind, tell};
+use crate::world::{CLIENTS, World};
 
-/// How long a power loss waits for its sync.
-const SYNC_WITHIN: Duration = Duration::from_secs(2);
+/// How long a fault waits for the sync or the fail point at which a node is to die.
+const DEATH_WITHIN: Duration = Duration::from_secs(3);
 
 pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
+    let (time, mut backup) = (Duration::from_millis(ms), None);
+    // A restore would undo changes, and the operator would have to repeat them.
+    let _no_changes = match fault {
+        Fault::Restore { .. } => Some(world.change_turn.lock().await),
+        _ => None,
+    };
+    if matches!(fault, Fault::Restore { sources, .. } if sources != Sources::AllDirectories) {
+        backup = Some(operator::take_backup(&world).await);
+        sleep(time).await;
+    }
     let (_shared, _exclusive) = match fault {
-        Fault::Wipe(_) => (None, Some(world.fault_turn.write().await)),
+        Fault::RemoveNode(_) | Fault::ReplaceNode(_) | Fault::Unmount | Fault::Restore { .. } => {
+            (None, Some(world.fault_turn.write().await))
+        }
         _ => (Some(world.fault_turn.read().await), None),
     };
-    let name = format!("{fault:?}");
-    tell("fault", format_args!("{name} for {ms} ms"));
-    count(&format!(
-        "fault: {}",
-        name.split([' ', '(']).next().unwrap_or_default()
-    ));
-    let mut span = Span::begin();
-    apply(&world, fault, Duration::from_millis(ms)).await;
-    span.answered = At::now();
-    world.record.borrow_mut().faults.push(span);
-    tell("fault", format_args!("{name} ends"));
+    tell("fault", format_args!("{fault:?} for {ms} ms"));
+    count(format_args!("fault: {}", kind(&fault)));
+    let trouble = match fault {
+        Fault::Isolate(node) => Trouble::Isolated(node),
+        Fault::WrongClock { .. } => Trouble::WrongClock,
+        _ => Trouble::Other,
+    };
+    let index = world.record.borrow().faults.len();
+    world
+        .record
+        .borrow_mut()
+        .faults
+        .push((trouble, Span::begin()));
+    let applying = world.within(
+        "the operator's procedure ends",
+        apply(&world, &fault, time, backup),
+    );
+    let result = applying.await.flatten();
+    let mut record = world.record.borrow_mut();
+    record.violations.extend(result.err());
+    record.faults[index].1.end();
+    tell("fault", format_args!("{fault:?} ends"));
 }
 
-async fn apply(world: &World, fault: Fault, time: Duration) {
+async fn apply(
+    world: &World,
+    fault: &Fault,
+    time: Duration,
+    backup: Option<(Vec<u8>, Span)>,
+) -> Result<(), Violation> {
     let (machines, links) = (&world.machines, &world.links);
     let name = |node: usize| machines[node].name.as_str();
-    let others = |node| (0..machines.len()).filter(move |it| *it != node).map(name);
-    match fault {
+    match *fault {
         Fault::Stop(node) => {
             machines[node].stop();
-            keep_down(&machines[node], time).await;
+            machines[node].keep_down(time).await;
         }
         Fault::Kill(node) => {
             machines[node].kill();
-            keep_down(&machines[node], time).await;
+            machines[node].keep_down(time).await;
+        }
+        Fault::KillAt(ref point) => {
+            *lock(&ARMED) = Some(point.clone());
+            let dead = await_death(machines).await;
+            lock(&ARMED).take();
+            if let Some(machine) = dead {
+                machine.kill();
+                machine.keep_down(time).await;
+            }
         }
         Fault::PowerLoss { node, in_sync } => lose_power(world, node, in_sync, time).await,
         Fault::Blackout => {
-            join_all((0..machines.len()).map(|node| lose_power(world, node, 0, time))).await;
-        }
-        Fault::Wipe(node) => {
-            let replacing = async {
-                backend::await_redundancy(world).await;
-                machines[node].kill();
-                machines[node].disk.wipe().expect("a removable directory");
-                keep_down(&machines[node], time).await;
-                backend::await_redundancy(world).await;
-            };
-            let replaced = within("a wiped node is replaced", replacing).await;
-            world.record.borrow_mut().violations.extend(replaced.err());
+            drop(join_all(world.nodes().map(|it| lose_power(world, it.index, 0, time))).await)
         }
         Fault::Freeze(node) => {
             let process = machines[node].process();
@@ -77,11 +104,12 @@ async fn apply(world: &World, fault: Fault, time: Duration) {
             machines[node].disk.stall(time);
             sleep(time).await;
         }
-        Fault::Isolate(node) => {
-            others(node).for_each(|other| links.cut(name(node), other));
+        Fault::FillDisk { node, free_mib } => {
+            machines[node].disk.leave_free(Some(free_mib << 20));
             sleep(time).await;
-            others(node).for_each(|other| links.heal(name(node), other));
+            machines[node].disk.leave_free(None);
         }
+        Fault::Isolate(node) => isolate(world, node, time).await,
         Fault::Cut(a, b) => {
             links.cut(name(a), name(b));
             sleep(time).await;
@@ -92,6 +120,14 @@ async fn apply(world: &World, fault: Fault, time: Duration) {
             sleep(time).await;
             links.heal(name(from), name(to));
         }
+        Fault::Delay(node) => {
+            let end = Instant::now() + time;
+            while Instant::now() < end {
+                let delay = Duration::from_millis(random().u64(..700));
+                isolate(world, node, delay).await;
+                sleep(Duration::from_millis(10)).await;
+            }
+        }
         Fault::WrongClock { node, ahead_ms } => {
             let process = machines[node].process();
             process
@@ -100,44 +136,58 @@ async fn apply(world: &World, fault: Fault, time: Duration) {
             sleep(time).await;
             process.iter().for_each(|it| it.skew_ms.store(0, Relaxed));
         }
-        Fault::Drain(node) => {
-            // A drain whose outcome is unknown could begin after the request that ends it, so the operator waits for the answer.
-            let _ = backend::request(node, "POST", "/drain", None).await;
-            sleep(time).await;
-            while machines[node].process().is_some()
-                && !matches!(
-                    backend::request(node, "DELETE", "/drain", None).await,
-                    Ok((202 | 409, _))
-                )
-            {
-                sleep(Duration::from_millis(500)).await;
-            }
-        }
         Fault::FailReceiver => {
             world.receiver_faults.update(|it| it + 1);
             sleep(time).await;
             world.receiver_faults.update(|it| it - 1);
         }
+        Fault::Drain(node) => operator::drain(world, node, time).await,
+        Fault::AddNode => {
+            machines.iter().for_each(|it| it.is_in_use.set(true));
+            sleep(time).await;
+        }
+        Fault::RemoveNode(node) => operator::remove(world, node).await,
+        Fault::ReplaceNode(node) => operator::replace(world, node, time).await,
+        Fault::Unmount => operator::unmount(world, time).await?,
+        Fault::Restore {
+            sources,
+            doubles_partitions,
+        } => {
+            operator::restore(world, sources, doubles_partitions, backup).await?;
+        }
     }
+    Ok(())
 }
 
-async fn keep_down(machine: &Machine, time: Duration) {
-    machine.held_down.update(|it| it + 1);
+async fn isolate(world: &World, node: usize, time: Duration) {
+    let name = &world.machines[node].name;
+    let others = world.machines.iter().filter(|it| it.index != node);
+    others
+        .clone()
+        .for_each(|it| world.links.cut(name, &it.name));
     sleep(time).await;
-    machine.held_down.update(|it| it - 1);
+    others.for_each(|it| world.links.heal(name, &it.name));
+}
+
+async fn await_death(machines: &[Machine]) -> Option<&Machine> {
+    let is_dead = |it: &&Machine| it.process().is_some_and(|it| it.is_dead.load(Relaxed));
+    let dying = async {
+        loop {
+            match machines.iter().find(is_dead) {
+                Some(machine) => return machine,
+                None => sleep(Duration::from_millis(1)).await,
+            }
+        }
+    };
+    timeout(DEATH_WITHIN, dying).await.ok()
 }
 
 /// Unlike a crash, this closes no connection: peers learn of it when the machine is back.
 async fn lose_power(world: &World, node: usize, in_sync: u32, time: Duration) {
     let machine = &world.machines[node];
-    if let Some(process) = machine.process().filter(|_| in_sync > 0) {
+    if in_sync > 0 {
         machine.disk.kill_in_sync(Some(in_sync));
-        let dying = async {
-            while !process.is_dead.load(Relaxed) {
-                sleep(Duration::from_millis(1)).await;
-            }
-        };
-        let _ = timeout(SYNC_WITHIN, dying).await;
+        await_death(std::slice::from_ref(machine)).await;
     }
     let names = world.machines.iter().map(|it| it.name.as_str());
     let peers = names.filter(|it| *it != machine.name).chain([CLIENTS]);
@@ -147,6 +197,6 @@ async fn lose_power(world: &World, node: usize, in_sync: u32, time: Duration) {
     tell(&machine.name, "loses power");
     machine.kill();
     machine.disk.lose_power().expect("a readable directory");
-    keep_down(machine, time).await;
+    machine.keep_down(time).await;
     peers.for_each(|peer| world.links.heal(&machine.name, peer));
 }

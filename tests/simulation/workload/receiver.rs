@@ -13,10 +13,16 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use turmoil::net::TcpListener;
 
+use crate::plan::{Plan, Sink};
+use crate::record::MessageId;
 use crate::story::{count, tell};
 use crate::world::World;
 
 pub(super) const PORT: u16 = 80;
+
+pub(crate) fn rejects(plan: &Plan, message: MessageId) -> bool {
+    plan.sink == Some(Sink::Rejecting) && message.0 % 11 == 5
+}
 
 pub(crate) async fn serve(world: Rc<World>) {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await;
@@ -37,13 +43,23 @@ async fn respond(
         Ok(body) if world.receiver_faults.get() == 0 => {
             let events: Vec<Value> = serde_json::from_slice(&body.to_bytes()).expect("a batch");
             let mut record = world.record.borrow_mut();
-            for event in events {
-                let payload = event["data"].as_str().unwrap_or_default();
-                tell("receiver", format_args!("accepts {payload}"));
-                let message = record.identify(payload.as_bytes());
-                record.sunk.extend(message);
+            let payloads = events
+                .iter()
+                .map(|it| it["data"].as_str().unwrap_or_default());
+            let messages: Vec<_> = payloads
+                .filter_map(|it| record.identify(it.as_bytes()))
+                .collect();
+            let is_rejected = messages.iter().any(|it| rejects(&world.plan, *it));
+            tell(
+                "receiver",
+                format_args!("gets {messages:?}, rejected: {is_rejected}"),
+            );
+            if is_rejected {
+                400
+            } else {
+                record.sunk.extend(messages);
+                204
             }
-            204
         }
         _ => {
             count("sink: a request failed");

@@ -1,0 +1,152 @@
+//! What several checks derive from the record.
+
+use super::matches;
+use crate::plan::{GROUPS, Right};
+use crate::record::{
+    At, Connection, Delivery, EXPIRY_S, Erased, Kind, Message, MessageId, Record, Session, Span,
+    Subscription, Trouble,
+};
+
+/// How long after its end a fault may keep a node from reading a packet, or from answering.
+const RECOVERY_S: u32 = 15;
+/// How long a healthy cluster may take for what it does in the background.
+pub(super) const SLACK_S: u32 = 3;
+
+pub(super) fn group_of(topic: &str) -> Option<usize> {
+    GROUPS.iter().position(|it| it.0 == topic)
+}
+
+impl Record {
+    pub(super) fn all_messages(&self) -> impl Iterator<Item = (MessageId, &Message)> {
+        (0..).map(MessageId).zip(&self.messages)
+    }
+
+    /// The acknowledged messages of the replicated class that no erasure can have covered by `until`, and that do not expire.
+    pub(super) fn accepted(
+        &self,
+        filter: &str,
+        until: At,
+    ) -> impl Iterator<Item = (MessageId, &Message)> {
+        self.all_messages().filter(move |(id, it)| {
+            it.span.is_answered()
+                && it.is_replicated()
+                && !it.expires
+                && matches(filter, &it.topic)
+                && !self.may_be_erased(*id, until)
+                && !self.may_be_dropped(it)
+        })
+    }
+
+    /// Those that no restore can have lost either.
+    pub(super) fn promised(
+        &self,
+        filter: &str,
+        until: At,
+    ) -> impl Iterator<Item = (MessageId, &Message)> {
+        self.accepted(filter, until)
+            .filter(|it| !self.may_be_undone(it.1.span))
+    }
+
+    /// Whether it may have been denied, and its publisher could not be told.
+    pub(super) fn may_be_dropped(&self, message: &Message) -> bool {
+        message.publisher.is_some_and(|(device, _)| {
+            (message.qos == 0 || !self.plan.profile(device).is_v5)
+                && self.may_be_withheld(device, &message.topic, Right::Publish, message.span)
+        })
+    }
+
+    fn erasures_of(&self, id: MessageId) -> impl Iterator<Item = Span> {
+        let message = self.message(id);
+        let covering = self.erasures.iter().filter(move |it| match &it.0 {
+            Erased::Topic(topic) => *topic == message.topic,
+            Erased::Message(erased) => *erased == id,
+            Erased::User(user) => Some(*user) == message.user,
+        });
+        covering.map(|it| it.1)
+    }
+
+    pub(super) fn may_be_erased(&self, id: MessageId, until: At) -> bool {
+        self.erasures_of(id)
+            .any(|it| it.sent < until && !it.precedes(self.message(id).span))
+    }
+
+    /// From when on the message is certainly erased.
+    pub(super) fn erased(&self, id: MessageId) -> At {
+        let settled = self.message(id).settled();
+        let covering = self
+            .erasures_of(id)
+            .filter(|it| settled < it.sent && !self.may_be_undone(*it));
+        covering.map(|it| it.answered).min().unwrap_or(At::NEVER)
+    }
+
+    /// From when on the message has certainly expired.
+    pub(super) fn expired(&self, message: &Message) -> At {
+        let mut faults = self.faults.iter();
+        match message.expires && !faults.any(|it| it.0 == Trouble::WrongClock) {
+            true => message.settled().plus_s(EXPIRY_S + 1),
+            false => At::NEVER,
+        }
+    }
+
+    pub(super) fn had_wrong_clock(&self, span: Span) -> bool {
+        self.faults
+            .iter()
+            .any(|it| it.0 == Trouble::WrongClock && it.1.overlaps(span))
+    }
+
+    /// Whether a fault or a revocation may have affected what began between these moments.
+    pub(super) fn is_disturbed(&self, from: At, until: At) -> bool {
+        let mut spans = self.faults.iter().map(|it| &it.1).chain(&self.revocations);
+        spans.any(|it| it.sent < until.plus_s(SLACK_S) && from < it.answered.plus_s(RECOVERY_S))
+    }
+
+    /// When something that the cluster begins in the background at this moment is certainly done.
+    pub(super) fn in_effect(&self, at: At) -> At {
+        // Faults are in the order of their beginnings.
+        self.faults
+            .iter()
+            .fold(at.plus_s(SLACK_S), |done, (_, fault)| {
+                match fault.sent < done {
+                    true => done.max(fault.answered.plus_s(RECOVERY_S)),
+                    false => done,
+                }
+            })
+    }
+
+    pub(super) fn connections_of(
+        &self,
+        device: usize,
+    ) -> impl DoubleEndedIterator<Item = &Connection> + Clone {
+        self.connections
+            .iter()
+            .filter(move |it| it.device == device)
+    }
+
+    /// Whether a subscription or a membership may have made the session receive a message when it was published.
+    pub(super) fn may_be_subscribed(&self, session: &Session, message: &Message) -> bool {
+        let covers = |it: &Subscription| {
+            (it.kind == Kind::Shared || it.span.sent < message.settled())
+                && message.span.sent < it.unsubscribed.answered
+        };
+        session.matching(&message.topic).any(covers) || self.may_be_member(session.device, message)
+    }
+}
+
+impl Session {
+    pub(super) fn matching(&self, topic: &str) -> impl Iterator<Item = &Subscription> {
+        self.subscriptions
+            .iter()
+            .filter(move |it| matches(&it.filter, topic))
+    }
+
+    /// The deliveries that are in one sequence with the others of their topic. A share group reassigns messages, and a replay repeats those
+    /// that another subscription or a membership has brought.
+    pub(super) fn in_sequence(&self) -> impl Iterator<Item = &Delivery> {
+        self.deliveries.iter().filter(|delivery| {
+            let kinds: Vec<_> = self.matching(&delivery.topic).map(|it| it.kind).collect();
+            let is_one_replay =
+                matches!(kinds[..], [Kind::Replay(_)]) && group_of(&delivery.topic).is_none();
+            !delivery.retain && (is_one_replay || kinds.iter().all(|it| *it == Kind::Plain))
+        })
+    }
+}

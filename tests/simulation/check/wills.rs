@@ -1,0 +1,125 @@
+//! Wills, as the auditor receives them. The check for duplicates covers one that is published twice.
+
+use super::Found;
+use super::facts::SLACK_S;
+use crate::plan::{Leave, WILLS};
+use crate::record::{At, Connection, Delivery, MessageId, Record};
+
+impl Record {
+    fn wills(&self) -> impl Iterator<Item = (&Connection, MessageId)> {
+        self.connections
+            .iter()
+            .filter_map(|it| Some((it, it.will?)))
+    }
+
+    fn audited(&self) -> impl Iterator<Item = &Delivery> {
+        let sessions = self
+            .sessions
+            .iter()
+            .filter(|it| it.device == self.plan.auditor());
+        sessions
+            .flat_map(|it| &it.deliveries)
+            .filter(|it| it.topic == WILLS)
+    }
+
+    fn published(&self, message: MessageId) -> At {
+        self.audited()
+            .find(|it| it.message == message)
+            .map_or(At::NEVER, |it| it.at)
+    }
+
+    /// A will is due at the latest when its session ends.
+    fn will_delay_s(&self, connection: &Connection) -> u32 {
+        let profile = self.plan.profile(connection.device);
+        profile.will_delay_s.unwrap_or(0).min(profile.expiry_s)
+    }
+
+    fn next_connection(&self, after: &Connection) -> Option<&Connection> {
+        self.connections_of(after.device)
+            .find(|it| after.span.sent < it.span.sent)
+    }
+}
+
+pub(super) fn none_is_undue(record: &Record, found: &mut Found) {
+    for (it, will) in record.wills() {
+        let published = record.published(will);
+        let (due, next) = (
+            it.ended.plus_s(record.will_delay_s(it)),
+            record.next_connection(it),
+        );
+        let is_undue = match it.left {
+            _ if published == At::NEVER => false,
+            _ if record.is_disturbed(
+                it.ended.min(published),
+                it.ended.min(published).max(due.min(published)),
+            ) =>
+            {
+                false
+            }
+            None => it.ended == At::NEVER,
+            Some(Leave::Disconnect) => true,
+            Some(_) if next.is_some_and(|it| it.clean_start) => false,
+            Some(_) => published < due || next.is_some_and(|it| it.span.answered < due),
+        };
+        // A restore publishes the wills of the clients that were connected at the backup.
+        if is_undue
+            && !record.restores.iter().any(|restore| {
+                it.span.sent < restore.span.answered && restore.span.sent < it.ended.plus_s(SLACK_S)
+            })
+        {
+            found.add("a will is published only when it is due", will);
+        }
+    }
+}
+
+pub(super) fn due_ones_are_published(record: &Record, found: &mut Found) {
+    let auditor = record
+        .sessions
+        .iter()
+        .filter(|it| it.device == record.plan.auditor());
+    let subscribed = auditor
+        .flat_map(|it| &it.subscriptions)
+        .map(|it| it.span.answered)
+        .min();
+    for (it, will) in record.wills() {
+        let delay_s = record.will_delay_s(it);
+        let has_stayed_away = record.next_connection(it).is_none_or(|next| {
+            it.left == Some(Leave::Close)
+                && it.ended.plus_s(delay_s + SLACK_S) < next.span.sent
+                && !record.is_disturbed(it.ended, next.span.sent)
+        });
+        if it.span.is_answered()
+            && it.ended != At::NEVER
+            && it.left != Some(Leave::Disconnect)
+            && (delay_s == 0 || has_stayed_away)
+            && subscribed < Some(it.span.sent)
+            && record.published(will) == At::NEVER
+            && !record.may_be_undone(it.span)
+            && !record.may_be_erased(will, At::NEVER)
+        {
+            found.add("a due will is published", will);
+        }
+    }
+}
+
+/// A client's messages follow the wills of its earlier connections.
+pub(super) fn precede_later_messages(record: &Record, found: &mut Found) {
+    for (it, will) in record.wills().filter(|it| it.0.span.is_answered()) {
+        let published = record.published(will);
+        let is_later = |delivery: &&Delivery| {
+            let message = record.message(delivery.message);
+            message
+                .publisher
+                .is_some_and(|publisher| publisher.0 == it.device)
+                && it.ended < message.span.sent
+                && !record.may_be_undone(message.span)
+        };
+        let first = record.audited().find(is_later);
+        if let Some(first) = first.filter(|first| first.at < published && published != At::NEVER) {
+            found.add(
+                "a client's messages follow its earlier wills",
+                format_args!("{will} came after {}", first.message),
+            );
+        }
+    }
+}

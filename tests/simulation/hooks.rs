@@ -1,0 +1,72 @@
+//! The simulation's side of `magpie_failpoint`: tiny sizes, and deaths at fail points.
+
+use std::sync::Mutex;
+use std::sync::atomic::Ordering::Relaxed;
+
+use magpie_failpoint::simulated::Simulation;
+
+use crate::os::{lock, threads};
+use crate::story::count;
+
+/// The groups of sizes in the source.
+pub(crate) const SIZES: [&str; 11] = [
+    "cache",
+    "history file",
+    "history page",
+    "log read",
+    "log segment",
+    "push step",
+    "queue page",
+    "replay step",
+    "retained page",
+    "sink page",
+    "trim",
+];
+
+/// The fail points of a running node.
+pub(crate) const POINTS: [&str; 17] = [
+    "answer.attached",
+    "answer.published",
+    "answer.released",
+    "answer.stored",
+    "deliver",
+    "detach",
+    "leader.taken",
+    "log.encoded",
+    "log.synced",
+    "log.written",
+    "progress.composed",
+    "progress.reported",
+    "read",
+    "send",
+    "send.publish",
+    "snapshot.installed",
+    "stream.batched",
+];
+
+/// The fail point at which the next node dies.
+pub(crate) static ARMED: Mutex<Option<String>> = Mutex::new(None);
+
+struct Hooks {
+    tiny: Vec<String>,
+}
+
+pub(crate) fn install(tiny: Vec<String>) {
+    magpie_failpoint::simulated::install(Box::leak(Box::new(Hooks { tiny })));
+}
+
+impl Simulation for Hooks {
+    fn is_tiny(&self, group: &str) -> bool {
+        assert!(SIZES.contains(&group), "add {group:?} to `SIZES`");
+        self.tiny.iter().any(|it| it == group)
+    }
+
+    fn reach(&self, point: &str) {
+        let is_armed = lock(&ARMED).take_if(|it| it == point).is_some();
+        if let Some(process) = threads::process().filter(|_| is_armed) {
+            count(format_args!("death at {point}"));
+            process.is_dead.store(true, Relaxed);
+            std::thread::yield_now();
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The phases of a run: the set-up, the plan's steps, the time in which everything settles, and the teardown.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::task::{JoinSet, spawn_local};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::check;
+use crate::plan::{Action, GROUPS, Leave, OPEN_CHATS, Role, Step};
+use crate::record::{Record, Violation};
+use crate::story::{count, tell};
+use crate::workload::api::Request;
+use crate::workload::device::Device;
+use crate::workload::{backend, changes, faults, receiver, teardown};
+use crate::world::World;
+
+/// How long the run goes on after all that must happen has happened, to see what must not.
+const AFTERMATH: Duration = Duration::from_secs(4);
+
+pub(crate) async fn play(world: &Rc<World>) -> Result<(), Violation> {
+    let mut devices = set_up(world).await?;
+    follow_plan(world, &devices).await?;
+    settle(world, &mut devices).await?;
+    world
+        .within(
+            "an erasure leaves the disks",
+            backend::finish_erasures(world),
+        )
+        .await?;
+    sleep(AFTERMATH).await;
+    check::disks(world)?;
+    count_metrics(world).await;
+    let Some(seconds) = world.plan.empty_within_s else {
+        return Ok(());
+    };
+    tell("operator", "deletes everything");
+    devices.iter().for_each(|it| it.act(disconnect(None)));
+    world
+        .until("devices leave", || devices.iter().all(Device::is_asleep))
+        .await?;
+    world
+        .within("the teardown", teardown::delete_all(world))
+        .await?;
+    check::leftovers(world, Duration::from_secs(seconds)).await
+}
+
+/// Returns the plan's devices, and the auditor.
+async fn set_up(world: &Rc<World>) -> Result<Vec<Device>, Violation> {
+    spawn_local(receiver::serve(Rc::clone(world)));
+    world.all_ready().await?;
+    world.within("the set-up", changes::set_up(world)).await?;
+    let auditor = world.plan.auditor();
+    let devices: Vec<_> = (0..=auditor).map(|it| Device::start(world, it)).collect();
+    for (device, profile) in devices.iter().zip(&world.plan.devices) {
+        if profile.role == Role::Worker {
+            device.act(Action::JoinShareGroup);
+        }
+    }
+    for (filter, qos) in [("#", 2), ("$events/#", 1)] {
+        devices[auditor].act(Action::Subscribe {
+            filter: filter.into(),
+            qos,
+        });
+    }
+    world
+        .until("devices connect", || devices.iter().all(Device::is_idle))
+        .await?;
+    Ok(devices)
+}
+
+async fn follow_plan(world: &Rc<World>, devices: &[Device]) -> Result<(), Violation> {
+    let (began, mut faults, mut calls) = (Instant::now(), JoinSet::new(), JoinSet::new());
+    for (at_ms, step) in world.plan.steps.iter().cloned() {
+        sleep_until(began + Duration::from_millis(at_ms)).await;
+        let world = Rc::clone(world);
+        match step {
+            Step::Device(device, action) => devices[device].act(action),
+            Step::Backend(call) => drop(calls.spawn_local(backend::call(world, call))),
+            Step::Change(change) => drop(calls.spawn_local(changes::make(world, change))),
+            Step::Fault(fault, ms) => drop(faults.spawn_local(faults::inject(world, fault, ms))),
+        }
+    }
+    while world
+        .within("a fault ends", faults.join_next())
+        .await?
+        .is_some()
+    {}
+    tell("operator", "all faults have ended");
+    world.all_ready().await?;
+    while world
+        .within("a call to the API", calls.join_next())
+        .await?
+        .is_some()
+    {}
+    Ok(())
+}
+
+/// Waits for all that must happen, first while some devices are still away.
+async fn settle(world: &Rc<World>, devices: &mut Vec<Device>) -> Result<(), Violation> {
+    let is_quiet = |it: &Device| it.is_idle() || it.is_asleep();
+    world
+        .until("devices finish their work", || devices.iter().all(is_quiet))
+        .await?;
+    eventually(world, check::liveness_while_away).await?;
+    let are_idle = |devices: &[Device]| {
+        devices.iter().for_each(Device::wake);
+        devices.iter().all(Device::is_idle)
+    };
+    tell("operator", "all devices return");
+    world.until("devices return", || are_idle(devices)).await?;
+    // A session that is lost while its device is connected shows only at the next CONNECT.
+    for (device, profile) in devices.iter().zip(&world.plan.devices) {
+        if profile.expiry_s > 0 {
+            device.act(disconnect(Some(0)));
+        }
+    }
+    let latecomer = Device::start(world, devices.len());
+    latecomer.act(Action::Subscribe {
+        filter: "+/#".into(),
+        qos: 2,
+    });
+    devices.push(latecomer);
+    world
+        .until("devices reconnect", || are_idle(devices))
+        .await?;
+    for topic in OPEN_CHATS
+        .into_iter()
+        .chain(GROUPS.map(|it| it.0))
+        .filter(|_| world.plan.has_history)
+    {
+        for back in [None, Some(usize::MAX / 2)] {
+            world
+                .within(
+                    "a read of history",
+                    backend::read_history(world, topic, 1000, back),
+                )
+                .await?;
+        }
+    }
+    eventually(world, check::liveness).await
+}
+
+const fn disconnect(ms: Option<u64>) -> Action {
+    Action::Leave {
+        how: Leave::Disconnect,
+        ms,
+        clean_start: false,
+    }
+}
+
+async fn eventually(world: &World, check: fn(&Record) -> Vec<Violation>) -> Result<(), Violation> {
+    let missing = || check(&world.record.borrow()).into_iter().next();
+    let _ = world.until("", || missing().is_none()).await;
+    missing().map_or(Ok(()), Err)
+}
+
+/// The nodes share one recorder, so any of them has all counters.
+async fn count_metrics(world: &World) {
+    let metrics = Request::new("GET", "/metrics").text(world.any_node()).await;
+    for (series, value) in metrics
+        .lines()
+        .filter_map(|it| it.strip_prefix("magpie_")?.rsplit_once(' '))
+    {
+        if series.contains("_total") && !series.contains(char::is_numeric) && value != "0" {
+            count(format_args!("metric: {series}"));
+        }
+    }
+}

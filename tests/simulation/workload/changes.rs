@@ -1,0 +1,191 @@
+//! Changes of what the cluster allows and keeps: ACL rules, memberships, history rules and the sink.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use serde_json::{Value, json};
+
+use super::api::{Request, in_path};
+use super::{backend, receiver, token};
+use crate::plan::{CHATS, Change, GROUPS, Right, Rule};
+use crate::record::{Erased, Source, Span, Withheld, outside, withheld};
+use crate::story::{count, kind, tell};
+use crate::world::{CLIENTS, World};
+
+/// The filter of a history rule that never changes, and so keeps `$from/` and `$history/` reserved.
+pub(super) const UNUSED: &str = "unused";
+
+/// The ids of the ACL rules that deny something.
+pub(crate) type Denials = BTreeMap<Source, u64>;
+
+pub(crate) async fn set_up(world: &World) {
+    let plan = &world.plan;
+    if plan.has_access {
+        let allowed = [
+            ("all", "chat/+"),
+            ("history", "chat/+"),
+            ("all", "state/+"),
+            ("all", "live/+"),
+        ];
+        let rules =
+            allowed.map(|(action, pattern)| acl_rule("allow", action, pattern, "everybody"));
+        Request::new("POST", "acl")
+            .with(json!(rules))
+            .insist(world)
+            .await;
+    }
+    if plan.has_history {
+        rule_request(UNUSED, Some(Rule::Ample)).insist(world).await;
+        set_rule(world, plan.rule).await;
+    }
+    if plan.sink.is_some() {
+        let url = format!("http://{CLIENTS}:{}/", receiver::PORT);
+        let sink = json!({"url": url, "filters": [CHATS], "batch": 3, "probe": false});
+        Request::new("POST", "sinks/archive")
+            .with(sink)
+            .insist(world)
+            .await;
+    }
+}
+
+pub(crate) async fn make(world: Rc<World>, change: Change) {
+    let mut denials = world.change_turn.lock().await;
+    tell("backend", format_args!("{change:?}"));
+    count(format_args!("backend: {}", kind(&change)));
+    let mut span = Span::begin();
+    match change {
+        Change::ToggleDeny { user, topic, right } => {
+            let source = Source::Rule(user, topic.clone(), right);
+            let listed = Request::new("GET", "acl").insist(&world).await;
+            if listed["total"] == 0 {
+                world
+                    .record
+                    .borrow_mut()
+                    .violate("every node lists the ACL rules", listed);
+            }
+            if let Some(id) = denials.remove(&source) {
+                change_access(
+                    &world,
+                    source,
+                    Vec::new(),
+                    Request::new("DELETE", format!("acl/{id}")),
+                )
+                .await;
+            } else {
+                let who = format!("user:{}", token::user_name(user));
+                let request = Request::new("POST", "acl").with(acl_rule(
+                    "deny",
+                    token::action(right),
+                    &topic,
+                    &who,
+                ));
+                let rule =
+                    change_access(&world, source.clone(), withheld(&topic, &[right]), request)
+                        .await;
+                denials.insert(source, rule["id"].as_u64().expect("a rule"));
+            }
+        }
+        Change::Join {
+            user,
+            group,
+            qos,
+            lacks,
+        } => {
+            let history = match () {
+                () if lacks.contains(&Right::History) => "none",
+                () if lacks.contains(&Right::EarlierHistory) => "joined",
+                () => "all",
+            };
+            let body = json!({"qos": qos, "history": history, "publish": !lacks.contains(&Right::Publish)});
+            let request = membership("PUT", user, group).with(body);
+            change_access(
+                &world,
+                Source::Membership(user, group),
+                withheld(GROUPS[group].0, &lacks),
+                request,
+            )
+            .await;
+            return;
+        }
+        Change::Leave { user, group } => {
+            let request = membership("DELETE", user, group);
+            change_access(
+                &world,
+                Source::Membership(user, group),
+                outside(group),
+                request,
+            )
+            .await;
+            return;
+        }
+        Change::SetRule(rule) => return set_rule(&world, rule).await,
+        Change::EraseUser(user) => erase_user(&world, user).await,
+    }
+    span.end();
+    world.record.borrow_mut().revocations.push(span);
+}
+
+fn acl_rule(effect: &str, action: &str, pattern: &str, who: &str) -> Value {
+    json!({"effect": effect, "action": action, "pattern": pattern, "who": who})
+}
+
+pub(super) fn membership(method: &'static str, user: usize, group: usize) -> Request {
+    let (user, filter) = (token::user_name(user), in_path(GROUPS[group].1));
+    Request::new(method, format!("users/{user}/memberships/{filter}"))
+}
+
+async fn change_access(
+    world: &World,
+    source: Source,
+    withheld: Withheld,
+    request: Request,
+) -> Value {
+    let timeline =
+        || std::cell::RefMut::map(world.record.borrow_mut(), |it| it.source(source.clone()));
+    timeline().begin(withheld);
+    // A failed change of a membership never undoes a later one.
+    let failed = || {
+        if matches!(source, Source::Rule(..)) {
+            timeline().doubt();
+        }
+    };
+    let answer = request.insist_noting(world, failed).await;
+    timeline().end();
+    answer
+}
+
+pub(super) fn rule_request(filter: &str, rule: Option<Rule>) -> Request {
+    let path = format!("history-rules/{}", in_path(filter));
+    let (for_s, bytes_max) = match rule {
+        None => return Request::new("DELETE", path).accepting(&[404]),
+        Some(Rule::Ample) => (86_400, 1 << 24),
+        Some(Rule::ShortPeriod) => (3, 1 << 24),
+        Some(Rule::SmallBudget) => (86_400, 4096),
+    };
+    Request::new("PUT", path).with(json!({"for_s": for_s, "bytes_max": bytes_max}))
+}
+
+async fn set_rule(world: &World, rule: Option<Rule>) {
+    world.record.borrow_mut().rule.begin(rule);
+    let failed = || world.record.borrow_mut().rule.doubt();
+    rule_request(CHATS, rule).insist_noting(world, failed).await;
+    world.record.borrow_mut().rule.end();
+}
+
+async fn erase_user(world: &World, user: usize) {
+    let each_membership = |change: &dyn Fn(&mut crate::record::Timeline<Withheld>, usize)| {
+        for group in 0..GROUPS.len() {
+            change(
+                world
+                    .record
+                    .borrow_mut()
+                    .source(Source::Membership(user, group)),
+                group,
+            );
+        }
+    };
+    each_membership(&|it, group| it.begin(outside(group)));
+    let path = format!("users/{}/data?messages=true", token::user_name(user));
+    while !backend::erase(world, Erased::User(user), path.clone()).await {}
+    each_membership(&|it, _| it.end());
+}

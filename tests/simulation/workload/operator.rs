@@ -1,0 +1,194 @@
+//! The operator's procedures, as the guides describe them, and one slip.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::api::{RETRY_AFTER, Request};
+use crate::machine::Machine;
+use crate::plan::Sources;
+use crate::record::{Restore, Span, Violation};
+use crate::story::{count, tell};
+use crate::world::World;
+
+const NODES_MIN: usize = 3;
+
+pub(super) async fn drain(world: &World, node: usize, time: Duration) {
+    // A drain whose outcome is unknown could begin after the request that ends it, so the operator waits for the answer.
+    let _ = Request::new("POST", "drain").send(node).await;
+    sleep(time).await;
+    while world.machines[node].process().is_some()
+        && !matches!(
+            Request::new("DELETE", "drain").send(node).await,
+            Ok((202 | 409, _))
+        )
+    {
+        sleep(RETRY_AFTER).await;
+    }
+}
+
+pub(super) async fn replace(world: &World, node: usize, time: Duration) {
+    let machine = &world.machines[node];
+    if machine.is_in_use.get() {
+        await_redundancy(world).await;
+        machine.kill();
+        machine.disk.wipe().expect("a removable directory");
+        machine.keep_down(time).await;
+        await_redundancy(world).await;
+    }
+}
+
+pub(super) async fn remove(world: &World, node: usize) {
+    let machine = &world.machines[node];
+    if !machine.is_in_use.get() || world.nodes().count() <= NODES_MIN {
+        return;
+    }
+    await_redundancy(world).await;
+    machine.is_in_use.set(false);
+    machine.stop();
+    // It is refused until the node is down.
+    let request = Request::new("DELETE", format!("nodes/{}", machine.name));
+    while !matches!(request.send(world.any_node()).await, Ok((204 | 404, _))) {
+        sleep(RETRY_AFTER * 2).await;
+    }
+    count("operator: a node is removed");
+    machine.kill();
+    machine.disk.wipe().expect("a removable directory");
+    await_redundancy(world).await;
+}
+
+/// Waits until every node is a member and has caught up, and says that the cluster can do without it.
+pub(super) async fn await_redundancy(world: &World) {
+    loop {
+        sleep(RETRY_AFTER * 2).await;
+        let mut is_redundant = world.nodes().all(Machine::is_ready);
+        for node in world.nodes().map(|it| it.index) {
+            let answer = async |path| Request::new("GET", path).ask(node).await;
+            let has_all =
+                |it: Value| it["nodes"].as_array().map(Vec::len) == Some(world.nodes().count());
+            is_redundant = is_redundant
+                && answer("/syncedz").await.is_some()
+                && answer("drain")
+                    .await
+                    .is_some_and(|it| it["refusal"].is_null())
+                && answer("nodes").await.is_some_and(has_all);
+        }
+        if is_redundant {
+            return;
+        }
+    }
+}
+
+/// With the cluster id pinned, nodes whose volumes are missing serve nobody.
+pub(super) async fn unmount(world: &World, time: Duration) -> Result<(), Violation> {
+    await_redundancy(world).await;
+    let status = Request::new("GET", "status").insist(world).await;
+    for machine in &world.machines {
+        machine.pin_cluster(status["cluster_id"].as_str().expect("a cluster"));
+        machine.kill();
+        machine.is_mounted.set(false);
+    }
+    sleep(time).await;
+    let ready = world.nodes().find(|it| it.is_ready());
+    for machine in &world.machines {
+        machine.kill();
+        machine.is_mounted.set(true);
+    }
+    ready.map_or(Ok(()), |it| {
+        Err(Violation::new("no node serves another cluster", &it.name))
+    })
+}
+
+/// Repeats it until it has a whole one.
+pub(crate) async fn take_backup(world: &World) -> (Vec<u8>, Span) {
+    loop {
+        let span = Span::begin();
+        if let Ok((200, backup)) = Request::new("POST", "backup").send(world.any_node()).await {
+            match magpie_backup::Reader::open(&backup[..]).and_then(magpie_backup::Reader::finish) {
+                Ok(_) => return (backup.into(), span),
+                Err(error) => tell("operator", format_args!("the backup has failed: {error}")),
+            }
+        }
+        sleep(RETRY_AFTER * 2).await;
+    }
+}
+
+/// Loses the whole cluster, and follows the recovery guide. `backup` is the file with its request.
+pub(super) async fn restore(
+    world: &World,
+    sources: Sources,
+    doubles_partitions: bool,
+    backup: Option<(Vec<u8>, Span)>,
+) -> Result<(), Violation> {
+    world.all_ready().await?;
+    tell("operator", "the cluster is lost");
+    count(format_args!("restore: {sources:?}"));
+    let span = backup.as_ref().map_or_else(Span::begin, |it| it.1);
+    let is_lossy = sources != Sources::AllDirectories;
+    let number = world.record.borrow().restores.len();
+    world
+        .record
+        .borrow_mut()
+        .restores
+        .push(Restore { span, is_lossy });
+    let (survivor, mut directories) = (world.any_node(), Vec::new());
+    for machine in world.nodes() {
+        machine.held_down.update(|it| it + 1);
+        machine.kill();
+        let old = machine.disk.root.with_extension(format!("old{number}"));
+        machine.disk.set_aside(&old).expect("a movable directory");
+        let survives =
+            !is_lossy || (sources == Sources::BackupAndSurvivor && machine.index == survivor);
+        directories.extend(survives.then_some(old));
+    }
+    // The first is among the seeds.
+    let first = world.nodes().next().expect("a node");
+    let (target, file) = (
+        first.disk.root.clone(),
+        first.disk.root.with_extension("backup"),
+    );
+    let backup = backup.map(|it| {
+        std::fs::write(&file, it.0)
+            .map(|()| file)
+            .expect("a writable file")
+    });
+    let partitions = world.partitions.get() * (1 + u32::from(doubles_partitions));
+    world.partitions.set(partitions);
+    let restoring = first.run_tool(move || {
+        let sources = magpie_restore::Sources {
+            directories,
+            backup,
+        };
+        magpie_restore::Restore::prepare(&sources, &target, Some(partitions))?.run(!is_lossy)
+    });
+    let restored = restoring
+        .await
+        .map_err(|it| Violation::new("a restore succeeds", it))?;
+    tell(
+        "operator",
+        format_args!(
+            "has restored {:?}, lacking {:?}",
+            restored.contents, restored.gaps
+        ),
+    );
+    first.disk.lose_power().expect("a readable directory");
+    world
+        .machines
+        .iter()
+        .for_each(|it| it.pin_cluster(&restored.cluster.to_string()));
+    // Long enough for the old cluster's last packets to arrive.
+    sleep(Duration::from_secs(1)).await;
+    world.record.borrow_mut().restores[number].span.end();
+    world
+        .nodes()
+        .for_each(|machine| machine.held_down.update(|it| it - 1));
+    if world.plan.sink.is_some() {
+        world.all_ready().await?;
+        Request::new("POST", "sinks/archive/resume")
+            .insist(world)
+            .await;
+    }
+    await_redundancy(world).await;
+    Ok(())
+}

@@ -1,0 +1,210 @@
+//! The packets of a device's actions.
+
+use magpie_codec::{
+    Auth, AuthProperties, MessageProperties, Packet, PacketId, Publish, QoS, ReasonCode, Subscribe,
+    SubscriptionOptions, Unsubscribe,
+};
+
+use super::{AUTHENTICATION_METHOD, ClientSession, Request, text};
+use crate::os::random;
+use crate::plan::{Action, CHATS, STATE, ShareGroup};
+use crate::record::{At, EXPIRY_S, Kind, Message, MessageId, Span, Subscription};
+use crate::story::tell;
+
+impl ClientSession {
+    pub(crate) fn act(&mut self, action: Action) -> Vec<Packet> {
+        let span = Span::begin();
+        let packet = match &action {
+            Action::Publish {
+                topic,
+                qos,
+                retain,
+                expires,
+                count,
+            } => {
+                let publish = |_| self.publish(topic, *qos, *retain, *expires);
+                return (0..*count).map(publish).collect();
+            }
+            Action::Subscribe { filter, qos } => self.subscribe("", filter, Kind::Plain, *qos),
+            Action::JoinShareGroup => {
+                let (prefix, qos) = match self.world.plan.share_group {
+                    ShareGroup::AtLeastOnce => ("$share/workers/", 1),
+                    ShareGroup::ExactlyOnce => ("$share/workers/", 2),
+                    ShareGroup::Ordered => ("$share/workers;magpie-order=topic/", 1),
+                };
+                self.subscribe(prefix, CHATS, Kind::Shared, qos)
+            }
+            Action::Replay { filter, qos, back } => {
+                let (after, id) = back.and_then(|it| self.record().recent(filter, it)).unzip();
+                let prefix = format!("$from/{}/", id.as_deref().unwrap_or("all"));
+                self.subscribe(&prefix, filter, Kind::Replay(after), *qos)
+            }
+            Action::Unsubscribe { filter } => self.unsubscribe(filter),
+            Action::ReadPage { topic } => {
+                tell(&self.name, format_args!("requests a page of {topic}"));
+                Packet::Publish(packet(
+                    &format!("$history/{topic}"),
+                    r#"{"limit": 1000}"#.into(),
+                ))
+            }
+            Action::RenewToken { denies } => {
+                tell(
+                    &self.name,
+                    format_args!("has a new token that denies {denies:?}"),
+                );
+                (self.denies, self.is_token_new) = (denies.clone(), true);
+                if !self.profile.is_v5 {
+                    return Vec::new();
+                }
+                self.reauthenticate()
+            }
+            Action::Leave { .. } | Action::Stall { .. } => {
+                unreachable!("they concern the connection")
+            }
+        };
+        self.request = Some(Request { action, span });
+        vec![packet]
+    }
+
+    pub(super) fn publish(&mut self, topic: &str, qos: u8, retain: bool, expires: bool) -> Packet {
+        let expires = expires && self.profile.is_v5;
+        let id = self.record().add(Message {
+            retain,
+            expires,
+            publisher: Some((self.device, self.connection)),
+            user: self.world.plan.user(self.device),
+            ..Message::new(topic, qos)
+        });
+        let flags = [(retain, ", retained"), (expires, ", expiring")];
+        let flags: String = flags.iter().filter(|it| it.0).map(|it| it.1).collect();
+        tell(
+            &self.name,
+            format_args!("publishes {id} to {topic} at QoS {qos}{flags}"),
+        );
+        let packet_id = (qos > 0).then(|| self.next_id());
+        self.unacknowledged
+            .extend(packet_id.map(|it| (it, Some(id))));
+        self.publish_packet(id, packet_id, false)
+    }
+
+    /// A message for a connection that the current one has taken over. It must reach nobody.
+    pub(crate) fn publish_when_replaced(&mut self) -> Packet {
+        let qos = random().u8(..=2);
+        let id = self.record().add(Message {
+            copies_max: 0,
+            ..Message::new(STATE, qos)
+        });
+        tell(
+            &self.name,
+            format_args!("publishes {id} at QoS {qos} on its old connection"),
+        );
+        let packet_id = (qos > 0).then(|| self.next_id());
+        self.publish_packet(id, packet_id, false)
+    }
+
+    pub(super) fn publish_packet(
+        &self,
+        id: MessageId,
+        packet_id: Option<PacketId>,
+        dup: bool,
+    ) -> Packet {
+        let record = self.record();
+        let message = record.message(id);
+        let expiry = MessageProperties {
+            expiry_interval_s: Some(EXPIRY_S),
+            ..MessageProperties::default()
+        };
+        Packet::Publish(Publish {
+            dup,
+            qos: level(message.qos),
+            retain: message.retain,
+            packet_id,
+            properties: message.expires.then(|| Box::new(expiry)),
+            ..packet(&message.topic, id.payload(record.plan.padding))
+        })
+    }
+
+    fn subscribe(&mut self, prefix: &str, filter: &str, kind: Kind, qos: u8) -> Packet {
+        let spelling = format!("{prefix}{filter}");
+        tell(
+            &self.name,
+            format_args!("subscribes to {spelling} at QoS {qos}: {kind:?}"),
+        );
+        self.each_subscription(filter, |it| it.changed = it.changed.min(At::now()));
+        self.session().subscriptions.push(Subscription {
+            filter: filter.to_owned(),
+            kind,
+            qos,
+            span: Span::begin(),
+            changed: At::NEVER,
+            unsubscribed: Span::UNSENT,
+        });
+        let options = SubscriptionOptions {
+            qos: level(qos),
+            ..SubscriptionOptions::default()
+        };
+        Packet::Subscribe(Subscribe {
+            packet_id: self.next_id(),
+            subscription_id: None,
+            user_properties: Vec::new(),
+            filters: vec![(spelling.as_str().try_into().expect("a filter"), options)],
+        })
+    }
+
+    fn unsubscribe(&mut self, filter: &str) -> Packet {
+        tell(&self.name, format_args!("unsubscribes from {filter}"));
+        self.each_subscription(filter, |it| {
+            it.changed = it.changed.min(At::now());
+            it.unsubscribed.sent = it.unsubscribed.sent.min(At::now());
+        });
+        Packet::Unsubscribe(Unsubscribe {
+            packet_id: self.next_id(),
+            user_properties: Vec::new(),
+            filters: vec![filter.try_into().expect("a filter")],
+        })
+    }
+
+    fn reauthenticate(&mut self) -> Packet {
+        let properties = AuthProperties {
+            authentication_method: text(AUTHENTICATION_METHOD),
+            authentication_data: self.present_token().map(Into::into),
+            reason_string: None,
+            user_properties: Vec::new(),
+        };
+        Packet::Auth(Auth {
+            reason: ReasonCode::ReAuthenticate,
+            properties: Some(Box::new(properties)),
+        })
+    }
+
+    pub(super) fn each_subscription(&self, filter: &str, change: impl FnMut(&mut Subscription)) {
+        let all = &mut self.session().subscriptions;
+        all.iter_mut()
+            .filter(|it| it.filter == filter)
+            .for_each(change);
+    }
+
+    const fn next_id(&mut self) -> PacketId {
+        self.last_id = self.last_id.next();
+        self.last_id
+    }
+}
+
+/// A PUBLISH at QoS 0.
+fn packet(topic: &str, payload: String) -> Publish {
+    Publish {
+        dup: false,
+        qos: QoS::AtMostOnce,
+        retain: false,
+        packet_id: None,
+        topic: Some(topic.try_into().expect("a topic")),
+        topic_alias: None,
+        subscription_ids: Default::default(),
+        properties: None,
+        payload: payload.into(),
+    }
+}
+
+const fn level(qos: u8) -> QoS {
+    [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce][qos as usize]
+}

@@ -1,0 +1,56 @@
+//! A connection that carries MQTT packets.
+
+use anyhow::bail;
+use bytes::BytesMut;
+use magpie_codec::{Decoder, Disconnect, Limits, Packet, ProtocolVersion, encode};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use turmoil::net::TcpStream;
+
+pub(super) struct Wire {
+    socket: TcpStream,
+    version: ProtocolVersion,
+    decoder: Decoder,
+    unread: BytesMut,
+}
+
+impl Wire {
+    pub(super) fn new(socket: TcpStream, version: ProtocolVersion) -> Self {
+        Self {
+            socket,
+            version,
+            decoder: Decoder::client(version, Limits::default()),
+            unread: BytesMut::new(),
+        }
+    }
+
+    pub(super) async fn send(&mut self, packets: Vec<Packet>) -> anyhow::Result<()> {
+        let mut bytes = BytesMut::new();
+        for packet in &packets {
+            encode(self.version, packet, None, &mut bytes).expect("a valid packet");
+        }
+        Ok(self.socket.write_all(&bytes).await?)
+    }
+
+    /// Cancel safe.
+    pub(super) async fn receive(&mut self) -> anyhow::Result<Packet> {
+        loop {
+            let decoded = self.decoder.decode(&mut self.unread);
+            if let Some(packet) = decoded.expect("the broker sends valid packets") {
+                return Ok(packet);
+            }
+            self.unread.reserve(4096);
+            if self.socket.read_buf(&mut self.unread).await? == 0 {
+                bail!("closed by the broker");
+            }
+        }
+    }
+
+    /// Sends DISCONNECT, and ignores all packets until the broker closes the connection.
+    pub(super) async fn disconnect(&mut self) -> anyhow::Result<()> {
+        self.send(vec![Packet::Disconnect(Disconnect::default())])
+            .await?;
+        loop {
+            self.receive().await?;
+        }
+    }
+}
