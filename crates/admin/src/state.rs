@@ -111,14 +111,14 @@ impl State {
             .ok_or_else(|| ApiError::unavailable(&"the node is not part of a cluster yet"))
     }
 
-    /// The current users, ACL rules and bans.
+    /// The current users, ACL rules and bans. A node that is not a member yet has none, and must not say so.
     pub(crate) fn policy(&self) -> Result<Arc<Policy>, ApiError> {
-        Ok(Arc::clone(&self.cluster()?.policy().borrow()))
+        Ok(Arc::clone(&self.formed_cluster()?.policy().borrow()))
     }
 
     /// Changes users, ACL rules or bans. `None`: the thing to change does not exist.
     pub(crate) async fn change_access(&self, change: Change) -> Result<Option<Changed>, ApiError> {
-        match self.cluster()?.change_access(change).await? {
+        match self.formed_cluster()?.change_access(change).await? {
             Changed::Absent => Ok(None),
             changed => Ok(Some(changed)),
         }

@@ -138,7 +138,9 @@ async fn show(
 ) -> Result<Json<AclPreview>, ApiError> {
     let add = super::rules_of(add)?;
     for rule in add.iter().cloned() {
-        state.cluster()?.check_format(Change::AddRule { rule })?;
+        state
+            .formed_cluster()?
+            .check_format(Change::AddRule { rule })?;
     }
     let changes = PreviewQuery { add, remove };
     if !scope.is_all() {
