@@ -172,9 +172,14 @@ impl PartitionState {
     pub fn holders(&self) -> HashSet<NodeIncarnation> {
         let writers = self.streams.live().chain(self.sessions.holders());
         writers
-            .chain(self.fences.awaited())
+            .chain(self.fences().map(|(_, _, against)| against))
             .chain(self.share_groups.holders())
             .collect()
+    }
+
+    /// Each fence with its client, its epoch, and the node incarnation that can lower it.
+    pub fn fences(&self) -> impl Iterator<Item = (ClientId, Epoch, NodeIncarnation)> + '_ {
+        self.fences.all()
     }
 
     /// Whether any client is still attached through this node incarnation.

@@ -26,6 +26,7 @@
 //! An attachment outlives its connection until nothing that the connection submitted can still commit ([`detaching`]). Otherwise a newer
 //! connection would find no predecessor, and would neither ask its node nor raise a fence.
 
+mod abandoned_fences;
 mod commit;
 mod detaching;
 mod disconnect;
@@ -115,14 +116,17 @@ impl Takeover {
         for how in [HANDED_OVER, CONFIRMED, FENCED] {
             count(how, 0);
         }
-        Self {
+        let takeover = Self {
             inner: OpaqueArc::new(TakeoverState {
                 parts,
                 partitions,
                 detaching: Detaching::default(),
                 pending: Pending::default(),
             }),
-        }
+        };
+        let TakeoverParts { groups, stop, .. } = &takeover.inner.parts;
+        groups.lead(stop, takeover.clone(), abandoned_fences::lead);
+        takeover
     }
 
     /// Attaches a connection, and returns when CONNACK may be sent. `note` is committed in the same batch, right after the attach.

@@ -82,8 +82,12 @@ impl Fences {
         });
     }
 
-    pub(super) fn awaited(&self) -> impl Iterator<Item = NodeIncarnation> + '_ {
-        self.by_client.values().flatten().map(|fence| fence.against)
+    pub(super) fn all(&self) -> impl Iterator<Item = (ClientId, Epoch, NodeIncarnation)> + '_ {
+        self.by_client.iter().flat_map(|(client, fences)| {
+            fences
+                .iter()
+                .map(|it| (client.clone(), it.epoch, it.against))
+        })
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
