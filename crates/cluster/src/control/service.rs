@@ -234,7 +234,8 @@ impl Formation for ControlPlane {
             },
         };
         match Self::propose(self, join).await {
-            Ok((index, ControlAnswer::Done)) => {
+            // Down: the reply to its first request was lost, so it is a member. Its announcement then makes it restart.
+            Ok((index, ControlAnswer::Done | ControlAnswer::Down)) => {
                 self.wait_applied(index).await;
                 let addresses = self.addresses().into_iter();
                 Ok(Response::new(proto::JoinReply {
@@ -250,6 +251,9 @@ impl Formation for ControlPlane {
                 }))
             }
             Ok((_, ControlAnswer::Refused(why))) => refused(why),
+            Ok((_, ControlAnswer::Left)) => refused(String::from(
+                "this node was removed from the cluster; start it with an empty data directory",
+            )),
             Ok((_, answer)) => refused(format!("{answer:?}")),
             Err(error) => Err(Status::unavailable(error.to_string())),
         }
