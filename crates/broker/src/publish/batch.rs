@@ -5,13 +5,14 @@
 use std::sync::Arc;
 
 use magpie_cluster::{RetainedSlot, Submission};
+use magpie_failpoint::Size;
 use magpie_session::Ticket;
 use magpie_state::{ClientId, EncodedRecords, PartitionId};
 
 use crate::mailbox::Mailbox;
 
 /// A submission is full at this size; a larger burst is split into several.
-const SUBMISSION_BYTES_MAX: usize = 256 * 1024;
+const SUBMISSION_BYTES_MAX: Size<usize> = Size::new(256 * 1024, "log segment", 2 << 10);
 
 /// The replicated messages of one burst for one partition.
 #[derive(Debug)]
@@ -34,7 +35,7 @@ impl PartitionBatch {
     }
 
     pub(super) fn has_room_for(&self, partition: PartitionId) -> bool {
-        self.partition == partition && self.records.size() < SUBMISSION_BYTES_MAX
+        self.partition == partition && self.records.size() < SUBMISSION_BYTES_MAX.get()
     }
 
     pub(super) fn into_submission(

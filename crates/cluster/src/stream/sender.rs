@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use magpie_failpoint::fail_point;
+use magpie_failpoint::{Size, fail_point};
 use magpie_state::partition::{AppendAnswer, Outcome, PartitionAnswer};
 use magpie_state::{ClientId, NodeId, PartitionId, Position};
 use tokio::sync::mpsc;
@@ -31,7 +31,7 @@ use crate::{Committed, Exception, proto};
 const WINDOW: usize = 8;
 const _: () = assert!((WINDOW as u64) < magpie_state::partition::ANSWERS_KEPT);
 /// Maximum size of a batch, unless it holds a single larger submission.
-const BATCH_BYTES: usize = 256 << 10;
+const BATCH_BYTES: Size<usize> = Size::new(256 << 10, "log segment", 4 << 10);
 /// Maximum number of records in a batch.
 const BATCH_RECORDS: u32 = 8192;
 const _: () = assert!(BATCH_RECORDS <= magpie_state::RECORDS_PER_BATCH_MAX);
@@ -276,7 +276,8 @@ impl Sender {
         let (mut bytes, mut count, mut has_control) = (0, 0u32, false);
         while let Some(item) = self.waiting.front() {
             let next = &item.records.encoded;
-            let full = bytes + next.size() > BATCH_BYTES || count + next.count() > BATCH_RECORDS;
+            let full =
+                bytes + next.size() > BATCH_BYTES.get() || count + next.count() > BATCH_RECORDS;
             if full && count > 0 {
                 break;
             }
