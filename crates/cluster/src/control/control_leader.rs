@@ -169,20 +169,20 @@ impl ControlPlane {
         }
     }
 
-    /// Whether every partition's group has the members that its placement names, so that the next replica may move.
+    /// Whether every partition's group has the members that its placement names, so that the next replica may move. A placement that names
+    /// a former member does not count: its group may wait for that node until the partition is placed again.
     fn is_settled(&self) -> bool {
         let age = self.inner.config.quorum_lost_after;
         self.state(|state| {
             let is_member = |node: &NodeId| state.members().contains_key(node);
             state.founders().is_empty()
                 && state.placement().iter().all(|(partition, replicas)| {
-                    let wanted: BTreeSet<_> = replicas.iter().copied().filter(is_member).collect();
+                    let wanted: BTreeSet<_> = replicas.iter().copied().collect();
                     let report = self.inner.peers.report_of(group_of(*partition));
                     report.is_some_and(|report| {
-                        let voters = report.members.voters.into_iter().filter(is_member);
+                        let has_moved = !report.members.is_joint && report.members.voters == wanted;
                         report.asked.elapsed() <= age
-                            && !report.members.is_joint
-                            && voters.collect::<BTreeSet<_>>() == wanted
+                            && (has_moved || !wanted.iter().all(is_member))
                     })
                 })
         })
