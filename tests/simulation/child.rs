@@ -33,7 +33,7 @@ pub(crate) fn run(plan: &Plan, log: &str) -> anyhow::Result<Outcome> {
     let prefix = format!("{PREFIX}{:010}-", std::process::id());
     let dir = tempfile::TempDir::with_prefix_in(prefix, scratch())?;
     fs::write(dir.path().join("plan"), serde_json::to_vec(plan)?)?;
-    let mut command = Command::new(std::env::current_exe()?);
+    let mut command = Command::new("/proc/self/exe");
     command
         .env_clear()
         .env("TMPDIR", dir.path())

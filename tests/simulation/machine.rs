@@ -214,6 +214,8 @@ fn spawn(process: Arc<Process>, main: impl FnOnce() + Send + 'static) {
     let thread = std::thread::Builder::new().stack_size(16 << 20);
     let main = move || {
         threads::enter(Some(process));
+        // The process may be dead already.
+        std::thread::yield_now();
         main();
     };
     thread.spawn(main).expect("a thread");

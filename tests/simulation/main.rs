@@ -7,6 +7,7 @@
 mod supported {
     pub(crate) mod check;
     pub(crate) mod child;
+    pub(crate) mod coverage;
     pub(crate) mod hooks;
     pub(crate) mod machine;
     pub(crate) mod network;

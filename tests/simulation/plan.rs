@@ -265,7 +265,7 @@ pub(crate) enum Fault {
         node: usize,
         in_sync: u32,
     },
-    /// A power loss of all nodes.
+    /// A power loss of all nodes, right after an acknowledgement.
     Blackout,
     Freeze(usize),
     StallDisk(usize),
@@ -287,6 +287,8 @@ pub(crate) enum Fault {
     AddNode,
     /// This and the following ones wait until the cluster is healthy, and other faults then wait for them.
     RemoveNode(usize),
+    /// Adds a node, which dies for good this many milliseconds after it has started.
+    LoseNewNode(u64),
     /// The node gets an empty disk.
     ReplaceNode(usize),
     /// All nodes start without their volumes.

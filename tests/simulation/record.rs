@@ -170,6 +170,8 @@ pub(crate) struct HistoryRead {
 pub(crate) struct Push {
     pub(crate) device: usize,
     pub(crate) newest: MessageId,
+    /// The topic's messages since the previous event.
+    pub(crate) count: usize,
     /// The event's own id, which a redelivery repeats.
     pub(crate) event: String,
     pub(crate) at: At,
@@ -180,6 +182,8 @@ pub(crate) struct Push {
 pub(crate) enum Trouble {
     Isolated(usize),
     WrongClock,
+    /// It does not affect the nodes.
+    Outside,
     Other,
 }
 

@@ -34,6 +34,9 @@ struct Args {
     /// Print how often each fault, feature and rare case occurred
     #[arg(long)]
     counts: bool,
+    /// Fail unless the runs reach all that `coverage.txt` lists
+    #[arg(long)]
+    coverage: bool,
     /// Run this stored plan instead of seeds
     #[arg(long)]
     plan: Option<PathBuf>,
@@ -122,9 +125,15 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
         began.elapsed().as_secs(),
         crate::os::children_cpu_time().as_secs_f64()
     );
-    let result = if *failed == 0 { "ok" } else { "FAILED" };
+    let missing = crate::coverage::missing(counts);
+    let missing = if args.coverage { &missing[..] } else { &[] };
+    missing
+        .iter()
+        .for_each(|it| println!("no run has reached: {it}"));
+    let failed = failed + u64::from(!missing.is_empty());
+    let result = if failed == 0 { "ok" } else { "FAILED" };
     println!("test result: {result}. {passed} passed; {failed} failed;");
-    Ok(ExitCode::from(u8::from(*failed > 0)))
+    Ok(ExitCode::from(u8::from(failed > 0)))
 }
 
 fn plans(args: &Args) -> anyhow::Result<impl Iterator<Item = (String, Plan)> + Send> {

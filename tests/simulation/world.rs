@@ -5,13 +5,14 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
+use fastrand::Rng;
 use magpie_node::Metrics;
-use tokio::sync::{Mutex, RwLock};
+use tokio::sync::{Mutex, Notify, RwLock};
 use tokio::time::{sleep, timeout};
 
 use crate::machine::{Machine, SECRET, name_of};
 use crate::network::{self, Links, Stacks};
-use crate::os::{self, random, threads};
+use crate::os::{self, threads};
 use crate::plan::Plan;
 use crate::record::{Record, Violation};
 use crate::workload::changes::Denials;
@@ -32,8 +33,12 @@ pub(crate) struct World {
     pub(crate) links: Links,
     pub(crate) record: RefCell<Record>,
     pub(crate) partitions: Cell<u32>,
+    /// Apart from the nodes' randomness, so that a stored plan keeps more of its meaning when their code changes. Each device has its own too.
+    rng: RefCell<Rng>,
     /// The number of faults that make the sink's receiver fail.
     pub(crate) receiver_faults: Cell<u32>,
+    /// Notified when a device receives the acknowledgement of a message.
+    pub(crate) acknowledged: Notify,
     /// Held shared by each fault, and exclusively by one that the cluster survives only alone.
     pub(crate) fault_turn: RwLock<()>,
     /// Held by each [`Change`](crate::plan::Change).
@@ -61,9 +66,11 @@ pub(crate) fn run(plan: Plan, dir: &Path) -> Vec<Violation> {
     let world = Rc::new(World {
         machines: machines.collect(),
         links: Links::default(),
+        rng: Rng::with_seed(plan.seed).into(),
         record: Record::new(plan.clone()).into(),
         partitions: Cell::new(plan.settings["partitions"].parse().expect("a number")),
         receiver_faults: Cell::default(),
+        acknowledged: Notify::new(),
         fault_turn: RwLock::default(),
         change_turn: Mutex::default(),
         plan,
@@ -97,7 +104,11 @@ impl World {
 
     /// As a load balancer without health checks would choose.
     pub(crate) fn any_node(&self) -> usize {
-        let chosen = random().usize(..self.nodes().count());
+        self.choose_node(&mut self.rng.borrow_mut())
+    }
+
+    pub(crate) fn choose_node(&self, rng: &mut Rng) -> usize {
+        let chosen = rng.usize(..self.nodes().count());
         self.nodes().nth(chosen).expect("counted").index
     }
 

@@ -73,14 +73,18 @@ impl Record {
         since.filter(|it| *it < at).min().unwrap_or(At::NEVER)
     }
 
+    fn membership(&self, device: usize, topic: &str) -> Option<&Timeline<Withheld>> {
+        self.access.get(&Source::Membership(
+            self.plan.user(device)?,
+            group_of(topic)?,
+        ))
+    }
+
     /// Whether the device's user may have been in the message's group when it was published.
     pub(super) fn may_be_member(&self, device: usize, message: &Message) -> bool {
-        let source = self.plan.user(device).zip(group_of(&message.topic));
-        source.is_some_and(|(user, group)| {
+        self.membership(device, &message.topic).is_some_and(|it| {
             let is_member = |it: &Withheld| !withholds(it, &message.topic, Right::Subscribe);
-            self.access[&Source::Membership(user, group)]
-                .possible_until(message.settled(), is_member)
-                >= Some(message.span.sent)
+            it.possible_until(message.settled(), is_member) >= Some(message.span.sent)
         })
     }
 
@@ -92,7 +96,12 @@ impl Record {
             Right::Subscribe,
             message.settled().min(at),
         );
-        self.may_be_subscribed(session, message) && message.span.sent < since
+        // A change of a membership resumes its subscription, because an offline client's next token is unknown.
+        let is_resumed = self.membership(session.device, &message.topic).is_some_and(|it| {
+    let by_rule = self.sources(session.device).any(|it| matches!(it.0, Source::Rule(_, topic, Right::Subscribe) if *topic == message.topic));
+    !by_rule && it.changes_between(since, message.settled()) && self.may_be_member(session.device, message)
+});
+        self.may_be_subscribed(session, message) && (message.span.sent < since || is_resumed)
     }
 
     /// The right that a device needs to read a message from history.

@@ -94,22 +94,27 @@ impl Record {
             .any(|it| it.0 == Trouble::WrongClock && it.1.overlaps(span))
     }
 
+    fn node_faults(&self) -> impl Iterator<Item = &Span> {
+        self.faults
+            .iter()
+            .filter(|it| it.0 != Trouble::Outside)
+            .map(|it| &it.1)
+    }
+
     /// Whether a fault or a revocation may have affected what began between these moments.
     pub(super) fn is_disturbed(&self, from: At, until: At) -> bool {
-        let mut spans = self.faults.iter().map(|it| &it.1).chain(&self.revocations);
-        spans.any(|it| it.sent < until.plus_s(SLACK_S) && from < it.answered.plus_s(RECOVERY_S))
+        self.node_faults()
+            .chain(&self.revocations)
+            .any(|it| it.sent < until.plus_s(SLACK_S) && from < it.answered.plus_s(RECOVERY_S))
     }
 
     /// When something that the cluster begins in the background at this moment is certainly done.
     pub(super) fn in_effect(&self, at: At) -> At {
         // Faults are in the order of their beginnings.
-        self.faults
-            .iter()
-            .fold(at.plus_s(SLACK_S), |done, (_, fault)| {
-                match fault.sent < done {
-                    true => done.max(fault.answered.plus_s(RECOVERY_S)),
-                    false => done,
-                }
+        self.node_faults()
+            .fold(at.plus_s(SLACK_S), |done, fault| match fault.sent < done {
+                true => done.max(fault.answered.plus_s(RECOVERY_S)),
+                false => done,
             })
     }
 

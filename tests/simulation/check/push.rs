@@ -1,10 +1,10 @@
 //! Push events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Found, matches, owed};
 use crate::plan::{CHATS, Profile, Role};
-use crate::record::{At, Record, Session};
+use crate::record::{At, MessageId, Record, Session};
 
 pub(super) fn names_only_recipients(record: &Record, found: &mut Found) {
     let mut events = BTreeMap::new();
@@ -36,7 +36,7 @@ pub(super) fn names_only_recipients(record: &Record, found: &mut Found) {
     }
 }
 
-/// A device that has left is named at least once after a topic's last message.
+/// The events that name a device that has left count all messages that it has missed.
 pub(super) fn names_an_absent_device(record: &Record, session: &Session, found: &mut Found) {
     let device = session.device;
     let last = record
@@ -53,25 +53,32 @@ pub(super) fn names_an_absent_device(record: &Record, session: &Session, found: 
     {
         return;
     }
+    let mut missed: BTreeMap<&str, BTreeSet<MessageId>> = BTreeMap::new();
     for (id, _) in owed::queued(record, session) {
         let message = record.message(id);
-        let is_current = |other| {
-            !owed::follows(record, message, other) && record.message(other).topic == message.topic
-        };
-        if !matches(CHATS, &message.topic) || message.span.sent < last.ended {
+        if matches(CHATS, &message.topic) && last.ended < message.span.sent {
+            missed.entry(&message.topic).or_default().insert(id);
+        }
+    }
+    for (topic, missed) in missed {
+        // An event names the client only if it still needs the newest message.
+        let first = record.message(*missed.first().expect("not empty"));
+        let mut later = record
+            .all_messages()
+            .filter(|it| it.1.topic == topic && !owed::follows(record, first, it.0));
+        if later.any(|(id, it)| it.expires || record.may_be_erased(id, At::NEVER)) {
             continue;
         }
-        let is_named = record
+        let naming = record
             .pushes
             .iter()
-            .any(|it| it.device == device && is_current(it.newest));
-        let mut others = record.all_messages().filter(|it| is_current(it.0));
-        if !is_named
-            && !others.any(|(other, it)| it.expires || record.may_be_erased(other, At::NEVER))
-        {
+            .filter(|it| it.device == device && record.message(it.newest).topic == topic);
+        let recent = naming.filter(|it| !owed::follows(record, first, it.newest));
+        let counts: BTreeMap<_, _> = recent.map(|it| (&it.event, it.count)).collect();
+        if counts.values().sum::<usize>() < missed.len() {
             found.add(
-                "a push event names an absent recipient",
-                format_args!("device{device} for {id}"),
+                "push events count what an absent device has missed",
+                format_args!("device{device}, {missed:?}: {counts:?}"),
             );
         }
     }

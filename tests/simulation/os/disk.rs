@@ -180,7 +180,7 @@ impl Disk {
     /// Replaces the disk with an empty one.
     pub(crate) fn wipe(&self) -> io::Result<()> {
         *lock(&self.state) = State::default();
-        fs::remove_dir_all(&self.root)
+        fs::create_dir_all(&self.root).and_then(|()| fs::remove_dir_all(&self.root))
     }
 
     /// Moves the data directory away.

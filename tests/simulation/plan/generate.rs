@@ -10,38 +10,146 @@ use super::{
 };
 use crate::hooks::{POINTS, SIZES};
 
-/// The kinds that [`Generator::use_of`] and [`Generator::fault`] know.
-const USES: u8 = 19;
-const FAULTS: u8 = 20;
+/// The kinds that [`Generator::fault`] knows.
+const FAULTS: u8 = 21;
+const BLACKOUT: u8 = 4;
+const FAIL_RECEIVER: u8 = 13;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Use {
+    Publish,
+    Retain,
+    Subscribe,
+    Unsubscribe,
+    Replay,
+    Leave,
+    Sleep,
+    Stall,
+    ReadPage,
+    RenewToken,
+    PublishByHttp,
+    ReadHistory,
+    Erase,
+    Flush,
+    Join,
+    LeaveGroup,
+    ToggleDeny,
+    SetRule,
+    EraseUser,
+    /// Takes away the history permission, by a membership or a token.
+    Narrow,
+    /// Some steps in a row that concern one device and one topic: see [`EPISODES`].
+    Episode,
+}
+
+/// Each use with the inverse of how often a pick of it becomes a step.
+const USES: [(Use, u8); 20] = [
+    (Use::Publish, 1),
+    (Use::Retain, 1),
+    (Use::Subscribe, 1),
+    (Use::Unsubscribe, 2),
+    (Use::Replay, 1),
+    (Use::Leave, 1),
+    (Use::Sleep, 4),
+    (Use::Stall, 1),
+    (Use::ReadPage, 1),
+    (Use::RenewToken, 2),
+    (Use::PublishByHttp, 1),
+    (Use::ReadHistory, 1),
+    (Use::Erase, 3),
+    (Use::Flush, 3),
+    (Use::Join, 1),
+    (Use::LeaveGroup, 2),
+    (Use::ToggleDeny, 2),
+    (Use::SetRule, 2),
+    (Use::EraseUser, 8),
+    (Use::Episode, 2),
+];
+
+/// Situations that random steps seldom build. Each is followed by some random uses of the same device and topic.
+const EPISODES: [&[Use]; 5] = [
+    // A device returns to a backlog.
+    &[Use::Join, Use::Subscribe, Use::Leave, Use::Publish],
+    // It replays on top of it.
+    &[
+        Use::Join,
+        Use::Subscribe,
+        Use::Leave,
+        Use::Publish,
+        Use::Replay,
+    ],
+    // A replay is running.
+    &[Use::Join, Use::Publish, Use::Publish, Use::Replay],
+    // Its permission changes.
+    &[
+        Use::Join,
+        Use::Publish,
+        Use::Publish,
+        Use::Replay,
+        Use::Narrow,
+    ],
+    // A device is away for good.
+    &[Use::Join, Use::Subscribe, Use::Sleep, Use::Publish],
+];
+
+/// What may happen during an episode.
+const INTERRUPTIONS: [Use; 10] = [
+    Use::Subscribe,
+    Use::RenewToken,
+    Use::Join,
+    Use::LeaveGroup,
+    Use::ToggleDeny,
+    Use::SetRule,
+    Use::Erase,
+    Use::Unsubscribe,
+    Use::Leave,
+    Use::Publish,
+];
+
+const RULES: [Rule; 4] = [
+    Rule::Ample,
+    Rule::Ample,
+    Rule::ShortPeriod,
+    Rule::SmallBudget,
+];
 
 struct Generator {
     rng: Rng,
     plan: Plan,
     topics: Vec<&'static str>,
+    at_ms: u64,
+    /// The device and the topic of the running episode.
+    focus: Option<(usize, &'static str)>,
+    /// For each device, when its pauses so far will be over.
+    free_at_ms: Vec<u64>,
+    uses: Vec<(Use, u8)>,
 }
 
 impl Plan {
     pub(crate) fn generate(seed: u64) -> Self {
         let mut it = Generator::new(seed);
-        let (mut uses, faults) = (it.swarm(USES, 60), it.swarm(FAULTS, 25));
-        uses.extend([0, 0, 0, 0, 2]);
-        let (mut at, fault_in) = (0, it.pick(&[10, 20, 40]));
-        // Most runs begin with subscriptions and memberships.
-        let mut opening = vec![2, 2, 2, 14, 14];
-        for _ in 0..it.rng.usize(100..=200) {
-            at += it.pick(&[0, 0, 0, 5, 20, 50, 100, 300, 1000]);
-            let step = match opening.pop() {
-                Some(kind) => it.use_of(kind),
-                None if !faults.is_empty() && it.one_in(fault_in) => {
-                    let kind = it.pick(&faults);
-                    it.fault(kind)
-                }
-                None => {
-                    let kind = it.pick(&uses);
-                    it.use_of(kind)
-                }
-            };
-            it.plan.steps.extend(step.map(|step| (at, step)));
+
+        let mut faults: Vec<_> = (0..FAULTS).filter(|_| it.one_in(4)).collect();
+        // Some guarantees hold only without faults, such as that no will follows a DISCONNECT.
+        if it.one_in(6) {
+            faults.clear();
+        }
+        faults.extend((!faults.is_empty() && it.plan.sync_max_ms > 10).then_some(BLACKOUT));
+        faults.extend(it.plan.sink.map(|_| FAIL_RECEIVER));
+        for kind in [Use::Join, Use::Join, Use::Subscribe, Use::Subscribe] {
+            it.add(kind);
+        }
+        let fault_in = it.pick(&[4, 8, 16]);
+        for _ in 0..it.rng.usize(50..=110) {
+            it.at_ms += it.pick(&[0, 0, 0, 5, 20, 50, 100, 300, 1000]);
+            let (kind, rarity) = pick(&mut it.rng, &it.uses);
+            if !faults.is_empty() && it.one_in(fault_in) {
+                let kind = it.pick(&faults);
+                let step = it.fault(kind);
+                it.plan.steps.extend(step.map(|step| (it.at_ms, step)));
+            } else if it.one_in(rarity) {
+                it.add(kind);
+            }
         }
         it.plan
     }
@@ -63,12 +171,6 @@ impl Generator {
         }
         let workers = pick(&mut rng, &[0, 0, 2]);
         let devices = (0..rng.usize(2..=4) + workers).map(|it| profile(&mut rng, it < workers));
-        let rules = [
-            Rule::Ample,
-            Rule::Ample,
-            Rule::ShortPeriod,
-            Rule::SmallBudget,
-        ];
         let groups = [
             ShareGroup::AtLeastOnce,
             ShareGroup::ExactlyOnce,
@@ -91,7 +193,7 @@ impl Generator {
             padding: pick(&mut rng, &[0, 0, 100, 600]),
             has_access,
             has_history,
-            rule: (has_history && rng.u8(..5) > 0).then(|| pick(&mut rng, &rules)),
+            rule: (has_history && rng.u8(..5) > 0).then(|| pick(&mut rng, &RULES)),
             sink: pick(
                 &mut rng,
                 &[None, None, Some(Sink::Accepting), Some(Sink::Rejecting)],
@@ -105,17 +207,36 @@ impl Generator {
             },
             steps: Vec::new(),
         };
+        // These take away much of what is owed, and so of what can be checked.
+        let is_destructive = |it| {
+            [
+                Use::Erase,
+                Use::EraseUser,
+                Use::ToggleDeny,
+                Use::RenewToken,
+                Use::Unsubscribe,
+            ]
+            .contains(&it)
+        };
+        let chosen = USES
+            .into_iter()
+            .filter(|it| rng.u8(..100) < if is_destructive(it.0) { 35 } else { 60 });
+        let mut uses: Vec<_> = chosen.collect();
+        uses.extend([
+            (Use::Publish, 1),
+            (Use::Publish, 1),
+            (Use::Subscribe, 1),
+            (Use::Episode, 1),
+        ]);
         Self {
+            free_at_ms: vec![0; plan.devices.len()],
+            uses,
             rng,
             plan,
             topics: chats,
+            at_ms: 0,
+            focus: None,
         }
-    }
-
-    fn swarm(&mut self, kinds: u8, percent: u8) -> Vec<u8> {
-        (0..kinds)
-            .filter(|_| self.rng.u8(..100) < percent)
-            .collect()
     }
 
     fn pick<T: Copy>(&mut self, values: &[T]) -> T {
@@ -126,120 +247,174 @@ impl Generator {
         self.rng.u8(..count) == 0
     }
 
-    fn use_of(&mut self, kind: u8) -> Option<Step> {
-        let topic = String::from(pick(&mut self.rng, &self.topics));
-        let has_history = self.plan.has_history && topic.starts_with("chat/");
-        let back = self.pick(&[None, None, Some(0), Some(3), Some(20)]);
-        let call = match kind {
-            0..=9 => return self.action(kind, topic, has_history, back),
-            14.. => return self.change(kind, topic).map(Step::Change),
-            10 if topic != LIVE => Call::Publish { topic },
-            11 if has_history => Call::ReadHistory {
-                topic,
-                limit: self.pick(&[2, 5, 1000]),
-                back,
-            },
-            12 if self.one_in(3) => match back {
-                Some(back) => Call::EraseMessage { topic, back },
-                None => Call::EraseTopic { topic },
-            },
-            13 if self.one_in(3) => Call::FlushErasures,
-            _ => return None,
-        };
-        Some(Step::Backend(call))
+    fn add(&mut self, kind: Use) {
+        let any = (self.free_device(None), pick(&mut self.rng, &self.topics));
+        if kind == Use::Episode {
+            return self.episode(any);
+        }
+        let (device, topic) = self.focus.unwrap_or(any);
+        let step = (self.action(kind, device, topic))
+            .or_else(|| self.call(kind, topic).map(Step::Backend))
+            .or_else(|| self.change(kind, device, topic).map(Step::Change));
+        self.plan.steps.extend(step.map(|step| (self.at_ms, step)));
     }
 
-    fn action(
-        &mut self,
-        kind: u8,
-        topic: String,
-        has_history: bool,
-        back: Option<usize>,
-    ) -> Option<Step> {
-        let device = self.rng.usize(..self.plan.devices.len());
-        let is_phone = self.plan.devices[device].role != Role::Worker;
-        let is_wide = OPEN_CHATS.contains(&topic.as_str()) && self.one_in(4);
-        let filter = if is_wide {
-            "chat/+".into()
-        } else {
-            topic.clone()
-        };
+    /// A device whose steps will run at their time, if there is one.
+    fn free_device(&mut self, except: Option<usize>) -> usize {
+        let mut devices: Vec<_> = (0..self.free_at_ms.len())
+            .filter(|it| Some(*it) != except)
+            .collect();
+        self.rng.shuffle(&mut devices);
+        devices
+            .into_iter()
+            .min_by_key(|it| self.free_at_ms[*it].max(self.at_ms))
+            .expect("two devices")
+    }
+
+    fn episode(&mut self, focus: (usize, &'static str)) {
+        self.focus = Some(focus);
+        let mut uses = self.pick(&EPISODES).to_vec();
+        let mut interruptions = INTERRUPTIONS.to_vec();
+        interruptions.retain(|it| self.uses.iter().any(|known| known.0 == *it));
+        uses.extend((0..self.rng.u8(..3)).map(|_| self.pick(&interruptions)));
+        for kind in uses {
+            self.add(kind);
+            self.at_ms += self.pick(&[50, 150, 300]);
+        }
+        self.focus = None;
+    }
+
+    fn has_history(&self, topic: &str) -> bool {
+        self.plan.has_history && topic.starts_with("chat/")
+    }
+
+    fn back(&mut self) -> Option<usize> {
+        self.pick(&[None, None, None, Some(0), Some(3), Some(20)])
+    }
+
+    fn action(&mut self, kind: Use, mut device: usize, topic: &str) -> Option<Step> {
+        let (is_phone, has_history) = (
+            self.plan.devices[device].role != Role::Worker,
+            self.has_history(topic),
+        );
+        let is_wide = OPEN_CHATS.contains(&topic) && self.one_in(4);
+        let (filter, topic) = (
+            String::from(if is_wide { "chat/+" } else { topic }),
+            topic.to_owned(),
+        );
         let (qos, ms) = (
-            self.pick(&[0, 1, 1, 1, 2, 2]),
+            self.pick(&[0, 1, 1, 1, 1, 2, 2]),
             self.pick(&[0, 50, 1000, 3000, 8000]),
         );
         let how = self.pick(&[Leave::Disconnect, Leave::Close, Leave::Vanish]);
         let action = match kind {
-            0 | 1 => Action::Publish {
-                topic,
-                qos,
-                retain: kind == 1,
-                expires: self.one_in(20),
-                count: self.pick(&[1, 1, 3, 10]),
-            },
-            2 if is_phone => Action::Subscribe { filter, qos },
-            3 if is_phone && self.one_in(2) => Action::Unsubscribe { filter },
-            4 if is_phone && has_history => Action::Replay {
+            Use::Publish | Use::Retain => {
+                // In an episode, another device sends many.
+                device = self.free_device(self.focus.map(|it| it.0));
+                Action::Publish {
+                    topic,
+                    qos,
+                    retain: kind == Use::Retain,
+                    expires: self.one_in(30),
+                    count: self.focus.map_or(self.pick(&[1, 1, 2, 6]), |_| 8),
+                }
+            }
+            Use::Subscribe if is_phone => Action::Subscribe { filter, qos },
+            Use::Unsubscribe if is_phone => Action::Unsubscribe { filter },
+            Use::Replay if is_phone && has_history => Action::Replay {
                 filter,
                 qos: qos.max(1),
-                back: back.filter(|_| !is_wide),
+                back: self.back().filter(|_| !is_wide),
             },
-            5 => Action::Leave {
+            Use::Leave => Action::Leave {
                 how,
                 ms: Some(ms),
                 clean_start: is_phone && self.one_in(6),
             },
-            6 if self.one_in(4) => Action::Leave {
+            Use::Sleep if self.free_at_ms.iter().all(|it| *it < u64::MAX) => Action::Leave {
                 how,
                 ms: None,
                 clean_start: false,
             },
-            7 => Action::Stall { ms: ms.min(5000) },
-            8 if has_history => Action::ReadPage { topic },
-            9 if is_phone && self.plan.has_access && self.one_in(2) => Action::RenewToken {
-                denies: self.one_in(2).then(|| (topic, self.right())),
+            Use::Stall => Action::Stall { ms: ms.min(5000) },
+            Use::ReadPage if has_history => Action::ReadPage { topic },
+            Use::Narrow
+                if is_phone && self.plan.has_access && OPEN_CHATS.contains(&topic.as_str()) =>
+            {
+                Action::RenewToken {
+                    denies: Some((topic, Right::History)),
+                }
+            }
+            Use::RenewToken if is_phone && self.plan.has_access => Action::RenewToken {
+                denies: (!self.one_in(3)).then(|| (topic, self.right())),
             },
             _ => return None,
         };
+        let pause = match action {
+            Action::Leave { ms, .. } => ms.unwrap_or(u64::MAX),
+            Action::Stall { ms } => ms,
+            _ => 0,
+        };
+        self.free_at_ms[device] = self.free_at_ms[device]
+            .max(self.at_ms)
+            .saturating_add(pause);
         Some(Step::Device(device, action))
     }
 
-    fn right(&mut self) -> Right {
-        self.pick(&[Right::Publish, Right::Subscribe, Right::History])
+    fn call(&mut self, kind: Use, topic: &str) -> Option<Call> {
+        let (has_history, topic) = (self.has_history(topic), topic.to_owned());
+        Some(match (kind, self.back()) {
+            (Use::PublishByHttp, _) if topic != LIVE => Call::Publish { topic },
+            (Use::ReadHistory, back) if has_history => Call::ReadHistory {
+                topic,
+                limit: self.pick(&[2, 5, 1000]),
+                back,
+            },
+            (Use::Erase, Some(back)) => Call::EraseMessage { topic, back },
+            (Use::Erase, None) => Call::EraseTopic { topic },
+            (Use::Flush, _) => Call::FlushErasures,
+            _ => return None,
+        })
     }
 
-    fn change(&mut self, kind: u8, topic: String) -> Option<Change> {
-        let user = self.plan.has_access.then(|| self.rng.usize(..USERS));
-        let group = GROUPS.iter().position(|it| it.0 == topic);
+    fn right(&mut self) -> Right {
+        self.pick(&[
+            Right::Publish,
+            Right::Subscribe,
+            Right::History,
+            Right::History,
+        ])
+    }
+
+    fn change(&mut self, kind: Use, device: usize, topic: &str) -> Option<Change> {
+        let (user, group) = (
+            self.plan.user(device),
+            GROUPS.iter().position(|it| it.0 == topic),
+        );
+        let lacks = [Right::Publish, Right::History, Right::EarlierHistory];
         Some(match kind {
-            14 => {
-                let lacks = [Right::Publish, Right::History, Right::EarlierHistory];
-                Change::Join {
-                    user: user?,
-                    group: group?,
-                    qos: self.pick(&[1, 2]),
-                    lacks: lacks.into_iter().filter(|_| self.one_in(4)).collect(),
-                }
-            }
-            15 if self.one_in(2) => Change::Leave {
+            Use::Join | Use::Narrow => Change::Join {
+                user: user?,
+                group: group?,
+                qos: self.pick(&[1, 2]),
+                lacks: lacks
+                    .into_iter()
+                    .filter(|it| self.one_in(5) || (kind, *it) == (Use::Narrow, Right::History))
+                    .collect(),
+            },
+            Use::LeaveGroup => Change::Leave {
                 user: user?,
                 group: group?,
             },
-            16 if self.one_in(2) => Change::ToggleDeny {
+            Use::ToggleDeny => Change::ToggleDeny {
                 user: user?,
-                topic,
+                topic: topic.into(),
                 right: self.right(),
             },
-            17 if self.plan.has_history && self.one_in(2) => {
-                let rules = [
-                    Rule::Ample,
-                    Rule::Ample,
-                    Rule::ShortPeriod,
-                    Rule::SmallBudget,
-                ];
-                Change::SetRule((!self.one_in(3)).then(|| self.pick(&rules)))
+            Use::SetRule if self.plan.has_history => {
+                Change::SetRule((!self.one_in(3)).then(|| self.pick(&RULES)))
             }
-            18 if self.one_in(8) => Change::EraseUser(user?),
+            Use::EraseUser => Change::EraseUser(user?),
             _ => return None,
         })
     }
@@ -256,7 +431,7 @@ impl Generator {
                 node,
                 in_sync: self.rng.u32(..6),
             },
-            4 => Fault::Blackout,
+            BLACKOUT => Fault::Blackout,
             5 => Fault::Freeze(node),
             6 => Fault::StallDisk(node),
             7 => {
@@ -274,11 +449,12 @@ impl Generator {
                 node,
                 ahead_ms: self.pick(&[-60_000, -3000, 3000, 60_000]),
             },
-            13 => Fault::FailReceiver,
+            FAIL_RECEIVER => Fault::FailReceiver,
             14 => Fault::Drain(node),
-            15 => Fault::AddNode,
+            15 if self.one_in(2) => Fault::AddNode,
             16 => Fault::RemoveNode(node),
             17 => Fault::ReplaceNode(node),
+            20 if self.one_in(2) => Fault::LoseNewNode(self.rng.u64(200..2500)),
             18 if self.one_in(3) => Fault::Unmount,
             19 if self.plan.steps.iter().filter(|it| is_restore(it)).count() < 2 => {
                 Fault::Restore {

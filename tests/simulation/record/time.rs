@@ -119,6 +119,12 @@ impl<T> Timeline<T> {
         self.0.len() - 1
     }
 
+    pub(crate) fn changes_between(&self, sent: At, answered: At) -> bool {
+        self.0
+            .iter()
+            .any(|it| it.span.overlaps(Span { sent, answered }))
+    }
+
     /// Of the values that were requested by `at`, the last moment at which one that `is` so may hold.
     pub(crate) fn possible_until(&self, at: At, is: impl Fn(&T) -> bool) -> Option<At> {
         let entries = self.0.iter().enumerate();

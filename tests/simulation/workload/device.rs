@@ -65,10 +65,11 @@ impl Device {
 
     async fn run(self, world: Rc<World>, index: usize) {
         let mut session = ClientSession::new(Rc::clone(&world), index);
+        let mut rng = fastrand::Rng::with_seed(world.plan.seed ^ (index as u64 + 1) << 48);
         // Open, and never read again.
         let mut abandoned: Vec<Wire> = Vec::new();
         loop {
-            let node = world.any_node();
+            let node = world.choose_node(&mut rng);
             let connecting = TcpStream::connect((name_of(node), MQTT_PORT));
             let Ok(Ok(socket)) = timeout(CLOSED_WITHIN, connecting).await else {
                 sleep(RECONNECT_AFTER).await;

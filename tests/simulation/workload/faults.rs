@@ -16,7 +16,7 @@ use crate::record::{Span, Trouble, Violation};
 use crate::story::{count, kind, tell};
 use crate::world::{CLIENTS, World};
 
-/// How long a fault waits for the sync or the fail point at which a node is to die.
+/// How long a fault waits for the acknowledgement, sync or fail point at which a node is to die.
 const DEATH_WITHIN: Duration = Duration::from_secs(3);
 
 pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
@@ -31,9 +31,11 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         sleep(time).await;
     }
     let (_shared, _exclusive) = match fault {
-        Fault::RemoveNode(_) | Fault::ReplaceNode(_) | Fault::Unmount | Fault::Restore { .. } => {
-            (None, Some(world.fault_turn.write().await))
-        }
+        Fault::RemoveNode(_)
+        | Fault::LoseNewNode(_)
+        | Fault::ReplaceNode(_)
+        | Fault::Unmount
+        | Fault::Restore { .. } => (None, Some(world.fault_turn.write().await)),
         _ => (Some(world.fault_turn.read().await), None),
     };
     tell("fault", format_args!("{fault:?} for {ms} ms"));
@@ -41,6 +43,7 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
     let trouble = match fault {
         Fault::Isolate(node) => Trouble::Isolated(node),
         Fault::WrongClock { .. } => Trouble::WrongClock,
+        Fault::FailReceiver => Trouble::Outside,
         _ => Trouble::Other,
     };
     let index = world.record.borrow().faults.len();
@@ -88,7 +91,8 @@ async fn apply(
         }
         Fault::PowerLoss { node, in_sync } => lose_power(world, node, in_sync, time).await,
         Fault::Blackout => {
-            drop(join_all(world.nodes().map(|it| lose_power(world, it.index, 0, time))).await)
+            let _ = timeout(DEATH_WITHIN, world.acknowledged.notified()).await;
+            join_all(world.nodes().map(|it| lose_power(world, it.index, 0, time))).await;
         }
         Fault::Freeze(node) => {
             let process = machines[node].process();
@@ -147,6 +151,7 @@ async fn apply(
             sleep(time).await;
         }
         Fault::RemoveNode(node) => operator::remove(world, node).await,
+        Fault::LoseNewNode(ms) => operator::lose_new_node(world, Duration::from_millis(ms)).await,
         Fault::ReplaceNode(node) => operator::replace(world, node, time).await,
         Fault::Unmount => operator::unmount(world, time).await?,
         Fault::Restore {

@@ -45,8 +45,24 @@ pub(super) async fn remove(world: &World, node: usize) {
         return;
     }
     await_redundancy(world).await;
-    machine.is_in_use.set(false);
     machine.stop();
+    forget(world, machine).await;
+}
+
+pub(super) async fn lose_new_node(world: &World, after: Duration) {
+    if let Some(machine) = world.machines.iter().find(|it| !it.is_in_use.get()) {
+        await_redundancy(world).await;
+        machine.is_in_use.set(true);
+        sleep(after).await;
+        machine.kill();
+        forget(world, machine).await;
+    }
+}
+
+async fn forget(world: &World, machine: &Machine) {
+    machine.is_in_use.set(false);
+    // Its request to join may still be on its way.
+    sleep(Duration::from_secs(2)).await;
     // It is refused until the node is down.
     let request = Request::new("DELETE", format!("nodes/{}", machine.name));
     while !matches!(request.send(world.any_node()).await, Ok((204 | 404, _))) {
@@ -69,9 +85,10 @@ pub(super) async fn await_redundancy(world: &World) {
                 |it: Value| it["nodes"].as_array().map(Vec::len) == Some(world.nodes().count());
             is_redundant = is_redundant
                 && answer("/syncedz").await.is_some()
-                && answer("drain")
+                && answer("/stoppablez").await.is_some()
+                && answer("status")
                     .await
-                    .is_some_and(|it| it["refusal"].is_null())
+                    .is_some_and(|it| it["under_replicated_partitions"][0].is_null())
                 && answer("nodes").await.is_some_and(has_all);
         }
         if is_redundant {

@@ -192,11 +192,11 @@ impl ClientSession {
         let mut record = world.record.borrow_mut();
         self.wants_clean_start = false;
         record.source(Source::Token(self.device)).end();
-        self.continue_or_begin(&mut record, is_present);
+        let continues = self.continue_or_begin(&mut record, is_present);
         let connection = &mut record.connections[self.connection];
         connection.span.end();
         connection.session_present = is_present;
-        if !is_present {
+        if !continues {
             self.received.clear();
             self.unacknowledged.retain(|(_, message)| message.is_some());
         }
@@ -204,7 +204,7 @@ impl ClientSession {
             // After any restore, messages that were in flight may arrive again.
             let first = record.message(id).span;
             let is_forgotten =
-                !is_present || record.restores.iter().any(|it| it.span.overlaps(first));
+                !continues || record.restores.iter().any(|it| it.span.overlaps(first));
             let message = &mut record.messages[id.0];
             message.attempts += 1;
             message.copies_max +=
@@ -235,20 +235,34 @@ impl ClientSession {
         Ok(packets)
     }
 
-    fn continue_or_begin(&mut self, record: &mut Record, is_present: bool) {
+    /// Chooses the session in the record. Returns whether the device's packet ids are certainly still valid.
+    fn continue_or_begin(&mut self, record: &mut Record, is_present: bool) -> bool {
         let this = &record.connections[self.connection];
-        let mut earlier = record.connections.iter().rev();
-        let previous = earlier.find(|it| it.device == self.device && it.span.is_answered());
-        let since = previous.map_or(At::NEVER, |it| it.span.sent);
+        let mut earlier = record.connections[..self.connection]
+            .iter()
+            .rev()
+            .filter(|it| it.device == self.device);
+        let follows_failure = earlier
+            .clone()
+            .next()
+            .is_some_and(|it| !it.span.is_answered());
+        let since = earlier
+            .find(|it| it.span.is_answered())
+            .map_or(At::NEVER, |it| it.span.sent);
         let restore = record
             .restores
             .iter()
             .find(|it| since < it.span.answered && it.span.is_answered());
+        // A CONNECT without an answer may have got the CONNACK without Session Present.
+        let is_doubtful = follows_failure
+            && (may_have_ended(record, self.device, since)
+                || restore.is_some_and(|it| it.is_lossy));
         let next = match (self.session, restore) {
-            (Some(_), None) if is_present => return,
+            (Some(_), None) if is_present && !is_doubtful => return true,
+            (Some(current), None) if is_present => continued(record, current, At::NEVER),
             (Some(current), Some(restore)) if !this.clean_start => {
                 count("restore: a device returns");
-                restored(record, current, restore.span.sent)
+                continued(record, current, restore.span.sent)
             }
             _ => Session::new(self.device),
         };
@@ -256,6 +270,7 @@ impl ClientSession {
             record.sessions[ended].ended = At::now();
         }
         record.sessions.push(next);
+        is_present && !is_doubtful
     }
 
     pub(super) fn leave(&mut self, how: Leave, clean_start: bool) {
@@ -285,19 +300,23 @@ impl ClientSession {
     }
 }
 
-/// A device's session after a restore from sources of the time `from` or later. It may be any that the device has had since.
-fn restored(record: &Record, current: usize, from: At) -> Session {
+/// Whether a device's session may have expired, or been deleted, since this moment.
+fn may_have_ended(record: &Record, device: usize, since: At) -> bool {
+    let mut connections = record.connections.iter().filter(|it| it.device == device);
+    record.plan.profile(device).expiry_s < Profile::LASTING_S
+        || connections.any(|it| it.clean_start && !it.span.is_answered())
+        || record.may_be_signed_out(device, since, At::NEVER)
+}
+
+/// A device's session when Session Present does not tell which it is. After a restore, it may be any that the device has had since `from`.
+fn continued(record: &Record, current: usize, from: At) -> Session {
     let mut session = Session {
         deliveries: Vec::new(),
         ..record.sessions[current].clone()
     };
     let device = session.device;
-    let mut connections = record.connections.iter().filter(|it| it.device == device);
-    // Session Present no longer tells whether it has ended.
-    let is_certain = record.plan.profile(device).expiry_s == Profile::LASTING_S
-        && !record.may_be_undone(Span::at(session.began))
-        && !connections.any(|it| it.clean_start && !it.span.is_answered())
-        && !record.may_be_signed_out(device, session.began, At::NEVER);
+    let is_certain = !may_have_ended(record, device, session.began)
+        && !record.may_be_undone(Span::at(session.began));
     let replaced = record.sessions[..current]
         .iter()
         .filter(|it| it.device == device && from < it.ended);

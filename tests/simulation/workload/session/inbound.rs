@@ -167,10 +167,12 @@ impl ClientSession {
                 .trim_start_matches("device")
                 .parse()
                 .expect("a device");
+            let count = event["count"].as_u64().expect("a count") as usize;
             let (event, at) = (id.to_owned(), At::now());
             self.record().pushes.push(Push {
                 device,
                 newest,
+                count,
                 event,
                 at,
             });
@@ -195,6 +197,7 @@ impl ClientSession {
         let message = &mut record.messages[id.0];
         if !ack.reason.is_error() {
             message.span.end();
+            self.world.acknowledged.notify_waiters();
             return Ok(());
         }
         count(format_args!("publish: refused with {:?}", ack.reason));
