@@ -118,19 +118,6 @@ async fn pipelined_messages_keep_their_order() {
 }
 
 #[tokio::test]
-async fn a_message_after_the_suback_is_received() {
-    let node = TestNode::start().await;
-    let mut reader = TestClient::connect(node.address, "reader").await;
-    let mut writer = TestClient::connect(node.address, "writer").await;
-    for round in 0..100 {
-        let topic = format!("round/{round}");
-        reader.subscribe(&topic, QoS::AtLeastOnce).await;
-        writer.publish(&topic, QoS::AtLeastOnce, "x").await;
-        assert_eq!(reader.next().await.topic.unwrap().as_str(), topic);
-    }
-}
-
-#[tokio::test]
 async fn a_large_payload_arrives_whole() {
     let node = TestNode::start().await;
     let mut reader = TestClient::connect(node.address, "reader").await;

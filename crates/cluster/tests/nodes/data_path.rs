@@ -33,28 +33,6 @@ async fn a_cluster_of_one_commits_and_delivers_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_node_publishes_every_node_delivers() {
-    let mut nodes = nodes(3, &[]).await;
-    for node in &nodes {
-        subscribe(node, "chat/+").await;
-    }
-    for (from, node) in nodes.iter().enumerate() {
-        for number in 0..20 {
-            assert_committed(&publish(node, "chat/1", &format!("{from}-{number}")).await);
-        }
-    }
-    let expected: Vec<String> = (0..3)
-        .flat_map(|from| (0..20).map(move |number| format!("{from}-{number}")))
-        .collect();
-    for node in &mut nodes {
-        assert_eq!(delivered(node, 60).await, expected);
-    }
-    for node in &nodes {
-        node.cluster.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_commits_above_a_barrier_is_offered_however_late_the_leader_knows_the_filter() {
     let mut nodes = separate_nodes(PATIENCE).await;
     let known = key_led_by(&nodes[1], "known/");

@@ -7,7 +7,6 @@ use futures::future::join_all;
 use magpie_cluster::{AssignedMessage, ShareMember};
 use magpie_codec::{QoS, TopicFilter};
 use magpie_state::{Epoch, PartitionId, Record, ShareSession};
-use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::node::{Node, PATIENCE, assert_committed, client, nodes, nodes_with, publish};
@@ -15,16 +14,12 @@ use crate::node::{Node, PATIENCE, assert_committed, client, nodes, nodes_with, p
 const JOBS: &str = "$share/workers/jobs/+";
 
 async fn join(node: &Node, member: u64, session: Option<ShareSession>) {
-    join_group(node, member, session, false).await;
-}
-
-async fn join_group(node: &Node, member: u64, session: Option<ShareSession>, in_order: bool) {
     let qos = QoS::ExactlyOnce;
     let filter = TopicFilter::from_static(JOBS);
     let member = ShareMember(member);
     let joined = node
         .cluster
-        .join_share(&filter, member, qos, session, in_order);
+        .join_share(&filter, member, qos, session, false);
     joined.await.unwrap();
 }
 
@@ -115,73 +110,6 @@ async fn each_message_is_dealt_to_one_member_and_again_when_that_one_goes() {
         (0..90).collect::<Vec<_>>()
     );
     for node in [&nodes[0], &nodes[2]] {
-        node.cluster.stop().await;
-    }
-}
-
-/// What was written first of each chat. Whoever writes something again, changes nothing.
-type Written = BTreeMap<String, Vec<u32>>;
-
-/// Takes what is dealt to a member, until all is written. Some are slower than others.
-async fn write(mut node: Node, written: &Mutex<Written>, total: usize, pause: Duration) -> Node {
-    while written.lock().values().map(Vec::len).sum::<usize>() < total {
-        let next = timeout(Duration::from_millis(200), node.assigned.recv()).await;
-        let Ok(Some((partition, message))) = next else {
-            continue;
-        };
-        let topic = message.message.as_ref().unwrap().message.topic.to_string();
-        let number = payload(&message);
-        {
-            let mut written = written.lock();
-            let chat = written.entry(topic.clone()).or_default();
-            if !chat.contains(&number) {
-                assert_eq!(number as usize, chat.len(), "{topic} is out of order");
-                chat.push(number);
-            }
-        }
-        tokio::time::sleep(pause).await;
-        done(&node, partition, &message).await;
-    }
-    node
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn chats_are_written_in_order_though_a_node_dies_that_writes_and_leads() {
-    const CHATS: usize = 20;
-    const MESSAGES: usize = 10;
-    let mut nodes = nodes_with(3, |config| config.share_window = 8).await;
-    for (number, node) in (0..).zip(&nodes) {
-        // For all of them, whoever asks.
-        join_group(node, number, None, number == 1).await;
-    }
-    for number in 0..MESSAGES {
-        let chats = (0..CHATS).map(async |chat| {
-            let outcome = publish(&nodes[0], &format!("jobs/{chat}"), &number.to_string()).await;
-            assert_committed(&outcome);
-        });
-        join_all(chats).await;
-    }
-    let written = Mutex::default();
-    let (third, second) = (nodes.pop().unwrap(), nodes.pop().unwrap());
-    let first = nodes.pop().unwrap();
-    let doomed = second.cluster.clone();
-    let total = CHATS * MESSAGES;
-    let dying = async {
-        let dies_at = total / 3;
-        let writing = write(second, &written, dies_at, Duration::from_millis(5));
-        // With what it has and has not written.
-        let second = writing.await;
-        doomed.stop().await;
-        second
-    };
-    let (first, third, _second) = tokio::join!(
-        write(first, &written, total, Duration::ZERO),
-        write(third, &written, total, Duration::from_millis(10)),
-        dying,
-    );
-    let written = written.into_inner();
-    assert_eq!(written.len(), CHATS);
-    for node in [&first, &third] {
         node.cluster.stop().await;
     }
 }

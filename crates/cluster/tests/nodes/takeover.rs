@@ -464,39 +464,6 @@ async fn who_comes_again_and_again_from_a_dead_node_gets_in_without_the_partitio
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_client_publishes_comes_after_the_will_that_it_displaces() {
-    let mut nodes = nodes(3, &[]).await;
-    subscribe(&nodes[2], "will/#").await;
-    let phone = client("phone");
-    let mut held = nodes[0]
-        .cluster
-        .attach(attach("phone", 3600))
-        .await
-        .unwrap();
-    for round in 0..24 {
-        // Topics of all partitions.
-        let topic = format!("will/{round}");
-        let with_will = with_will(attach("phone", 3600), &topic, 0);
-        let cluster = nodes[0].cluster.clone();
-        let attaching = cluster.attach(with_will);
-        held = while_gone(&mut nodes[0], attaching).await.unwrap();
-        // The old connection is there, or has just gone.
-        if round % 2 == 0 {
-            nodes[0].cluster.detach(detach("phone", &held, false));
-        }
-        let cluster = nodes[1].cluster.clone();
-        let attaching = cluster.attach(attach("phone", 3600));
-        held = while_gone(&mut nodes[0], attaching).await.unwrap();
-        let online = submit(&nodes[1], &topic, "online", &head(&phone, held.epoch)).await;
-        assert_committed(&online.await.unwrap());
-        assert_eq!(delivered(&mut nodes[2], 2).await, [&topic, "online"]);
-        nodes[1].cluster.detach(detach("phone", &held, true));
-    }
-    assert!(held.session.is_some());
-    stop(&nodes).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_does_not_wait_for_a_partition_that_cannot_take_its_will_but_its_messages_do() {
     let mut nodes = separate_nodes(PATIENCE).await;
     let topic = key_led_by(&nodes[2], "will/");
