@@ -89,6 +89,8 @@ impl Config {
             // A leader that receives nothing may still reach its followers. It suspends its heartbeats when its lease expires, so that they
             // can elect another leader.
             quorum_loss_probe_interval: Some(2 * millis(self.election_max)),
+            // `Candidacy` turns them on.
+            enable_elect: false,
             // A node that rejoins after a network partition must not disrupt the group with a higher term.
             enable_pre_vote: Some(true),
             // A restarted leader must be elected again, because its state may be behind what it acknowledged before.

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, Span, debug_span};
 
 use super::any_driver::{AnyDriver, Raft};
+use super::candidacy::Candidacy;
 use super::checkpoint;
 use super::compaction::Compaction;
 use super::config::Config;
@@ -120,6 +121,7 @@ pub(super) struct RunningGroup<M: StateMachine> {
     group: GroupId,
     node: NodeId,
     pub(super) raft: Raft,
+    pub(super) candidacy: Arc<Candidacy>,
     pub(super) span: Span,
     pub(super) shared: Arc<AppliedState<M>>,
     pub(super) store: LogStore,
@@ -207,9 +209,10 @@ impl<M: StateMachine> RaftGroup<M> {
             hold,
         };
         magpie_task::spawn(compaction.run(stop.clone()).instrument(span.clone()));
+        let candidacy = Candidacy::new(raft.clone(), node.0);
         registry.add(
             group,
-            raft.clone(),
+            (raft.clone(), Arc::clone(&candidacy)),
             Arc::clone(&shared),
             Arc::clone(&config),
             leadership.clone(),
@@ -222,6 +225,7 @@ impl<M: StateMachine> RaftGroup<M> {
                 reads: ReadQueue::start(raft.clone(), config.read_within, span.clone()),
                 inflight: Arc::new(Semaphore::new(config.inflight_bytes_max)),
                 raft,
+                candidacy,
                 span,
                 shared,
                 store,

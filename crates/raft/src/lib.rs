@@ -9,6 +9,7 @@
 //! 4. `checkpoint` later writes the state to disk, so that the log can be purged. A follower that needs purged entries gets a `snapshot`.
 
 mod any_driver;
+mod candidacy;
 mod checkpoint;
 mod compaction;
 mod config;

@@ -184,8 +184,10 @@ impl<M: StateMachine> RaftGroup<M> {
 
     /// Starts a pre-vote, and an election if that succeeds. This node must be a voter.
     pub async fn stand(&self) {
-        // An error means that the group is stopped.
-        let _ = self.inner.raft.trigger().elect(true).await;
+        if !self.inner.candidacy.is_suspended() {
+            // An error means that the group is stopped.
+            let _ = self.inner.raft.trigger().elect(true).await;
+        }
     }
 
     /// Transfers leadership to `to`, a voter that has caught up, and waits until the leader of a later term is known. Proposals are

@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::{Instrument as _, Span};
 
 use super::any_driver::Raft;
+use super::candidacy::Candidacy;
 use super::config::Config;
 use super::driver::AppliedState;
 use super::entry::{LogId, Types, Vote};
@@ -88,7 +89,7 @@ impl Registry {
     pub(super) fn add<M: StateMachine>(
         &self,
         group: GroupId,
-        raft: Raft,
+        (raft, candidacy): (Raft, Arc<Candidacy>),
         shared: Arc<AppliedState<M>>,
         config: Arc<Config>,
         leadership: watch::Receiver<Leadership>,
@@ -101,6 +102,7 @@ impl Registry {
         });
         let handler = GroupHandler {
             raft,
+            candidacy,
             shared,
             config,
             leadership,
@@ -175,6 +177,7 @@ trait Handler: Send + Sync {
 
 struct GroupHandler<M: StateMachine> {
     raft: Raft,
+    candidacy: Arc<Candidacy>,
     shared: Arc<AppliedState<M>>,
     config: Arc<Config>,
     leadership: watch::Receiver<Leadership>,
@@ -226,6 +229,7 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
     }
 
     fn on_timer(&self) {
+        self.candidacy.review();
         let is_leader = self.leadership.borrow().is_here;
         let needs_timer = if is_leader {
             // This fails if the group's queue is full. openraft's timer has another.
@@ -246,13 +250,16 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<Types>>,
     ) -> BoxStream<'static, Result<StreamAppendResult<Types>, Status>> {
-        let answers = self.raft.stream_append(requests);
+        let candidacy = Arc::clone(&self.candidacy);
+        let requests = requests.inspect(move |it| candidacy.receive_entries(&it.entries));
+        let answers = self.raft.stream_append(requests.boxed());
         answers.map(|answer| answer.map_err(stopped)).boxed()
     }
 
     fn heartbeat(&self, request: AppendRequest) -> BoxFuture<'_, Result<AppendReply, Status>> {
         Box::pin(async move {
             let request = wire::to_append(request)?;
+            self.candidacy.receive_entries(&request.entries);
             let (vote, prev) = (request.vote, request.prev_log_id);
             let arrived = Instant::now();
             let is_empty = request.entries.is_empty();
@@ -318,6 +325,9 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
                     vote: Some(wire::vote(&received.vote)),
                 });
             }
+            let last = received.meta.last_log_id.map_or(0, |it| it.index);
+            self.candidacy
+                .receive(last, received.meta.last_membership.membership());
             let snapshot = openraft::Snapshot {
                 meta: received.meta,
                 snapshot: received.body,

@@ -339,3 +339,23 @@ fn the_group_continues_after_a_failed_transfer() {
     nodes.start_node(gone.0);
     nodes.agree(3);
 }
+
+#[test]
+fn a_former_only_voter_that_replays_its_history_does_not_elect_itself() {
+    let mut nodes = Nodes::start(2, steady());
+    let mut request = append(0..3, None);
+    let alone = Membership::new_with_defaults(vec![BTreeSet::from([1])], []);
+    request.entries[0].payload = Payload::Membership(alone);
+    request.vote = Vote::new_committed(4, PEER.0);
+    send(&nodes, wire::append(request));
+    for _start in 0..2 {
+        let node = nodes.node(1);
+        node.block_on(node.group.stand());
+        std::thread::sleep(steady().heartbeat_every * 10);
+        let raft = &node.group.inner.raft;
+        let vote = node.block_on(raft.with_raft_state(|state| *state.vote_ref()));
+        assert_eq!(vote.unwrap(), Vote::new_committed(4, PEER.0));
+        nodes.kill(1);
+        nodes.start_node(1);
+    }
+}
