@@ -50,6 +50,8 @@ pub(crate) struct Message {
     pub(crate) attempts: usize,
     /// How often it may be stored: once per attempt, unless the broker must recognize the retry or has refused it.
     pub(crate) copies_max: usize,
+    /// Whether it was sent on a connection that another had taken over.
+    pub(crate) is_after_takeover: bool,
     /// The broker's id of it, once a subscriber has seen one.
     pub(crate) id: Option<String>,
 }
@@ -221,6 +223,7 @@ impl Message {
             span: Span::begin(),
             attempts: 1,
             copies_max: 1,
+            is_after_takeover: false,
             id: None,
         }
     }

@@ -24,9 +24,13 @@ pub(super) fn are_allowed(record: &Record, session: &Session, found: &mut Found)
         let is_subscribed = record.may_be_queued(session, message, delivery.at)
             || session.matching(&message.topic).any(reaches_back);
         let connected = record.connections[delivery.connection].span.sent;
+        let sent = message.span.sent;
+        let may_pass_a_fence = message.is_after_takeover
+            && !message.is_replicated()
+            && record.is_disturbed(sent, sent);
         let broken = if message.topic != delivery.topic || message.qos < delivery.qos {
             "a message keeps its topic, and its QoS is never raised"
-        } else if message.copies_max == 0 {
+        } else if message.copies_max == 0 && !may_pass_a_fence {
             "a message that was refused, or sent after a takeover, is not delivered"
         } else if !is_subscribed {
             "only subscribers receive a message"

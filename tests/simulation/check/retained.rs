@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::Found;
+use super::owed::follows;
 use crate::plan::Right;
-use crate::record::{At, Kind, Record, Session, Span};
+use crate::record::{At, Delivery, Kind, Record, Session, Span};
 
 /// A retained copy is not older than a value that was acknowledged before every SUBSCRIBE that can have caused it.
 pub(super) fn are_current(record: &Record, session: &Session, found: &mut Found) {
@@ -59,7 +60,16 @@ pub(super) fn are_delivered(record: &Record, session: &Session, found: &mut Foun
                 .restores
                 .iter()
                 .any(|restore| it.span.sent < restore.span.answered);
-            if is_certain && !is_restored && !copies.any(|got| got.at > it.span.sent) {
+            // If the connection breaks between two copies of one message, only the first may arrive.
+            let is_enough = |got: &Delivery| {
+                let ended = record.connections[got.connection].ended;
+                let is_last = !before.iter().any(|id| {
+                    record.message(*id).topic == *topic
+                        && follows(record, record.message(*id), got.message)
+                });
+                it.span.sent < got.at || (is_last && it.span.sent < ended && ended != At::NEVER)
+            };
+            if is_certain && !is_restored && !copies.any(is_enough) {
                 let detail = format_args!(
                     "device{} lacks that of {topic}, for {}",
                     session.device, it.filter

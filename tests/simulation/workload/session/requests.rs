@@ -92,6 +92,7 @@ impl ClientSession {
         let qos = random().u8(..=2);
         let id = self.record().add(Message {
             copies_max: 0,
+            is_after_takeover: true,
             ..Message::new(STATE, qos)
         });
         tell(
