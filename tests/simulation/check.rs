@@ -48,8 +48,8 @@ pub(crate) fn safety(record: &Record) -> Vec<Violation> {
     found.0
 }
 
-/// Finds events that must happen before the devices that are away return, and have not yet.
-pub(crate) fn liveness_while_away(record: &Record) -> Vec<Violation> {
+/// Finds events that must happen before the devices that are offline return, and have not yet.
+pub(crate) fn liveness_while_offline(record: &Record) -> Vec<Violation> {
     let mut found = Found::default();
     for session in record.sessions.iter().filter(|it| it.ended == At::NEVER) {
         deliveries::reach_a_connected_subscriber(record, session, &mut found);

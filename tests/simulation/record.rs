@@ -133,7 +133,7 @@ pub(crate) struct Refusal {
     pub(crate) span: Span,
 }
 
-/// What can take a right away. A device has a right unless one of its sources withholds it.
+/// The sources of permissions. A device has a right unless one of its sources withholds it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Source {
     /// With the user, and what the ACL rule denies.
@@ -179,7 +179,7 @@ pub(crate) struct Push {
     pub(crate) at: At,
 }
 
-/// What the checker must know of a fault.
+/// The kinds of faults that the checker tells apart.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Trouble {
     Isolated(usize),
@@ -255,7 +255,7 @@ impl Session {
     }
 }
 
-/// What a source withholds if it takes these rights on a topic. Whoever may not subscribe may not read history either.
+/// These rights on a topic, and those that depend on them: reading history needs the right to subscribe.
 pub(crate) fn withheld(topic: &str, rights: &[Right]) -> Withheld {
     let mut rights = rights.to_vec();
     rights.extend(rights.contains(&Right::Subscribe).then_some(Right::History));
@@ -267,7 +267,7 @@ pub(crate) fn withheld(topic: &str, rights: &[Right]) -> Withheld {
     rights.into_iter().map(|it| (topic.into(), it)).collect()
 }
 
-/// What a user lacks without a membership.
+/// The rights that a user lacks without a membership.
 pub(crate) fn outside(group: usize) -> Withheld {
     withheld(GROUPS[group].0, &[Right::Subscribe, Right::Publish])
 }
@@ -329,7 +329,7 @@ impl Record {
         id
     }
 
-    /// Of a topic's messages that have one known id, the one that is `back` before the newest, or else the oldest.
+    /// The message that is `back` before a topic's newest, or else its oldest. Only those with one known id count.
     pub(crate) fn recent(&self, topic: &str, back: usize) -> Option<(MessageId, String)> {
         let newest_first = self.messages.iter().enumerate().rev();
         let known = newest_first

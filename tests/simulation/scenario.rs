@@ -96,13 +96,13 @@ async fn follow_plan(world: &Rc<World>, devices: &[Device]) -> Result<(), Violat
     Ok(())
 }
 
-/// Waits for all that must happen, first while some devices are still away.
+/// Waits for all that must happen, first while some devices are still offline.
 async fn settle(world: &Rc<World>, devices: &mut Vec<Device>) -> Result<(), Violation> {
     let is_quiet = |it: &Device| it.is_idle() || it.is_asleep();
     world
         .until("devices finish their work", || devices.iter().all(is_quiet))
         .await?;
-    eventually(world, check::liveness_while_away).await?;
+    eventually(world, check::liveness_while_offline).await?;
     let are_idle = |devices: &[Device]| {
         devices.iter().for_each(Device::wake);
         devices.iter().all(Device::is_idle)

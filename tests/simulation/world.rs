@@ -24,7 +24,7 @@ pub(crate) const CLIENTS: &str = "clients";
 const TICK: Duration = Duration::from_millis(5);
 /// How long the cluster may take for anything.
 const SETTLES_WITHIN: Duration = Duration::from_secs(90);
-/// How often that time starts anew, because slow devices are still receiving messages.
+/// How often that time starts again, because slow devices are still receiving messages.
 const EXTENSIONS_MAX: usize = 4;
 
 pub(crate) struct World {

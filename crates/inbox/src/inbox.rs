@@ -120,16 +120,11 @@ impl Inbox {
             return retained.next_if(accepts).map(Unchecked);
         }
         // Inspect it in place. Moving it out first makes the compiler split and reassemble the struct, which stalls the CPU.
-        let next = self.batch.front_mut().filter(|next| accepts(next.qos))?;
+        let next = self.batch.front().filter(|next| accepts(next.qos))?;
         self.freed += Weight::of(next);
-        match next.token.into() {
+        if let Origin::Shared(id) = next.token.into() {
             // Record this immediately, because other tasks ask the queue which assignments the client may have received.
-            Origin::Shared(id) => {
-                queue.with_queue(|queue| queue.shared.as_mut().map(|shared| shared.note_sent(id)));
-            }
-            // Its packet id would not be stored. If the node died, the client would keep it, and drop the next QoS 2 message with that id.
-            Origin::Nowhere if self.is_persistent => next.qos = next.qos.min(QoS::AtLeastOnce),
-            _ => {}
+            queue.with_queue(|queue| queue.shared.as_mut().map(|shared| shared.note_sent(id)));
         }
         self.batch.pop_front().map(Unchecked)
     }

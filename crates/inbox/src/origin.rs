@@ -7,7 +7,7 @@ use magpie_state::{Inflight, JoinId, PartitionId, Position, REPLAYED, Stage};
 /// Flags in a stored partition number, far above all real ones. They are part of the data format.
 const RETAINED: u16 = 0x8000;
 const PARITY: u16 = 0x2000;
-const NOWHERE: u16 = u16::MAX;
+const NOWHERE: u16 = magpie_state::NOWHERE.0;
 
 /// Where a delivery comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -314,7 +314,7 @@ fn stored(sent: Unacknowledged) -> Option<Inflight> {
     match origin {
         // An assignment returns to its group, and a direct message cannot be read again.
         Origin::Shared(_) | Origin::Nowhere if sent.qos < QoS::ExactlyOnce => None,
-        // Release 0.3.0 has sent it. The client may know the packet id, and must release it before it is reused for another message.
+        // The client may know the packet id, and must release it before it is reused for another message.
         Origin::Nowhere => Some(Inflight {
             stage: Stage::Released,
             position: Position(u64::from(sent.packet_id.number())),

@@ -147,6 +147,11 @@ impl Session {
         self.subscriptions.iter()
     }
 
+    /// Whether a delivery has this packet id.
+    pub fn is_inflight(&self, packet_id: PacketId) -> bool {
+        self.inflight.get(packet_id).is_some()
+    }
+
     /// Deliveries of QoS 1 and 2 that are not acknowledged.
     pub fn inflight_len(&self) -> usize {
         self.inflight.len()

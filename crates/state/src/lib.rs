@@ -28,8 +28,8 @@ pub use machine::{LogExcerpt, Row, RowValue, StateMachine};
 pub use record::{
     Archived, Basis, Binding, CloseKind, Cursor, Dedup, EncodedRecords, Erasure, Erasures,
     Inflight, Laggard, LostTopic, MembershipChange, MembershipLimits, MembershipOptions,
-    MembershipStart, Publish, PublishHead, PublishKey, RECORDS_PER_BATCH_MAX, REPLAYED, Record,
-    Replay, ReplayChange, ReplayCursor, ReplayRecord, SessionProgress, ShareSession, Stage,
+    MembershipStart, NOWHERE, Publish, PublishHead, PublishKey, RECORDS_PER_BATCH_MAX, REPLAYED,
+    Record, Replay, ReplayChange, ReplayCursor, ReplayRecord, SessionProgress, ShareSession, Stage,
     StoredReplays, StoredSubscription, StoredWill, TopicMembership, TopicMembershipRecord,
     VisibleHistory, encode_publish, published_ms,
 };

@@ -25,7 +25,7 @@ pub use erasure::{Erasure, Erasures};
 pub use key::PublishKey;
 pub use lost::LostTopic;
 pub(crate) use lost::{put_lost_topics, read_lost_topics};
-pub use progress::{Binding, Cursor, Inflight, Laggard, SessionProgress, Stage};
+pub use progress::{Binding, Cursor, Inflight, Laggard, NOWHERE, SessionProgress, Stage};
 pub(crate) use progress::{
     put_cursors, put_inflight, put_places, read_cursors, read_inflight, read_places,
 };

@@ -78,7 +78,7 @@ pub(crate) fn enter(process: Option<Arc<Process>>) {
     PROCESS.set(process);
 }
 
-/// Takes the calling thread out of the simulation, which then stands still.
+/// Takes the calling thread out of the simulation, which then stops.
 pub(crate) fn leave() {
     CURRENT.set(None);
 }

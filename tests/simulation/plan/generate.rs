@@ -88,11 +88,11 @@ const EPISODES: [&[Use]; 5] = [
         Use::Replay,
         Use::Narrow,
     ],
-    // A device is away for good.
+    // A device stays offline.
     &[Use::Join, Use::Subscribe, Use::Sleep, Use::Publish],
 ];
 
-/// What may happen during an episode.
+/// The uses that may interrupt an episode.
 const INTERRUPTIONS: [Use; 10] = [
     Use::Subscribe,
     Use::RenewToken,

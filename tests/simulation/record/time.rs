@@ -125,7 +125,7 @@ impl<T> Timeline<T> {
             .any(|it| it.span.overlaps(Span { sent, answered }))
     }
 
-    /// Of the values that were requested by `at`, the last moment at which one that `is` so may hold.
+    /// The last moment at which a value may hold that `is` so, and was requested by `at`.
     pub(crate) fn possible_until(&self, at: At, is: impl Fn(&T) -> bool) -> Option<At> {
         let entries = self.0.iter().enumerate();
         let matching = entries.filter(|(_, it)| it.span.sent <= at && is(&it.value));

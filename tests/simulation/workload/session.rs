@@ -38,7 +38,7 @@ pub(super) struct ClientSession {
     connection: usize,
     /// Set until a CONNECT with Clean Start is answered.
     wants_clean_start: bool,
-    /// What its newest token denies, and whether that token has yet to be sent.
+    /// The right that its newest token denies, and whether that token has yet to be sent.
     denies: Option<(String, Right)>,
     is_token_new: bool,
     last_id: PacketId,

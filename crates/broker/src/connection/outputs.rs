@@ -99,11 +99,13 @@ impl Driver {
                 packet_id,
                 token,
             } => {
-                let binding = Inbox::binding(packet_id, token);
-                if let (Some(persistent), Some(binding)) = (&mut self.persistent, binding) {
+                if let (Some(persistent), Some(session)) =
+                    (&mut self.persistent, self.session.session())
+                {
+                    let binding = Inbox::binding(packet_id, token)
+                        .unwrap_or_else(|| persistent.direct_binding(packet_id, session));
                     persistent.qos2.bind(ticket, binding);
                 } else {
-                    // The message is in no log and cannot be redelivered, so there is no binding to store.
                     self.session.handle_answer(ticket, Answer::Bound, now);
                 }
             }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use magpie_cluster::{Cluster, Error, Submitted};
 use magpie_codec::PacketId;
-use magpie_session::{Answer, Eviction, Ticket};
-use magpie_state::{Binding, ClientId, Epoch, PartitionId, Record};
+use magpie_session::{Answer, Eviction, Session, Ticket};
+use magpie_state::{Binding, ClientId, Epoch, NOWHERE, PartitionId, Position, Record};
 
 use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, Stored};
@@ -32,6 +32,8 @@ pub(crate) struct PersistentSession {
     pub(crate) lower_expiry_s: Option<u32>,
     /// The number of pending commits of where memberships' subscriptions began. Deliveries wait for them.
     pub(crate) unstored_starts: u32,
+    /// The packet id that was last stored in each slot; see [`direct_binding`](Self::direct_binding).
+    direct_slots: Vec<PacketId>,
 }
 
 /// QoS 2 state to commit at the end of the burst, with the tickets that wait for it.
@@ -64,6 +66,29 @@ impl PersistentSession {
             qos2: PendingQos2::default(),
             lower_expiry_s: None,
             unstored_starts: 0,
+            direct_slots: Vec::new(),
+        }
+    }
+
+    /// The binding of a direct message. It cannot be sent again, but if this node dies, the next connection must release its packet id.
+    /// Otherwise the client would take a later message with that id for a duplicate.
+    ///
+    /// Its position names a slot of this connection, and replaces that slot's earlier binding. So the stored session has no more of them
+    /// than were in flight at once.
+    pub(crate) fn direct_binding(&mut self, packet_id: PacketId, session: &Session) -> Binding {
+        let slots = &mut self.direct_slots;
+        let free = slots
+            .iter()
+            .position(|it| *it == packet_id || !session.is_inflight(*it));
+        let slot = free.unwrap_or(slots.len());
+        slots.resize(slots.len().max(slot + 1), packet_id);
+        slots[slot] = packet_id;
+        Binding {
+            packet_id,
+            partition: NOWHERE,
+            position: Position::at(self.epoch.index(), slot as u32),
+            share: None,
+            copy: 0,
         }
     }
 

@@ -116,19 +116,26 @@ async fn a_message_that_is_repeated_after_a_reconnect_is_taken_once() {
     reader.hears_nothing().await;
 }
 
-/// At QoS 2, the client would keep a packet id that no partition has stored, and take a later message for a duplicate.
+/// What is in no log cannot be sent again, but the client may wait for the release of its id.
 #[tokio::test]
-async fn a_persistent_session_gets_the_direct_class_at_qos_1_and_once() {
+async fn an_id_of_the_direct_class_is_released() {
     let node = TestNode::start().await;
     let mut phone = TestClient::begin(node.address, "phone").await;
-    let mut visitor = TestClient::connect(node.address, "visitor").await;
     phone.subscribe("direct/a", QOS2).await;
-    visitor.subscribe("direct/a", QOS2).await;
+    phone.subscribe("a", QOS2).await;
     let mut writer = TestClient::connect(node.address, "writer").await;
     writer.publish("direct/a", QOS2, "x").await;
-    assert_eq!(phone.next_unacknowledged().await.qos, QoS::AtLeastOnce);
-    assert_eq!(visitor.next().await.qos, QOS2);
-    again(&node, phone).await.hears_nothing().await;
+    let id = phone.next_unacknowledged().await.packet_id.unwrap();
+    for _ in 0..2 {
+        phone = again(&node, phone).await;
+        assert_eq!(phone.receive().await, Packet::PubRel(ack(id)));
+    }
+    phone.send(&Packet::PubComp(ack(id))).await;
+    phone = again(&node, phone).await;
+    writer.publish("a", QOS2, "new").await;
+    let publish = phone.next().await;
+    assert_eq!((text(&publish).as_str(), publish.dup), ("new", false));
+    phone.hears_nothing().await;
 }
 
 /// The partitions know the ids of the session also on its last connection, which keeps nothing.

@@ -29,6 +29,9 @@ impl Cursor {
     }
 }
 
+/// The partition of a direct message in a session's inflight list. Such an entry holds only its Packet Identifier.
+pub const NOWHERE: PartitionId = PartitionId(u16::MAX);
+
 /// The progress that a node stores for a session when its connection ends.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SessionProgress {

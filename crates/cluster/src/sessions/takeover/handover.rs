@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 use magpie_codec::QoS;
 use magpie_state::partition::StoredSession;
-use magpie_state::{Cursor, Inflight, SessionProgress, Stage};
+use magpie_state::{Cursor, Inflight, NOWHERE, SessionProgress, Stage};
 
 /// Updates `session` to the state in which the previous connection left it. `progress` must come from the attachment directly before the
 /// current one, so that nothing else has changed the session since.
@@ -40,8 +40,8 @@ pub(super) fn merge(session: &mut StoredSession, progress: SessionProgress) {
             Some(_) => {}
             None => {
                 // The handover lists every open delivery of QoS 1. Any other was recorded by an UNSUBSCRIBE and has been acknowledged
-                // since.
-                let is_done = bound.qos == QoS::AtLeastOnce
+                // since. A direct message that it lacks is done, or was never sent.
+                let is_done = bound.qos == QoS::AtLeastOnce || bound.partition == NOWHERE
                     || handed_over.contains(&message_of(&bound))
                     // Cursors do not cover the deliveries of share groups.
                     || bound.share.is_none()

@@ -5,7 +5,10 @@ use magpie_codec::{PacketId, QoS};
 
 use super::super::Changed;
 use super::{Sessions, Superseded, cursors, key};
-use crate::{Binding, ClientId, Cursor, Epoch, Inflight, JoinId, PartitionId, Position, Stage};
+use crate::{
+    Binding, ClientId, Cursor, Epoch, Inflight, JoinId, NOWHERE, PartitionId, Position, Stage,
+    Version,
+};
 
 type Delivery = (PartitionId, Position, Option<JoinId>, u32);
 
@@ -59,6 +62,8 @@ impl Sessions {
             if it.share.is_some() {
                 // Its share group may not have recorded that yet.
                 it.stage = Stage::Done;
+            } else if it.partition == NOWHERE && self.version >= Version::FIFTH {
+                // Its position is used again, and no log has it.
             } else if !has_open_copy.contains(&(it.partition, it.position)) {
                 done.push(Cursor {
                     partition: it.partition,
