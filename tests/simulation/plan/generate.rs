@@ -316,7 +316,10 @@ impl Generator {
                     qos,
                     retain: kind == Use::Retain,
                     expires: self.one_in(30),
-                    count: self.focus.map_or(self.pick(&[1, 1, 2, 6]), |_| 8),
+                    count: match self.focus {
+                        Some(_) => 8,
+                        None => self.pick(&[1, 1, 2, 6]),
+                    },
                 }
             }
             Use::Subscribe if is_phone => Action::Subscribe { filter, qos },
