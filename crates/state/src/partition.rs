@@ -21,6 +21,7 @@ mod keys;
 mod limits;
 mod outbox;
 mod outbox_numbers;
+mod predecessors;
 mod push;
 mod queueable;
 mod received;
@@ -82,6 +83,7 @@ pub struct PartitionState {
     events: events::Events,
     push_cursor: Option<PushCursor>,
     fences: fences::Fences,
+    predecessors: predecessors::Predecessors,
     share_groups: share_groups::ShareGroups,
     skipped: skipped::Skipped,
     retained: retained::RetainedMessages,
@@ -122,6 +124,7 @@ mod table {
     /// The row without a position records their progress.
     pub(super) const ERASURE: u8 = b'E';
     pub(super) const FENCE: u8 = b'f';
+    pub(super) const PREDECESSOR: u8 = b'F';
     pub(super) const SHARE_GROUP: u8 = b'g';
     pub(super) const SKIPPED: u8 = b'k';
     pub(super) const RETAINED: u8 = b'r';
@@ -166,13 +169,14 @@ impl PartitionState {
         self.streams.live()
     }
 
-    /// Every node incarnation that the state refers to: those that have written, that hold attachments or share group members, or that a
+    /// Every node incarnation that the state refers to: those that have written, that hold connections or share group members, or that a
     /// fence waits for. The leader uses it to find all incarnations that it must end.
     #[must_use]
     pub fn holders(&self) -> HashSet<NodeIncarnation> {
         let writers = self.streams.live().chain(self.sessions.holders());
         writers
             .chain(self.fences().map(|(_, _, against)| against))
+            .chain(self.predecessors().map(|(_, it)| it.holder))
             .chain(self.share_groups.holders())
             .collect()
     }
@@ -180,6 +184,11 @@ impl PartitionState {
     /// Each fence with its client, its epoch, and the node incarnation that can lower it.
     pub fn fences(&self) -> impl Iterator<Item = (ClientId, Epoch, NodeIncarnation)> + '_ {
         self.fences.all()
+    }
+
+    /// The connections that were taken over and have not detached yet.
+    pub fn predecessors(&self) -> impl Iterator<Item = (&ClientId, Superseded)> {
+        self.predecessors.all()
     }
 
     /// Whether any client is still attached through this node incarnation.
@@ -608,6 +617,7 @@ impl PartitionState {
         self.streams.end(stream, &mut self.changed);
         self.sessions.end_stream(stream, &mut self.changed);
         self.fences.end_stream(stream, &mut self.changed);
+        self.predecessors.end_stream(stream, &mut self.changed);
         self.share_groups.end_stream(stream, &mut self.changed);
     }
 }

@@ -23,10 +23,13 @@
 //!   CONNACK
 //! ```
 //!
+//! The new node may fail in between. So from data format 5 on, the partition remembers a superseded connection until it has detached, and
+//! each later attach ends it too. If none follows, the partition's leader does ([`abandoned`]).
+//!
 //! An attachment outlives its connection until nothing that the connection submitted can still commit ([`detaching`]). Otherwise a newer
 //! connection would find no predecessor, and would neither ask its node nor raise a fence.
 
-mod abandoned_fences;
+mod abandoned;
 mod commit;
 mod detaching;
 mod disconnect;
@@ -36,11 +39,13 @@ mod pending;
 mod quota;
 mod will_order;
 
+use std::collections::HashMap;
 use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use magpie_codec::Text;
+use magpie_failpoint::fail_point;
 use magpie_rpc::{Channels, MESSAGE_BYTES_MAX, Purpose};
 use magpie_state::partition::Superseded;
 use magpie_state::{
@@ -125,7 +130,7 @@ impl Takeover {
             }),
         };
         let TakeoverParts { groups, stop, .. } = &takeover.inner.parts;
-        groups.lead(stop, takeover.clone(), abandoned_fences::lead);
+        groups.lead(stop, takeover.clone(), abandoned::lead);
         takeover
     }
 
@@ -180,6 +185,7 @@ impl Takeover {
             ));
         }
         let (attaching, answer, last_words) = self.commit_attach(attach, note, began).await?;
+        fail_point!("attach.committed", [&*client.0]);
         let epoch = answer.epoch;
         if let Some(owner) = owner
             && answer.owned > 0
@@ -226,7 +232,7 @@ impl Takeover {
         }
     }
 
-    /// Ends the previous connection, then loads the session and adds the progress that was handed over.
+    /// Ends the previous connections, then loads the session and adds the progress that was handed over.
     async fn take_over(
         &self,
         client: &ClientId,
@@ -235,18 +241,28 @@ impl Takeover {
         attached: &mut Attached,
     ) -> Result<(), Error> {
         let epoch = answer.epoch;
-        let handed_over = match answer.superseded {
-            Some(superseded) => {
-                let ending = self.end_previous(client, epoch, superseded, attaching);
-                let result = ending.await?;
-                // A connection that confirms without progress had no persistent session, and so no packet identifiers.
-                if !answer.session_present && (result.left.is_some() || !result.is_gone) {
-                    self.release_again(client, superseded.epoch);
-                }
-                result.left.map(|left| left.progress)
+        // One Supersede ends all connections of a holder, so only its newest one matters.
+        let previous = answer.earlier.iter().chain(&answer.superseded);
+        let previous: HashMap<_, _> = previous.map(|it| (it.holder, *it)).collect();
+        let previous = previous.into_values().map(async |superseded| {
+            let result = self
+                .end_previous(client, epoch, superseded, attaching)
+                .await?;
+            // A connection that confirms without progress had no persistent session, and so no packet identifiers.
+            if !answer.session_present && (result.left.is_some() || !result.is_gone) {
+                self.release_again(client, superseded.epoch);
             }
-            None => None,
-        };
+            Ok::<_, Error>(result.left)
+        });
+        let left = futures::future::try_join_all(previous).await?;
+        // Only the progress of the direct predecessor counts. That of an older connection is out of date.
+        let is_direct =
+            |left: &Handover| answer.superseded.is_some_and(|it| it.epoch == left.epoch);
+        let handed_over = left
+            .into_iter()
+            .flatten()
+            .find(is_direct)
+            .map(|it| it.progress);
         if let Some(progress) = &handed_over {
             let progress = progress.clone();
             let detaching = &self.inner.detaching;
@@ -309,7 +325,6 @@ impl Takeover {
             });
         }
         let left = result.and_then(|result| result.left);
-        // Only the progress of the direct predecessor counts. That of an older connection is out of date.
         let left = left.filter(|left| left.epoch == superseded.epoch);
         let how = match (&left, is_gone) {
             (Some(_), _) => HANDED_OVER,
@@ -450,6 +465,7 @@ impl Takeover {
             client: client.to_string(),
             epoch: epoch.0,
             fenced,
+            incarnation: Some(holder.incarnation.counter),
         };
         let mut request = Request::new(request);
         request.set_timeout(CLOSE_WITHIN);
@@ -597,7 +613,12 @@ impl Takeover {
             client,
             epoch,
             fenced,
+            incarnation,
         } = request;
+        if incarnation.is_some_and(|it| it != self.inner.parts.local.incarnation.counter) {
+            // The last batches of an earlier incarnation may still commit, so this one cannot confirm.
+            return Ok(SupersedeResult::default().into());
+        }
         let client =
             Text::try_from(client).map_err(|_| Status::invalid_argument("not a client id"))?;
         let result = self.end_held(&ClientId(client), Epoch(epoch), fenced).await;

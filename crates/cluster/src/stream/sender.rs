@@ -520,7 +520,7 @@ impl Batch {
                 .filter(|attached| mine.contains(&attached.ordinal));
             let attached = attached.map(|attached| magpie_state::partition::Attached {
                 ordinal: attached.ordinal - member.first,
-                ..*attached
+                ..attached.clone()
             });
             let last_words = last_words.iter().filter(|it| mine.contains(&it.attach));
             let last_words = last_words.map(|it| PendingWill {

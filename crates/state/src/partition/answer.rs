@@ -62,7 +62,7 @@ pub struct Outcome {
 }
 
 /// The result of an accepted attach.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attached {
     /// The ordinal of the record in its batch, from 0.
     pub ordinal: u32,
@@ -72,17 +72,33 @@ pub struct Attached {
     pub session_present: bool,
     /// The attachment that this one replaced.
     pub superseded: Option<Superseded>,
+    /// The connections that earlier attaches replaced, and that have not detached yet. Since data format 5.
+    pub earlier: Vec<Superseded>,
     /// The number of sessions that the user now owns in this partition. It is 0 if the client already had a session or gave no user name.
     pub owned: u32,
 }
 
 /// An attachment that a takeover replaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Superseded {
     /// Always lower than the epoch of the attach that replaced it.
     pub epoch: Epoch,
     /// The node incarnation that held the connection.
     pub holder: NodeIncarnation,
+}
+
+impl Superseded {
+    fn encode(&self, out: &mut impl BufMut) {
+        out.put_u64_le(self.epoch.0);
+        put_node(out, self.holder);
+    }
+
+    fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        Ok(Self {
+            epoch: Epoch(read_u64(buf, "superseded epoch")?),
+            holder: read_node(buf, "superseded holder")?,
+        })
+    }
 }
 
 impl Attached {
@@ -92,35 +108,39 @@ impl Attached {
         out.put_u8(
             u8::from(self.session_present)
                 | u8::from(self.superseded.is_some()) << 1
-                | u8::from(self.owned > 0) << 2,
+                | u8::from(self.owned > 0) << 2
+                | u8::from(!self.earlier.is_empty()) << 3,
         );
-        if let Some(Superseded { epoch, holder }) = self.superseded {
-            out.put_u64_le(epoch.0);
-            put_node(out, holder);
+        if let Some(superseded) = self.superseded {
+            superseded.encode(out);
         }
         if self.owned > 0 {
             out.put_u32_le(self.owned);
+        }
+        if !self.earlier.is_empty() {
+            put_list(out, &self.earlier, |out, it| it.encode(out));
         }
     }
 
     fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
         let ordinal = read_u32(buf, "ordinal")?;
         let epoch = Epoch(read_u64(buf, "epoch")?);
-        let flags = read_flags(buf, "attach flags", 1 | 2 | 4)?;
+        let flags = read_flags(buf, "attach flags", 1 | 2 | 4 | 8)?;
         Ok(Self {
             ordinal,
             epoch,
             session_present: flags & 1 != 0,
             superseded: match flags & 2 {
                 0 => None,
-                _ => Some(Superseded {
-                    epoch: Epoch(read_u64(buf, "superseded epoch")?),
-                    holder: read_node(buf, "superseded holder")?,
-                }),
+                _ => Some(Superseded::decode(buf)?),
             },
             owned: match flags & 4 {
                 0 => 0,
                 _ => read_u32(buf, "sessions of a user")?,
+            },
+            earlier: match flags & 8 {
+                0 => Vec::new(),
+                _ => read_list(buf, "earlier connections", Superseded::decode)?,
             },
         })
     }

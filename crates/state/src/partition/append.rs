@@ -193,13 +193,21 @@ impl PartitionState {
                     will_owner: owner.as_ref().filter(|_| reports_positions),
                 };
                 match self.sessions.attach(&new, &self.limits, changed) {
-                    Ok(attaching) => outcome.attached.push(Attached {
-                        ordinal,
-                        epoch,
-                        session_present: attaching.session_present,
-                        superseded: attaching.superseded,
-                        owned: attaching.owned,
-                    }),
+                    Ok(attaching) => {
+                        outcome.attached.push(Attached {
+                            ordinal,
+                            epoch,
+                            session_present: attaching.session_present,
+                            superseded: attaching.superseded,
+                            earlier: self.predecessors.of(&client),
+                            owned: attaching.owned,
+                        });
+                        if let Some(old) = attaching.superseded
+                            && self.version >= Version::FIFTH
+                        {
+                            self.predecessors.insert(&client, old, changed);
+                        }
+                    }
                     // The missing entry in `attached` lets the sender distinguish a full partition from a takeover.
                     Err(AttachError::Full) => outcome.refused.push(ordinal),
                     Err(AttachError::Foreign) => outcome.foreign.push(ordinal),
@@ -218,6 +226,7 @@ impl PartitionState {
                 };
                 self.sessions
                     .detach(&client, epoch, &ending, last.as_deref(), changed);
+                self.predecessors.remove(&client, epoch, changed);
             }
             Record::SetExpiry {
                 client,

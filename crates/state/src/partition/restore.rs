@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use super::{PartitionState, fences, received, streams};
+use super::{PartitionState, fences, predecessors, received, streams};
 use crate::{
     MembershipChange, NodeIncarnation, PartitionId, Position, Version, partition_of, partitions_of,
 };
@@ -131,6 +131,7 @@ impl PartitionState {
             sessions,
             received,
             fences,
+            predecessors,
             erasures,
             digest,
             history,
@@ -156,6 +157,7 @@ impl PartitionState {
         // A stale Packet Identifier would make a client's new message look like a duplicate.
         *received = received::Received::default();
         *fences = fences::Fences::default();
+        *predecessors = predecessors::Predecessors::default();
         erasures.restore();
         history.restore();
         sinks.restore();

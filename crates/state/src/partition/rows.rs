@@ -24,6 +24,7 @@ impl PartitionState {
             .chain(self.limits_value().map(|_| vec![table::LIMITS]))
             .chain(self.version_value().map(|_| vec![table::VERSION]))
             .chain(self.fences.keys())
+            .chain(self.predecessors.keys())
             .chain(self.erasures.keys())
             .chain(self.topic_memberships.keys())
             .chain(self.share_groups.keys())
@@ -56,6 +57,7 @@ impl PartitionState {
             table::KEY => self.keys.value(key),
             table::KEY_CLOCK => self.keys.clock_value(),
             table::FENCE => self.fences.value(key),
+            table::PREDECESSOR => self.predecessors.value(key),
             table::ERASURE => self.erasures.value(key),
             table::SHARE_GROUP => self.share_groups.value(key),
             table::SKIPPED => self.skipped.value(key),
@@ -102,6 +104,7 @@ impl PartitionState {
             table::KEY => self.keys.load(key, value),
             table::KEY_CLOCK => self.keys.load_clock(value),
             table::FENCE => self.fences.load(key, value),
+            table::PREDECESSOR => self.predecessors.load(key, value),
             table::ERASURE => self.erasures.load(key, value),
             table::SHARE_GROUP => self.share_groups.load(key, value),
             table::SKIPPED => self.skipped.load(key, value),

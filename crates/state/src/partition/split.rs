@@ -206,6 +206,7 @@ impl Children<'_> {
             streams: _,
             received: _,
             fences: _,
+            predecessors: _,
             digest: _,
             changed: _,
             // Each child has its own.

@@ -235,7 +235,7 @@ impl Replica {
         };
         match self.append(stream, seq, &[record]) {
             AppendAnswer::Accepted(outcome) | AppendAnswer::Duplicate { outcome, .. } => {
-                outcome.attached[0]
+                outcome.attached[0].clone()
             }
             other => panic!("{other:?}"),
         }

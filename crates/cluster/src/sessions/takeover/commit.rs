@@ -79,8 +79,8 @@ impl Takeover {
                 committed,
                 foreign,
                 last_words,
-            } => match attached.first() {
-                Some(attached) => Ok(Response::Attached(*attached, last_words)),
+            } => match attached.into_iter().next() {
+                Some(attached) => Ok(Response::Attached(attached, last_words)),
                 None if !foreign.is_empty() => Err(Error::Foreign),
                 None => match committed.place(0) {
                     Err(Exception::Conflicting) => Ok(Response::Conflict(

@@ -325,6 +325,27 @@ fn a_fence_against_an_ended_incarnation_is_not_stored() {
 }
 
 #[test]
+fn an_attach_learns_of_superseded_connections_until_they_detach_or_their_node_ends() {
+    let mut replica = Replica::of_version(Version::FIFTH);
+    let connect = |replica: &mut Replica, stream| replica.connect(stream, "phone", true, 0, None);
+    let first = connect(&mut replica, A1).epoch;
+    let second = connect(&mut replica, B1);
+    assert_eq!(second.earlier, []);
+
+    // The second node fails before it has closed the first connection, and the session ends.
+    replica.apply(&PartitionCommand::EndStream { stream: B1 });
+    let third = connect(&mut replica, A1);
+    assert_eq!(third.superseded, None);
+    assert_eq!(third.earlier, Vec::from_iter(second.superseded));
+
+    replica.send(A1, &[detach("phone", first, false)]);
+    assert_eq!(connect(&mut replica, A1).earlier, []);
+    assert_eq!(replica.state.predecessors().count(), 1);
+    replica.apply(&PartitionCommand::EndStream { stream: A1 });
+    assert_eq!(replica.state.predecessors().count(), 0);
+}
+
+#[test]
 fn an_unreadable_command_is_not_skipped() {
     let mut state = PartitionState::default();
     let answer = state.apply(1, &Bytes::from_static(b"\xffnonsense"));

@@ -1,0 +1,89 @@
+//! The connections that were taken over and have not detached yet. Since data format 5.
+//!
+//! The node that takes over may fail before it has closed or fenced the previous connection. That connection can still publish, so every
+//! later attach of its client must learn of it. Each attachment ends with a detach or with its node's incarnation, which bounds the table.
+
+use std::collections::BTreeMap;
+
+use bytes::{BufMut, Bytes};
+
+use super::{Changed, Superseded, table};
+use crate::wire::{client_of_key, finish, put_node, read_epoch, read_node};
+use crate::{ClientId, DecodeError, Epoch, NodeIncarnation};
+
+#[derive(Debug, Default)]
+pub(super) struct Predecessors {
+    holders: BTreeMap<(ClientId, Epoch), NodeIncarnation>,
+}
+
+impl Predecessors {
+    /// Those of `client`, oldest first.
+    pub(super) fn of(&self, client: &ClientId) -> Vec<Superseded> {
+        let epochs = (client.clone(), Epoch(0))..=(client.clone(), Epoch(u64::MAX));
+        self.holders
+            .range(epochs)
+            .map(|(&(_, epoch), &holder)| Superseded { epoch, holder })
+            .collect()
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = (&ClientId, Superseded)> {
+        self.holders.iter().map(|((client, epoch), &holder)| {
+            let epoch = *epoch;
+            (client, Superseded { epoch, holder })
+        })
+    }
+
+    pub(super) fn insert(&mut self, client: &ClientId, old: Superseded, changed: &mut Changed) {
+        changed.insert(key(client, old.epoch));
+        let client = ClientId(client.0.compact());
+        self.holders.insert((client, old.epoch), old.holder);
+    }
+
+    pub(super) fn remove(&mut self, client: &ClientId, epoch: Epoch, changed: &mut Changed) {
+        if self.holders.remove(&(client.clone(), epoch)).is_some() {
+            changed.insert(key(client, epoch));
+        }
+    }
+
+    pub(super) fn end_stream(&mut self, stream: NodeIncarnation, changed: &mut Changed) {
+        self.holders.retain(|(client, epoch), holder| {
+            let is_over = holder.node == stream.node
+                && holder.incarnation.counter <= stream.incarnation.counter;
+            if is_over {
+                changed.insert(key(client, *epoch));
+            }
+            !is_over
+        });
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
+        self.holders
+            .keys()
+            .map(|(client, epoch)| key(client, *epoch))
+    }
+
+    pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let key = read_key(Bytes::copy_from_slice(key)).ok()?;
+        let mut out = Vec::new();
+        put_node(&mut out, *self.holders.get(&key)?);
+        Some(out)
+    }
+
+    pub(super) fn load(&mut self, key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
+        let holder = read_node(&mut value, "holder")?;
+        self.holders.insert(read_key(key)?, holder);
+        finish(&value, "predecessor")
+    }
+}
+
+fn key(client: &ClientId, epoch: Epoch) -> Vec<u8> {
+    let mut key = vec![table::PREDECESSOR];
+    key.put_u64_le(epoch.0);
+    key.put_slice(client.0.as_bytes());
+    key
+}
+
+fn read_key(mut key: Bytes) -> Result<(ClientId, Epoch), DecodeError> {
+    let epoch = read_epoch(&mut key)?;
+    Ok((client_of_key(key)?, epoch))
+}
