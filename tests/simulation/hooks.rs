@@ -24,11 +24,12 @@ pub(crate) const SIZES: [&str; 11] = [
 ];
 
 /// The fail points of a running node.
-pub(crate) const POINTS: [&str; 17] = [
+pub(crate) const POINTS: [&str; 18] = [
     "answer.attached",
     "answer.published",
     "answer.released",
     "answer.stored",
+    "attach.committed",
     "deliver",
     "detach",
     "leader.taken",

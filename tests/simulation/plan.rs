@@ -20,6 +20,8 @@ pub(crate) const WILLS: &str = "state/wills";
 /// The filter of the history rule, the sink, push events and the share group.
 pub(crate) const CHATS: &str = "chat/#";
 pub(crate) const USERS: usize = 2;
+/// A plan with this setting may lose queued messages, if their session counts them.
+pub(crate) const QUEUE_LIMIT: &str = "cluster.session_bytes_max";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Plan {

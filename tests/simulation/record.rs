@@ -69,6 +69,8 @@ pub(crate) struct Session {
     /// Also those from before a restore.
     pub(crate) received: BTreeSet<MessageId>,
     pub(crate) notices: Vec<Notice>,
+    /// The queued messages that the API reports as lost, in a plan that [limits](crate::plan::QUEUE_LIMIT) them.
+    pub(crate) lost: usize,
 }
 
 #[derive(Clone)]
@@ -251,6 +253,7 @@ impl Session {
             deliveries: Vec::new(),
             received: BTreeSet::new(),
             notices: Vec::new(),
+            lost: 0,
         }
     }
 }

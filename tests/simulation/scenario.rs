@@ -150,6 +150,9 @@ const fn disconnect(ms: Option<u64>) -> Action {
 }
 
 async fn eventually(world: &World, check: fn(&Record) -> Vec<Violation>) -> Result<(), Violation> {
+    world
+        .within("a read of sessions", backend::read_losses(world))
+        .await?;
     let missing = || check(&world.record.borrow()).into_iter().next();
     let _ = world.until("", || missing().is_none()).await;
     missing().map_or(Ok(()), Err)

@@ -1,4 +1,6 @@
-//! The messages that a session must receive, or else a notice of a gap.
+//! The messages that a session must receive, unless it gets a notice of a gap or counts them as lost.
+
+use std::collections::BTreeMap;
 
 use super::Found;
 use crate::plan::{GROUPS, Right, Rule};
@@ -17,15 +19,24 @@ pub(super) fn are_delivered(record: &Record, session: &Session, found: &mut Foun
                 .into_iter()
                 .map(|id| (id, it.filter.as_str()))
         });
-    for (id, filter) in queued(record, session).into_iter().chain(replayed) {
-        if !session.received.contains(&id) && !session.notices.iter().any(|it| it.filter == filter)
-        {
-            let detail = format_args!("device{} lacks {id}, for {filter}", session.device);
-            found.add(
-                "an acknowledged message is delivered, or a gap is reported",
-                detail,
-            );
-        }
+    let is_missing = |(id, filter): &(MessageId, &str)| {
+        !session.received.contains(id) && !session.notices.iter().any(|it| it.filter == *filter)
+    };
+    // Only queued messages can be lost to the limit.
+    let unsent: BTreeMap<_, _> = queued(record, session)
+        .into_iter()
+        .filter(is_missing)
+        .collect();
+    for (id, filter) in unsent
+        .into_iter()
+        .skip(session.lost)
+        .chain(replayed.filter(is_missing))
+    {
+        let detail = format_args!("device{} lacks {id}, for {filter}", session.device);
+        found.add(
+            "an acknowledged message is delivered, or a gap is reported",
+            detail,
+        );
     }
 }
 

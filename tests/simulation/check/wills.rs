@@ -77,6 +77,9 @@ pub(super) fn due_ones_are_published(record: &Record, found: &mut Found) {
         .sessions
         .iter()
         .filter(|it| it.device == record.plan.auditor());
+    if auditor.clone().any(|it| it.lost > 0) {
+        return;
+    }
     let subscribed = auditor
         .flat_map(|it| &it.subscriptions)
         .map(|it| it.span.answered)

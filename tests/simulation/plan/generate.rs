@@ -1,19 +1,16 @@
 //! Generates a plan from a seed. Each seed uses only some topics and kinds of steps, so that their rare combinations are common in it (swarm testing).
 
+mod faults;
+
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
 
 use super::{
-    Action, CHATS, Call, Change, Fault, GROUPS, LIVE, Leave, OPEN_CHATS, Plan, Profile, Right,
-    Role, Rule, STATE, ShareGroup, Sink, Sources, Step, USERS,
+    Action, CHATS, Call, Change, GROUPS, LIVE, Leave, OPEN_CHATS, Plan, Profile, QUEUE_LIMIT,
+    Right, Role, Rule, STATE, ShareGroup, Sink, Step, USERS,
 };
-use crate::hooks::{POINTS, SIZES};
-
-/// The kinds that [`Generator::fault`] knows.
-const FAULTS: u8 = 21;
-const BLACKOUT: u8 = 4;
-const FAIL_RECEIVER: u8 = 13;
+use crate::hooks::SIZES;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Use {
@@ -129,13 +126,7 @@ impl Plan {
     pub(crate) fn generate(seed: u64) -> Self {
         let mut it = Generator::new(seed);
 
-        let mut faults: Vec<_> = (0..FAULTS).filter(|_| it.one_in(4)).collect();
-        // Some guarantees hold only without faults, such as that no will follows a DISCONNECT.
-        if it.one_in(6) {
-            faults.clear();
-        }
-        faults.extend((!faults.is_empty() && it.plan.sync_max_ms > 10).then_some(BLACKOUT));
-        faults.extend(it.plan.sink.map(|_| FAIL_RECEIVER));
+        let faults = it.choose_faults();
         for kind in [Use::Join, Use::Join, Use::Subscribe, Use::Subscribe] {
             it.add(kind);
         }
@@ -145,8 +136,7 @@ impl Plan {
             let (kind, rarity) = pick(&mut it.rng, &it.uses);
             if !faults.is_empty() && it.one_in(fault_in) {
                 let kind = it.pick(&faults);
-                let step = it.fault(kind);
-                it.plan.steps.extend(step.map(|step| (it.at_ms, step)));
+                it.add_fault(kind);
             } else if it.one_in(rarity) {
                 it.add(kind);
             }
@@ -169,6 +159,11 @@ impl Generator {
         if chats.contains(&LIVE) {
             settings.insert("mailbox.bytes_max".into(), "8MiB".into());
         }
+        // An acknowledgement can overtake its sync only if the disks are slower than the network.
+        let (latency_max_ms, sync_max_ms) = match pick(&mut rng, &[1, 1, 10, 60]) {
+            60 if rng.bool() => (2, 60),
+            sync_ms => (pick(&mut rng, &[5, 20, 80]), sync_ms),
+        };
         let workers = pick(&mut rng, &[0, 0, 2]);
         let devices = (0..rng.usize(2..=4) + workers).map(|it| profile(&mut rng, it < workers));
         let groups = [
@@ -187,8 +182,8 @@ impl Generator {
                 .filter(|it| rng.u8(..4) > 0 || (**it == "log segment" && rng.u8(..8) > 0))
                 .map(|it| (*it).into())
                 .collect(),
-            latency_max_ms: pick(&mut rng, &[5, 20, 80]),
-            sync_max_ms: pick(&mut rng, &[1, 1, 10, 60]),
+            latency_max_ms,
+            sync_max_ms,
             has_fallocate: false,
             padding: pick(&mut rng, &[0, 0, 100, 600]),
             has_access,
@@ -421,66 +416,14 @@ impl Generator {
             _ => return None,
         })
     }
-
-    fn fault(&mut self, kind: u8) -> Option<Step> {
-        let (node, nodes) = (self.rng.usize(..self.plan.nodes), self.plan.nodes);
-        let other = (node + self.rng.usize(1..nodes)) % nodes;
-        let is_restore = |it: &(u64, Step)| matches!(it.1, Step::Fault(Fault::Restore { .. }, _));
-        let fault = match kind {
-            0 => Fault::Stop(node),
-            1 => Fault::Kill(node),
-            2 => Fault::KillAt(self.pick(&POINTS).into()),
-            3 => Fault::PowerLoss {
-                node,
-                in_sync: self.rng.u32(..6),
-            },
-            BLACKOUT => Fault::Blackout,
-            5 => Fault::Freeze(node),
-            6 => Fault::StallDisk(node),
-            7 => {
-                self.plan.has_fallocate = true;
-                Fault::FillDisk {
-                    node,
-                    free_mib: self.pick(&[0, 0, 10, 100]),
-                }
-            }
-            8 => Fault::Isolate(node),
-            9 => Fault::Cut(node, other),
-            10 => Fault::CutOneWay(node, other),
-            11 => Fault::Delay(node),
-            12 => Fault::WrongClock {
-                node,
-                ahead_ms: self.pick(&[-60_000, -3000, 3000, 60_000]),
-            },
-            FAIL_RECEIVER => Fault::FailReceiver,
-            14 => Fault::Drain(node),
-            15 if self.one_in(2) => Fault::AddNode,
-            16 => Fault::RemoveNode(node),
-            17 => Fault::ReplaceNode(node),
-            20 if self.one_in(2) => Fault::LoseNewNode(self.rng.u64(200..2500)),
-            18 if self.one_in(3) => Fault::Unmount,
-            19 if self.plan.steps.iter().filter(|it| is_restore(it)).count() < 2 => {
-                Fault::Restore {
-                    sources: self.pick(&[
-                        Sources::Backup,
-                        Sources::BackupAndSurvivor,
-                        Sources::AllDirectories,
-                    ]),
-                    doubles_partitions: self.one_in(3),
-                }
-            }
-            _ => return None,
-        };
-        // The longest exceeds `cluster.down_after`.
-        Some(Step::Fault(fault, self.pick(&[100, 1000, 3000, 13_000])))
-    }
 }
 
 fn settings(rng: &mut Rng) -> BTreeMap<String, String> {
-    let choices: [(_, &[_]); 9] = [
+    let choices: [(_, &[_]); 10] = [
         ("partitions", &["1", "2", "3"]),
         ("cluster.log_retain", &["1s", "1s", "10s", "1m"]),
         ("cluster.erase_within", &["10s", "1h"]),
+        (QUEUE_LIMIT, &["", "", "", "2KiB"]),
         ("cluster.share_window", &["2", "256"]),
         ("cluster.events", &["false", "false", "true"]),
         ("cluster.push_filters", &["", CHATS]),

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::api::{RETRY_AFTER, Request, in_path};
-use crate::plan::Call;
-use crate::record::{Erased, HistoryRead, Message, MessageId, Record, Span};
+use crate::plan::{Call, QUEUE_LIMIT};
+use crate::record::{At, Erased, HistoryRead, Message, MessageId, Record, Span};
 use crate::story::{count, kind, tell};
 use crate::world::World;
 
@@ -49,6 +49,23 @@ async fn publish(world: &World, topic: &str) {
     world.record.borrow_mut().messages[id.0].span.end();
 }
 
+/// Records how many queued messages each current session has lost to the limit.
+pub(crate) async fn read_losses(world: &World) {
+    if !world.plan.settings.contains_key(QUEUE_LIMIT) {
+        return;
+    }
+    for device in 0..=world.plan.auditor() {
+        let request = Request::new("GET", format!("sessions/device{device}"));
+        let session = request.accepting(&[404]).insist(world).await;
+        let lost = session["lost_messages"].as_u64().unwrap_or(0);
+        let sessions = &mut world.record.borrow_mut().sessions;
+        let current = sessions
+            .iter_mut()
+            .find(|it| it.device == device && it.ended == At::NEVER);
+        current.into_iter().for_each(|it| it.lost = lost as usize);
+    }
+}
+
 /// One attempt. Returns whether it has succeeded.
 pub(super) async fn erase(world: &World, erased: Erased, path: String) -> bool {
     tell("backend", format_args!("erases {erased:?}"));
@@ -84,11 +101,7 @@ pub(crate) async fn read_history(world: &World, topic: &str, limit: u32, back: O
             .await;
         let mut record = world.record.borrow_mut();
         if page["error"].is_string() {
-            if record
-                .rule
-                .possible_until(crate::record::At::NEVER, Option::is_none)
-                < Some(read.span.sent)
-            {
+            if record.rule.possible_until(At::NEVER, Option::is_none) < Some(read.span.sent) {
                 record.violate("a rule covers its topics", format_args!("{topic}: {page}"));
             }
             return;

@@ -88,7 +88,12 @@ impl Device {
             session.connection_ended();
             let (how, pause) = left.unwrap_or_else(|error| {
                 tell(&session.name, format_args!("loses its connection: {error}"));
-                (Leave::Close, Some(RECONNECT_AFTER))
+                // A takeover has failed. Sometimes its node is back before the next attempt.
+                let is_slow = !abandoned.is_empty() && rng.bool();
+                (
+                    Leave::Close,
+                    Some(RECONNECT_AFTER * if is_slow { 10 } else { 1 }),
+                )
             });
             abandoned.extend((how == Leave::Vanish).then_some(wire));
             self.0.is_asleep.set(pause.is_none());

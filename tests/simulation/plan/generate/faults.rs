@@ -1,0 +1,104 @@
+//! Generates the faults of a plan.
+
+use super::{Generator, Use};
+use crate::hooks::POINTS;
+use crate::plan::{Action, Fault, Leave, Sources, Step};
+
+/// Makes a fault of one kind, given a node and another one; `None` skips it this time.
+type Kind = fn(&mut Generator, usize, usize) -> Option<Fault>;
+
+/// It waits for an acknowledgement, so a message is published with it.
+const BLACKOUT: Kind = |it, _, _| {
+    it.add(Use::Publish);
+    Some(Fault::Blackout)
+};
+const FAIL_RECEIVER: Kind = |_, _, _| Some(Fault::FailReceiver);
+
+const KINDS: [Kind; 22] = [
+    |_, node, _| Some(Fault::Stop(node)),
+    |_, node, _| Some(Fault::Kill(node)),
+    |it, _, _| Some(Fault::KillAt(it.pick(&POINTS).into())),
+    |it, _, _| Some(it.death_in_a_takeover()),
+    |it, node, _| {
+        let in_sync = it.rng.u32(..6);
+        Some(Fault::PowerLoss { node, in_sync })
+    },
+    BLACKOUT,
+    |_, node, _| Some(Fault::Freeze(node)),
+    |_, node, _| Some(Fault::StallDisk(node)),
+    |it, node, _| {
+        it.plan.has_fallocate = true;
+        let free_mib = it.pick(&[0, 0, 10, 100]);
+        Some(Fault::FillDisk { node, free_mib })
+    },
+    |_, node, _| Some(Fault::Isolate(node)),
+    |_, node, other| Some(Fault::Cut(node, other)),
+    |_, node, other| Some(Fault::CutOneWay(node, other)),
+    |_, node, _| Some(Fault::Delay(node)),
+    |it, node, _| {
+        let ahead_ms = it.pick(&[-60_000, -3000, 3000, 60_000]);
+        Some(Fault::WrongClock { node, ahead_ms })
+    },
+    FAIL_RECEIVER,
+    |_, node, _| Some(Fault::Drain(node)),
+    |it, _, _| it.one_in(2).then_some(Fault::AddNode),
+    |_, node, _| Some(Fault::RemoveNode(node)),
+    |_, node, _| Some(Fault::ReplaceNode(node)),
+    |it, _, _| {
+        it.one_in(2)
+            .then(|| Fault::LoseNewNode(it.rng.u64(200..2500)))
+    },
+    |it, _, _| it.one_in(3).then_some(Fault::Unmount),
+    |it, _, _| it.restore(),
+];
+
+const RESTORES_MAX: usize = 2;
+
+impl Generator {
+    /// The kinds that this plan uses.
+    pub(super) fn choose_faults(&mut self) -> Vec<Kind> {
+        let mut kinds: Vec<_> = KINDS.into_iter().filter(|_| self.one_in(4)).collect();
+        // Some guarantees hold only without faults, such as that no will follows a DISCONNECT.
+        if self.one_in(6) {
+            kinds.clear();
+        }
+        kinds.extend((!kinds.is_empty() && self.plan.sync_max_ms > 10).then_some(BLACKOUT));
+        kinds.extend(self.plan.sink.map(|_| FAIL_RECEIVER));
+        kinds
+    }
+
+    pub(super) fn add_fault(&mut self, kind: Kind) {
+        let (node, nodes) = (self.rng.usize(..self.plan.nodes), self.plan.nodes);
+        let other = (node + self.rng.usize(1..nodes)) % nodes;
+        if let Some(fault) = kind(self, node, other) {
+            // The longest exceeds `cluster.down_after`.
+            let step = Step::Fault(fault, self.pick(&[100, 1000, 3000, 13_000]));
+            self.plan.steps.push((self.at_ms, step));
+        }
+    }
+
+    /// A device abandons its connection, and the node of its next one dies before it has closed that.
+    fn death_in_a_takeover(&mut self) -> Fault {
+        let leave = Action::Leave {
+            how: Leave::Vanish,
+            ms: Some(50),
+            clean_start: false,
+        };
+        let step = Step::Device(self.free_device(None), leave);
+        self.plan.steps.push((self.at_ms, step));
+        Fault::KillAt("attach.committed".into())
+    }
+
+    fn restore(&mut self) -> Option<Fault> {
+        let steps = self.plan.steps.iter();
+        let restores = steps.filter(|it| matches!(it.1, Step::Fault(Fault::Restore { .. }, _)));
+        (restores.count() < RESTORES_MAX).then(|| Fault::Restore {
+            sources: self.pick(&[
+                Sources::Backup,
+                Sources::BackupAndSurvivor,
+                Sources::AllDirectories,
+            ]),
+            doubles_partitions: self.one_in(3),
+        })
+    }
+}
