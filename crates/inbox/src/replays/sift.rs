@@ -180,9 +180,11 @@ impl Replays {
             if !(is_replayed || track.awaits_kept) || !replay.filter.matches(topic) {
                 continue;
             }
+            // A page may have been read before its rule ended, so what it has kept decides on the messages of its round.
+            let is_in_round = track.is_opening || Some(position) <= cursor.upto;
             let is_replayed = is_replayed
                 && cursor.terms.allow(position, published_ms)
-                && (pass.has_rule)(replay, topic);
+                && (is_in_round || (pass.has_rule)(replay, topic));
             if is_replayed && is_live {
                 (self.holds_live, track.has_queued) = (true, false);
                 return None;

@@ -53,6 +53,8 @@ struct Run {
     received: Vec<u64>,
     has_crashed: bool,
     has_resumed: bool,
+    /// Pages that are read afterwards do not show it.
+    has_rule_ended: bool,
 }
 
 impl Run {
@@ -74,7 +76,7 @@ impl Run {
                 &session,
                 now(),
                 |_| passed,
-                |_, it| has_rule(it),
+                |_, it| has_rule(it) && !self.has_rule_ended,
             );
         }
     }
@@ -178,18 +180,19 @@ fn page_of(world: &World, part: &ReplayPart, most: usize, floor: Position) -> Re
         )
     });
     items.truncate(most);
+    let kept = |topic| Kept {
+        filter: TopicFilter::from_static(topic),
+        above: floor,
+        from_ms: 0,
+        retention_ms: u64::MAX,
+        gaps: Vec::new(),
+    };
     ReplayPage {
         items,
         next,
         upto,
         notice: None,
-        kept: vec![Kept {
-            filter: TopicFilter::from_static(FILTER),
-            above: floor,
-            from_ms: 0,
-            retention_ms: u64::MAX,
-            gaps: Vec::new(),
-        }],
+        kept: TOPICS[..4].iter().copied().map(kept).collect(),
     }
 }
 
@@ -236,6 +239,7 @@ fn begin(
         received: Vec::new(),
         has_crashed: false,
         has_resumed: false,
+        has_rule_ended: false,
     }
 }
 
@@ -290,6 +294,24 @@ fn live_messages_do_not_pile_up_behind_a_stalled_replay() {
         run.round();
     }
     assert_eq!(run.world.queue.borrow().at_risk().count(), 0);
+}
+
+#[test]
+fn a_message_comes_once_if_its_rule_ends_after_its_page_was_read() {
+    let replay = Step::Replay { fails: false };
+    let rest = [Step::Offer(9), Step::Take(9), Step::Acknowledge];
+    // The live copy arrives during the read, or after it.
+    for stages in [1, 3] {
+        let mut run = begin(World::clean(8), 0, false, 0, 5);
+        run.take(&replay);
+        run.take(&Step::Commit(0));
+        (0..stages).for_each(|_| run.take(&replay));
+        run.has_rule_ended = true;
+        for _ in 0..5 {
+            rest.iter().chain([&replay]).for_each(|step| run.take(step));
+        }
+        assert_eq!(run.received, [1], "after {stages} stages");
+    }
 }
 
 #[test]
