@@ -284,7 +284,7 @@ impl Replica {
         let outcome = self.send(stream, &[record]);
         let is_refused = outcome.refused == [0] || outcome.foreign == [0];
         assert_eq!(outcome.attached.is_empty(), is_refused);
-        outcome.attached.first().copied()
+        outcome.attached.first().cloned()
     }
 
     fn tick(&mut self, elapsed_ms: u32) {

@@ -1,17 +1,15 @@
 //! The sessions' part of a [restore](crate::partition::Restore), and of a [`Split`].
 
-use magpie_codec::{Text, TopicFilter};
+use magpie_codec::{QoS, Text, TopicFilter};
 
 use super::Sessions;
 use super::session::{Rare, Session, Subscription};
 use crate::partition::Split;
-use crate::{ReplayCursor, ShareSession, StoredSubscription};
+use crate::{Inflight, NOWHERE, Position, ReplayCursor, ShareSession, Stage, StoredSubscription};
 
 impl Sessions {
-    /// Forgets the Packet Identifiers of deliveries, which the clients may have completed and reused since. Their messages are sent again.
-    /// All connections must have ended.
+    /// Forgets which messages were in flight, so that they are sent again. All connections must have ended.
     pub(in super::super) fn restore(&mut self, resume_sessions: bool) {
-        self.inflight.clear();
         for session in self.table.iter_mut() {
             // Every field is named, so that a new one needs a decision.
             let Session {
@@ -32,14 +30,21 @@ impl Sessions {
             // A client that has not connected since an earlier restore must still learn of that one.
             *is_restored |= !resume_sessions;
             if let Some(Rare {
-                inflight: _,
+                inflight,
                 will: _,
                 lost: _,
                 replays: _,
             }) = rare.as_deref()
             {
-                session.set_inflight(Vec::new());
+                let unreleased = match is_restored {
+                    true => Vec::new(),
+                    false => unreleased(inflight),
+                };
+                session.set_inflight(unreleased);
             }
+        }
+        for number in std::mem::take(&mut self.inflight) {
+            self.note_inflight(number);
         }
     }
 
@@ -83,7 +88,7 @@ impl Sessions {
                         .collect();
                     replay.cursors.sort_unstable_by_key(|it| it.partition);
                 }
-                debug_assert!(inflight.is_empty(), "the restore has cleared them");
+                debug_assert!(inflight.iter().all(|it| it.partition == NOWHERE));
             }
             for subscription in subscriptions {
                 let filter = subscription.topic_filter();
@@ -132,4 +137,21 @@ impl Sessions {
             })
         })
     }
+}
+
+/// The Packet Identifiers that a client which resumes its session may still hold. Until it gets a PUBREL for one, it discards any message
+/// with that identifier as a duplicate.
+fn unreleased(inflight: &[Inflight]) -> Vec<Inflight> {
+    let open = inflight
+        .iter()
+        .filter(|it| it.qos == QoS::ExactlyOnce && it.stage != Stage::Done);
+    let without_message = |it: &Inflight| Inflight {
+        partition: NOWHERE,
+        position: Position(it.packet_id.number().into()),
+        stage: Stage::Released,
+        share: None,
+        copy: 0,
+        ..*it
+    };
+    open.map(without_message).collect()
 }

@@ -142,6 +142,34 @@ fn progress_is_kept_and_packet_identifiers_are_forgotten() {
 }
 
 #[test]
+fn a_resumed_session_releases_the_packet_identifiers_that_its_client_holds() {
+    let mut old = replicas();
+    let epoch = old[0].connect(A1, "phone", true, 60, None).epoch;
+    let bind = Record::Bind {
+        client: client("phone"),
+        epoch,
+        bindings: vec![Binding {
+            packet_id: packet_id(4),
+            partition: THERE,
+            position: Position::at(7, 0),
+            share: None,
+            copy: 0,
+        }],
+    };
+    let all = subscription("#", QoS::ExactlyOnce, &[]);
+    old[0].send(A1, &[subscribe("phone", epoch, all), bind]);
+
+    let [new, _] = restored(old, true);
+    let [held] = new.session("phone").unwrap().inflight[..] else {
+        panic!("one identifier is held");
+    };
+    assert_eq!(
+        (held.packet_id, held.partition, held.stage),
+        (packet_id(4), crate::NOWHERE, crate::Stage::Released)
+    );
+}
+
+#[test]
 fn an_outbox_keeps_what_its_target_lacks_and_starts_at_one() {
     let target = usize::from(partition_of("gone", PARTITIONS).0);
     let source = 1 - target;

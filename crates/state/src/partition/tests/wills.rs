@@ -290,7 +290,7 @@ fn an_attach_that_expects_another_connection_changes_nothing() {
     );
     assert!(fired(&replica).is_empty());
 
-    let second = replica.send(B1, &[replacing(first.epoch)]).attached[0];
+    let second = replica.send(B1, &[replacing(first.epoch)]).attached[0].clone();
     assert_eq!(fired(&replica), ["old"]);
     // The connection that it expects may have closed meanwhile.
     replica.send(B1, &[detach("phone", second.epoch, true)]);
