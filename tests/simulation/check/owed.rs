@@ -10,28 +10,24 @@ use crate::record::{At, Kind, Message, MessageId, Record, Session, Source, Span,
 const CHANGES_MAX: usize = 8;
 
 pub(super) fn are_delivered(record: &Record, session: &Session, found: &mut Found) {
-    let replayed = session
-        .subscriptions
-        .iter()
-        .enumerate()
-        .flat_map(|(index, it)| {
-            replayed(record, session, index)
-                .into_iter()
-                .map(|id| (id, it.filter.as_str()))
-        });
-    let is_missing = |(id, filter): &(MessageId, &str)| {
-        !session.received.contains(id) && !session.notices.iter().any(|it| it.filter == *filter)
+    let (mut in_history, mut in_queue) = (Vec::new(), queued(record, session));
+    for (index, it) in session.subscriptions.iter().enumerate() {
+        for id in replayed(record, session, index) {
+            match record.message(id).span.answered < it.span.sent {
+                true => in_history.push((id, it.filter.as_str())),
+                false => in_queue.push((id, it.filter.as_str())),
+            }
+        }
+    }
+    let missing = |owed: Vec<(MessageId, &str)>| -> BTreeMap<MessageId, String> {
+        let is_reported = |filter: &str| session.notices.iter().any(|it| it.filter == filter);
+        owed.into_iter()
+            .filter(|(id, filter)| !session.received.contains(id) && !is_reported(filter))
+            .map(|(id, filter)| (id, filter.into()))
+            .collect()
     };
-    // Only queued messages can be lost to the limit.
-    let unsent: BTreeMap<_, _> = queued(record, session)
-        .into_iter()
-        .filter(is_missing)
-        .collect();
-    for (id, filter) in unsent
-        .into_iter()
-        .skip(session.lost)
-        .chain(replayed.filter(is_missing))
-    {
+    let uncounted = missing(in_queue).into_iter().skip(session.lost);
+    for (id, filter) in uncounted.chain(missing(in_history)) {
         let detail = format_args!("device{} lacks {id}, for {filter}", session.device);
         found.add(
             "an acknowledged message is delivered, or a gap is reported",

@@ -44,6 +44,7 @@ pub(super) fn names_an_absent_device(record: &Record, session: &Session, found: 
         .next_back()
         .expect("a connection");
     if !record.plan.settings.contains_key("cluster.push_filters")
+        || session.lost > 0
         || record.plan.profile(device).expiry_s != Profile::LASTING_S
         || record.may_be_signed_out(device, last.span.sent, At::NEVER)
         || record
