@@ -28,9 +28,10 @@ pub(super) fn are_allowed(record: &Record, session: &Session, found: &mut Found)
         let may_pass_a_fence = message.is_after_takeover
             && !message.is_replicated()
             && record.is_disturbed(sent, sent);
+        let precedes_refusal = message.retain && !message.is_replicated() && !delivery.retain;
         let broken = if message.topic != delivery.topic || message.qos < delivery.qos {
             "a message keeps its topic, and its QoS is never raised"
-        } else if message.copies_max == 0 && !may_pass_a_fence {
+        } else if message.copies_max == 0 && !may_pass_a_fence && !precedes_refusal {
             "a message that was refused, or sent after a takeover, is not delivered"
         } else if !is_subscribed {
             "only subscribers receive a message"

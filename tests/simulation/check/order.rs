@@ -48,6 +48,10 @@ pub(super) fn is_the_same_for_all(record: &Record, found: &mut Found) {
             .filter(|it| record.plan.profile(it.device).role == Role::Worker);
         let by_time: BTreeMap<_, _> = members
             .flat_map(|it| &it.deliveries)
+            // A stalled member reads late. The member that has replaced it got the message in time, unless it was gone by then.
+            .filter(|it| {
+                !record.may_be_erased(it.message, it.at) && !record.message(it.message).expires
+            })
             .map(|it| (it.at, it.message))
             .collect();
         sequences.push(("the ordered group".into(), by_time.into_values().collect()));
