@@ -7,7 +7,7 @@ use magpie_codec::{QoS, Text, TopicFilter, TopicName};
 use super::super::PartitionState;
 use super::session::{Session, Subscription};
 use super::{Sessions, cursors};
-use crate::{Basis, ClientId, PartitionId, Position, Stage};
+use crate::{Basis, ClientId, PartitionId, Position, ReplayCursor, Stage};
 
 /// The newest message of a topic, within a range of its partition's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +60,10 @@ impl PartitionState {
                 true => newest.by_others,
                 false => newest.position,
             };
-            if sessions.is_unacknowledged(session, subscription, partition, position) {
+            if sessions.is_unacknowledged(session, subscription, partition, position)
+                || is_addressed(session, subscription, partition, position)
+                    && self.awaits_replay(session, filter, &newest.topic, (partition, position))
+            {
                 let (_, subscriptions) = found.entry(client).or_insert((session, Vec::new()));
                 subscriptions.push(subscription);
                 if found.len() > limit {
@@ -102,6 +105,27 @@ impl PartitionState {
         });
         awaits
     }
+
+    /// Whether a replay has yet to bring this message from history. Its live copy is discarded, and then counts as acknowledged.
+    fn awaits_replay(
+        &self,
+        session: &Session,
+        filter: &str,
+        topic: &TopicName,
+        (partition, position): (PartitionId, Position),
+    ) -> bool {
+        let mut replays = session.replays().into_iter().flat_map(|it| &it.all);
+        let Some(replay) = replays.find(|it| it.filter.as_str() == filter) else {
+            return false;
+        };
+        let is_ahead =
+            |it: &ReplayCursor| it.above < position && !(it.is_last && it.upto < Some(position));
+        let mut rules = self.history_rules();
+        replay
+            .cursor_of(partition)
+            .is_some_and(|at| is_ahead(&replay.cursors[at]))
+            && rules.any(|(it, _)| replay.rules.contains(&it.id) && it.filter.matches(topic))
+    }
 }
 
 impl Sessions {
@@ -118,12 +142,22 @@ impl Sessions {
                 (it.partition, it.position, it.stage) == (partition, position, Stage::Released)
             })
         };
-        let since = subscription.since(partition);
-        session.expiry_s > 0
-            && subscription.options.qos > QoS::AtMostOnce
-            && since.is_some_and(|since| position > since)
+        is_addressed(session, subscription, partition, position)
             && position > self.floor(session, partition)
             && !cursors::is_done(&session.cursors, partition, position)
             && !is_received()
     }
+}
+
+/// Whether the message at `position` was queued for this subscription when it was published.
+fn is_addressed(
+    session: &Session,
+    subscription: &Subscription,
+    partition: PartitionId,
+    position: Position,
+) -> bool {
+    let since = subscription.since(partition);
+    session.expiry_s > 0
+        && subscription.options.qos > QoS::AtMostOnce
+        && since.is_some_and(|since| position > since)
 }
