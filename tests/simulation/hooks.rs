@@ -1,7 +1,6 @@
 //! The simulation's side of `magpie_failpoint`: tiny sizes, and deaths at fail points.
 
 use std::sync::Mutex;
-use std::sync::atomic::Ordering::Relaxed;
 
 use magpie_failpoint::simulated::Simulation;
 
@@ -64,10 +63,9 @@ impl Simulation for Hooks {
 
     fn reach(&self, point: &str) {
         let is_armed = lock(&ARMED).take_if(|it| it == point).is_some();
-        if let Some(process) = threads::process().filter(|_| is_armed) {
+        if is_armed && threads::process().is_some() {
             count(format_args!("death at {point}"));
-            process.is_dead.store(true, Relaxed);
-            std::thread::yield_now();
+            threads::die();
         }
     }
 }

@@ -70,6 +70,12 @@ impl Record {
             .any(|it| it.sent < until && !it.precedes(self.message(id).span))
     }
 
+    /// Whether the limit on its queue has cost the auditor messages, so that it may have missed a will or an event.
+    pub(super) fn has_audit_gap(&self) -> bool {
+        let mut sessions = self.sessions.iter();
+        sessions.any(|it| it.device == self.plan.auditor() && it.lost > 0)
+    }
+
     /// From when on the message is certainly erased.
     pub(super) fn erased(&self, id: MessageId) -> At {
         let settled = self.message(id).settled();

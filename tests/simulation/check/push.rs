@@ -45,6 +45,7 @@ pub(super) fn names_an_absent_device(record: &Record, session: &Session, found: 
         .expect("a connection");
     if !record.plan.settings.contains_key("cluster.push_filters")
         || session.lost > 0
+        || record.has_audit_gap()
         || record.plan.profile(device).expiry_s != Profile::LASTING_S
         || record.may_be_signed_out(device, last.span.sent, At::NEVER)
         || record

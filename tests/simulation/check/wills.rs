@@ -77,9 +77,7 @@ pub(super) fn due_ones_are_published(record: &Record, found: &mut Found) {
         .sessions
         .iter()
         .filter(|it| it.device == record.plan.auditor());
-    if auditor.clone().any(|it| it.lost > 0) {
-        return;
-    }
+
     let subscribed = auditor
         .flat_map(|it| &it.subscriptions)
         .map(|it| it.span.answered)
@@ -97,6 +95,7 @@ pub(super) fn due_ones_are_published(record: &Record, found: &mut Found) {
             && (delay_s == 0 || has_stayed_away)
             && subscribed < Some(it.span.sent)
             && record.published(will) == At::NEVER
+            && !record.has_audit_gap()
             && !record.may_be_undone(it.span)
             && !record.may_be_erased(will, At::NEVER)
         {

@@ -57,7 +57,7 @@ pub(super) fn sink_gets_all(record: &Record, found: &mut Found) {
         .filter(|_| record.plan.sink.is_some())
     {
         let has_arrived = match rejects(&record.plan, id) {
-            true => record.dead_letters.contains(&id),
+            true => record.dead_letters.contains(&id) || record.has_audit_gap(),
             false => record.sunk.contains(&id),
         };
         if !has_arrived {

@@ -11,11 +11,10 @@ use std::io::{self, Seek as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::{Process, interpose, lock, now, random, threads};
+use super::{interpose, lock, now, random, threads};
 use crate::plan::Plan;
 use crate::story::count;
 
@@ -109,17 +108,18 @@ impl Disk {
     }
 
     /// Takes some time, and then makes durable what was written before the call.
-    pub(super) fn sync(&self, process: &Process, file: &File) {
+    pub(super) fn sync(&self, file: &File) {
         let path = self.modelled_path(file);
         let mut state = lock(&self.state);
         let note = path.map(|path| state.begin_sync(path).expect("an open file"));
         state.syncs_to_live = state.syncs_to_live.map(|it| it.saturating_sub(1));
-        if state.syncs_to_live == Some(0) {
-            count("fault: death during a sync");
-            process.is_dead.store(true, Relaxed);
-        }
+        let is_fatal = state.syncs_to_live.take_if(|it| *it == 0).is_some();
         let stall = state.stalled_until.saturating_sub(now());
         drop(state);
+        if is_fatal {
+            count("fault: death during a sync");
+            threads::die();
+        }
         let latency = Duration::from_millis(
             random()
                 .u64(..2 * self.sync_max_ms + 1)

@@ -350,7 +350,7 @@ unsafe extern "C" fn statvfs64(path: *const c_char, found: *mut libc::statvfs64)
 #[unsafe(no_mangle)]
 unsafe extern "C" fn fsync(file: c_int) -> c_int {
     if let Some(process) = threads::process() {
-        process.disk.sync(&process, &*unsafe { borrow(file) });
+        process.disk.sync(&*unsafe { borrow(file) });
     }
     0
 }

@@ -90,6 +90,17 @@ pub(crate) fn run_others() {
     switch(Wait::Idle);
 }
 
+/// Kills the calling thread's process once its other threads wait. One that died at any point could hold sled's lock, which all nodes share.
+pub(crate) fn die() {
+    let is_busy = |it: &Entry| !std::ptr::eq(it.thread, own()) && it.can_run(now());
+    while lock(&THREADS).iter().any(is_busy) {
+        switch(Wait::Ready);
+    }
+    let process = process().expect("a thread of a node");
+    process.is_dead.store(true, Ordering::Relaxed);
+    switch(Wait::Ready);
+}
+
 pub(crate) fn trace() -> u64 {
     TRACE.load(Ordering::Relaxed)
 }
