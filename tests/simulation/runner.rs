@@ -11,7 +11,8 @@ use anyhow::Context as _;
 use clap::Parser;
 
 use crate::child::{self, Outcome};
-use crate::os::lock;
+use crate::coverage;
+use crate::os::{children_cpu_time, lock, pin_to_core};
 use crate::plan::Plan;
 use crate::record::Violation;
 use crate::shrink::shrink;
@@ -88,7 +89,7 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
     };
     let plans = Mutex::new(plans(&args)?.take_while(goes_on));
     let work = |core| {
-        crate::os::pin_to_core(core);
+        pin_to_core(core);
         while let Some((name, plan)) = { || lock(&plans).next() }() {
             let outcome = run(&args, &name, plan)?;
             let mut totals = lock(&totals);
@@ -123,9 +124,9 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
         "{} simulated seconds in {} real ones, and {:.0} of CPU time",
         simulated.as_secs(),
         began.elapsed().as_secs(),
-        crate::os::children_cpu_time().as_secs_f64()
+        children_cpu_time().as_secs_f64()
     );
-    let missing = crate::coverage::missing(counts);
+    let missing = coverage::missing(counts);
     let missing = if args.coverage { &missing[..] } else { &[] };
     missing
         .iter()

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::api::{RETRY_AFTER, Request, in_path};
+use crate::os::EPOCH_MS;
 use crate::plan::{Call, QUEUE_LIMIT};
 use crate::record::{At, Erased, HistoryRead, Message, MessageId, Record, Span};
 use crate::story::{count, kind, tell};
@@ -111,7 +112,7 @@ pub(crate) async fn read_history(world: &World, topic: &str, limit: u32, back: O
     }
     read.span.end();
     let numbers: Vec<_> = read.messages.iter().map(|it| it.0).collect();
-    let from_s = read.complete_from_ms.saturating_sub(crate::os::EPOCH_MS) as f64 / 1000.0;
+    let from_s = read.complete_from_ms.saturating_sub(EPOCH_MS) as f64 / 1000.0;
     let story = format_args!(
         "history of {topic} after {after:?}: {numbers:?}, complete from {from_s}, gap: {}",
         read.has_gap

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::api::{Request, in_path};
 use super::{backend, receiver, token};
 use crate::plan::{CHATS, Change, GROUPS, Right, Rule};
-use crate::record::{Erased, Source, Span, Withheld, outside, withheld};
+use crate::record::{Erased, Source, Span, Timeline, Withheld, outside, withheld};
 use crate::story::{count, kind, tell};
 use crate::world::{CLIENTS, World};
 
@@ -173,7 +173,7 @@ async fn set_rule(world: &World, rule: Option<Rule>) {
 }
 
 async fn erase_user(world: &World, user: usize) {
-    let each_membership = |change: &dyn Fn(&mut crate::record::Timeline<Withheld>, usize)| {
+    let each_membership = |change: &dyn Fn(&mut Timeline<Withheld>, usize)| {
         for group in 0..GROUPS.len() {
             change(
                 world

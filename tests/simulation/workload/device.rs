@@ -15,7 +15,7 @@ use super::session::{ClientSession, KEEP_ALIVE};
 use super::wire::Wire;
 use crate::machine::{MQTT_PORT, name_of};
 use crate::plan::{Action, Leave};
-use crate::story::{count, tell};
+use crate::story::{count, kind, tell};
 use crate::world::World;
 
 const RECONNECT_AFTER: Duration = Duration::from_millis(300);
@@ -118,7 +118,7 @@ impl Device {
             let action = session.may_act().then(next).flatten();
             action
                 .iter()
-                .for_each(|it| count(format_args!("device: {}", crate::story::kind(it))));
+                .for_each(|it| count(format_args!("device: {}", kind(it))));
             match action {
                 Some(Action::Leave {
                     how,

@@ -19,7 +19,7 @@ use magpie_codec::{
 
 use super::token;
 use crate::plan::{Action, Leave, Profile, Right, WILLS};
-use crate::record::{At, Connection, Message, MessageId, Record, Session, Source, Span};
+use crate::record::{At, Connection, Message, MessageId, Record, Session, Source, Span, withheld};
 use crate::story::{count, tell};
 use crate::world::World;
 
@@ -168,7 +168,7 @@ impl ClientSession {
             let denied = self
                 .denies
                 .as_ref()
-                .map(|(topic, right)| crate::record::withheld(topic, &[*right]));
+                .map(|(topic, right)| withheld(topic, &[*right]));
             let mut record = self.record();
             record
                 .source(Source::Token(self.device))

@@ -252,17 +252,15 @@ impl Takeover {
             if !answer.session_present && (result.left.is_some() || !result.is_gone) {
                 self.release_again(client, superseded.epoch);
             }
+            // The progress of an older connection is out of date, and its takeover is counted.
+            if answer.superseded != Some(superseded) {
+                return Ok(None);
+            }
+            count(result.how(), 1);
             Ok::<_, Error>(result.left)
         });
         let left = futures::future::try_join_all(previous).await?;
-        // Only the progress of the direct predecessor counts. That of an older connection is out of date.
-        let is_direct =
-            |left: &Handover| answer.superseded.is_some_and(|it| it.epoch == left.epoch);
-        let handed_over = left
-            .into_iter()
-            .flatten()
-            .find(is_direct)
-            .map(|it| it.progress);
+        let handed_over = left.into_iter().flatten().next().map(|it| it.progress);
         if let Some(progress) = &handed_over {
             let progress = progress.clone();
             let detaching = &self.inner.detaching;
@@ -326,12 +324,6 @@ impl Takeover {
         }
         let left = result.and_then(|result| result.left);
         let left = left.filter(|left| left.epoch == superseded.epoch);
-        let how = match (&left, is_gone) {
-            (Some(_), _) => HANDED_OVER,
-            (None, true) => CONFIRMED,
-            (None, false) => FENCED,
-        };
-        count(how, 1);
         Ok(SupersedeResult { is_gone, left })
     }
 
@@ -554,6 +546,16 @@ struct SupersedeResult {
     is_gone: bool,
     /// The session's progress, if it was handed over.
     left: Option<Handover>,
+}
+
+impl SupersedeResult {
+    const fn how(&self) -> &'static str {
+        match (&self.left, self.is_gone) {
+            (Some(_), _) => HANDED_OVER,
+            (None, true) => CONFIRMED,
+            (None, false) => FENCED,
+        }
+    }
 }
 
 impl From<proto::SupersedeReply> for SupersedeResult {
