@@ -40,6 +40,8 @@ enum Wait {
     /// Until a wake-up of this address, or this time.
     For(usize, Duration),
     /// Until no other thread can run.
+    Dying,
+    /// Until no other thread can run, or is dying.
     Idle,
 }
 
@@ -51,7 +53,7 @@ impl Entry {
         let is_due = match self.wait {
             Wait::Ready => true,
             Wait::For(_, deadline) => deadline <= now,
-            Wait::Idle => false,
+            Wait::Dying | Wait::Idle => false,
         };
         is_due && !self.process.as_ref().is_some_and(is_stopped)
     }
@@ -92,10 +94,7 @@ pub(crate) fn run_others() {
 
 /// Kills the calling thread's process once its other threads wait. One that died at any point could hold sled's lock, which all nodes share.
 pub(crate) fn die() {
-    let is_busy = |it: &Entry| !std::ptr::eq(it.thread, own()) && it.can_run(now());
-    while lock(&THREADS).iter().any(is_busy) {
-        switch(Wait::Ready);
-    }
+    switch(Wait::Dying);
     let process = process().expect("a thread of a node");
     process.is_dead.store(true, Ordering::Relaxed);
     switch(Wait::Ready);
@@ -201,7 +200,13 @@ fn choose() -> &'static Thread {
     let runnable = || threads.iter().enumerate().filter(|(_, it)| it.can_run(now));
     let count = runnable().count();
     let chosen = runnable().nth(random().usize(..count.max(1)));
-    let (index, entry) = chosen.unwrap_or_else(|| (0, &threads[0]));
+    let dying = || {
+        threads
+            .iter()
+            .enumerate()
+            .find(|(_, it)| it.wait == Wait::Dying)
+    };
+    let (index, entry) = chosen.or_else(dying).unwrap_or_else(|| (0, &threads[0]));
     let step = (now.as_millis() as u64) << 16 | index as u64;
     TRACE.store(
         (trace() ^ step).wrapping_mul(0x0100_0000_01b3),
