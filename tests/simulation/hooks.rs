@@ -22,8 +22,8 @@ pub(crate) const SIZES: [&str; 11] = [
     "trim",
 ];
 
-/// The fail points of a running node.
-pub(crate) const POINTS: [&str; 18] = [
+/// The fail points of a node.
+pub(crate) const POINTS: [&str; 19] = [
     "answer.attached",
     "answer.published",
     "answer.released",
@@ -31,6 +31,7 @@ pub(crate) const POINTS: [&str; 18] = [
     "attach.committed",
     "deliver",
     "detach",
+    "join.answered",
     "leader.taken",
     "log.encoded",
     "log.synced",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Found;
 use crate::plan::Right;
-use crate::record::{At, Kind, Record, Session, Span, Subscription};
+use crate::record::{At, Kind, Message, Record, Session, Span, Subscription};
 
 pub(super) fn are_allowed(record: &Record, session: &Session, found: &mut Found) {
     for delivery in &session.deliveries {
@@ -28,10 +28,10 @@ pub(super) fn are_allowed(record: &Record, session: &Session, found: &mut Found)
         let may_pass_a_fence = message.is_after_takeover
             && !message.is_replicated()
             && record.is_disturbed(sent, sent);
-        let precedes_refusal = message.retain && !message.is_replicated() && !delivery.retain;
+        let may_precede_a_refusal = precedes_refusal(message) && !delivery.retain;
         let broken = if message.topic != delivery.topic || message.qos < delivery.qos {
             "a message keeps its topic, and its QoS is never raised"
-        } else if message.copies_max == 0 && !may_pass_a_fence && !precedes_refusal {
+        } else if message.copies_max == 0 && !may_pass_a_fence && !may_precede_a_refusal {
             "a message that was refused, or sent after a takeover, is not delivered"
         } else if !is_subscribed {
             "only subscribers receive a message"
@@ -46,6 +46,11 @@ pub(super) fn are_allowed(record: &Record, session: &Session, found: &mut Found)
     }
 }
 
+/// A retained direct message is delivered before its partition can refuse it.
+fn precedes_refusal(message: &Message) -> bool {
+    message.retain && !message.is_replicated()
+}
+
 /// At QoS 2 a message arrives once per session, and otherwise once per connection.
 pub(super) fn are_unique(record: &Record, session: &Session, found: &mut Found) {
     let mut counts = BTreeMap::new();
@@ -53,7 +58,12 @@ pub(super) fn are_unique(record: &Record, session: &Session, found: &mut Found) 
         let scope = (delivery.qos < 2).then_some(delivery.connection);
         let count = counts.entry((delivery.message, scope)).or_insert(0);
         *count += 1;
-        if *count > record.message(delivery.message).copies_max.max(1) {
+        let message = record.message(delivery.message);
+        let copies_max = match precedes_refusal(message) {
+            true => message.attempts,
+            false => message.copies_max,
+        };
+        if *count > copies_max.max(1) {
             found.delivery("the cluster creates no duplicates", session, delivery);
         }
     }

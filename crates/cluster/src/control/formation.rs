@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
 use std::time::Duration;
 
+use magpie_failpoint::fail_point;
 use magpie_router::NODES_MAX;
 use magpie_rpc::{PeerChannel, Purpose};
 use magpie_state::control::{Member, Settings};
@@ -316,6 +317,7 @@ impl ControlPlane {
         if self.inner.file.cluster().is_some() {
             return Ok(());
         }
+        fail_point!("join.answered", [seed]);
         tracing::info!(%cluster, through = seed, "joining a cluster");
         let file = self.inner.file.clone();
         self.take_on(cluster, move || {

@@ -41,7 +41,12 @@ const KINDS: [Kind; 22] = [
     },
     FAIL_RECEIVER,
     |_, node, _| Some(Fault::Drain(node)),
-    |it, _, _| it.one_in(2).then_some(Fault::AddNode),
+    |it, _, _| {
+        if it.one_in(4) {
+            it.push_fault(Fault::KillAt("join.answered".into()));
+        }
+        it.one_in(2).then_some(Fault::AddNode)
+    },
     |_, node, _| Some(Fault::RemoveNode(node)),
     |_, node, _| Some(Fault::ReplaceNode(node)),
     |it, _, _| {
@@ -71,10 +76,14 @@ impl Generator {
         let (node, nodes) = (self.rng.usize(..self.plan.nodes), self.plan.nodes);
         let other = (node + self.rng.usize(1..nodes)) % nodes;
         if let Some(fault) = kind(self, node, other) {
-            // The longest exceeds `cluster.down_after`.
-            let step = Step::Fault(fault, self.pick(&[100, 1000, 3000, 13_000]));
-            self.plan.steps.push((self.at_ms, step));
+            self.push_fault(fault);
         }
+    }
+
+    fn push_fault(&mut self, fault: Fault) {
+        // The longest exceeds `cluster.down_after`.
+        let step = Step::Fault(fault, self.pick(&[100, 1000, 3000, 13_000]));
+        self.plan.steps.push((self.at_ms, step));
     }
 
     /// A device abandons its connection, and the node of its next one dies before it has closed that.
