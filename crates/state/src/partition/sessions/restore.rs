@@ -5,7 +5,9 @@ use magpie_codec::{QoS, Text, TopicFilter};
 use super::Sessions;
 use super::session::{Rare, Session, Subscription};
 use crate::partition::Split;
-use crate::{Inflight, NOWHERE, Position, ReplayCursor, ShareSession, Stage, StoredSubscription};
+use crate::{
+    Inflight, NOWHERE, Position, REPLAYED, ReplayCursor, ShareSession, Stage, StoredSubscription,
+};
 
 impl Sessions {
     /// Forgets which messages were in flight, so that they are sent again. All connections must have ended.
@@ -15,6 +17,7 @@ impl Sessions {
             let Session {
                 is_restored,
                 rare,
+                subscriptions,
                 attachment: _,
                 client: _,
                 incarnation: _,
@@ -23,7 +26,6 @@ impl Sessions {
                 is_announced: _,
                 ends_at: _,
                 last_seen_ms: _,
-                subscriptions: _,
                 cursors: _,
                 owner: _,
             } = session;
@@ -40,6 +42,11 @@ impl Sessions {
                     true => Vec::new(),
                     false => unreleased(inflight),
                 };
+                let lost = inflight
+                    .iter()
+                    .filter(|it| is_stranded(it, subscriptions))
+                    .count();
+                session.add_lost(lost as u64);
                 session.set_inflight(unreleased);
             }
         }
@@ -137,6 +144,15 @@ impl Sessions {
             })
         })
     }
+}
+
+/// Whether only its place in the inflight list keeps a message queued: a limit has dropped those around it, or its subscription has ended.
+fn is_stranded(it: &Inflight, subscriptions: &[Subscription]) -> bool {
+    let mut starts = subscriptions.iter().filter_map(|of| of.since(it.partition));
+    it.stage == Stage::Published
+        && it.share.is_none()
+        && it.partition.0 < REPLAYED
+        && starts.all(|since| since >= it.position)
 }
 
 /// The Packet Identifiers that a client which resumes its session may still hold. Until it gets a PUBREL for one, it discards any message

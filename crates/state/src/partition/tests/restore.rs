@@ -141,8 +141,8 @@ fn progress_is_kept_and_packet_identifiers_are_forgotten() {
     );
 }
 
-#[test]
-fn a_resumed_session_releases_the_packet_identifiers_that_its_client_holds() {
+/// The session "phone" has a delivery at QoS 2 in flight. Its subscription begins after `since`.
+fn with_a_delivery(since: Position) -> [Replica; 2] {
     let mut old = replicas();
     let epoch = old[0].connect(A1, "phone", true, 60, None).epoch;
     let bind = Record::Bind {
@@ -156,10 +156,22 @@ fn a_resumed_session_releases_the_packet_identifiers_that_its_client_holds() {
             copy: 0,
         }],
     };
-    let all = subscription("#", QoS::ExactlyOnce, &[]);
+    let all = subscription("#", QoS::ExactlyOnce, &[(THERE, since)]);
     old[0].send(A1, &[subscribe("phone", epoch, all), bind]);
+    old
+}
 
-    let [new, _] = restored(old, true);
+#[test]
+fn a_delivery_that_is_not_sent_again_counts_as_lost() {
+    for (since, lost) in [(Position::START, 0), (Position::end_of(9), 1)] {
+        let [new, _] = restored(with_a_delivery(since), false);
+        assert_eq!(new.session("phone").unwrap().lost, lost);
+    }
+}
+
+#[test]
+fn a_resumed_session_releases_the_packet_identifiers_that_its_client_holds() {
+    let [new, _] = restored(with_a_delivery(Position::START), true);
     let [held] = new.session("phone").unwrap().inflight[..] else {
         panic!("one identifier is held");
     };
