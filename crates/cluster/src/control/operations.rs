@@ -114,17 +114,22 @@ impl ControlPlane {
     }
 
     /// The partitions with fewer voting replicas than the replication factor and the members allow, by their leaders' last reports. A
-    /// replica on a member that is down counts; one on a removed member, or one that is still being copied, does not.
+    /// replica on a member that is down counts; one on a removed member, or one that is still being copied, does not. Nor does this node's
+    /// while it lacks history, which it copies only after it has become a voter.
     fn under_replicated(&self) -> Vec<u16> {
+        let groups = &self.inner.groups;
+        let mut incomplete: Vec<_> = groups.partitions().into_iter().map(|it| it.0).collect();
+        incomplete.retain(|it| groups.archive(*it).is_some_and(|it| it.has_holes()));
         self.state(|state| {
             let (members, settings) = (state.members(), state.settings());
             let wanted = members.len().min(settings.replication_factor.into());
             let is_short = |partition: &PartitionId| {
                 let report = self.inner.peers.report_of(group_of(*partition));
-                report.is_some_and(|report| {
-                    let voters = report.members.voters.iter();
-                    voters.filter(|node| members.contains_key(node)).count() < wanted
-                })
+                incomplete.contains(partition)
+                    || report.is_some_and(|report| {
+                        let voters = report.members.voters.iter();
+                        voters.filter(|node| members.contains_key(node)).count() < wanted
+                    })
             };
             let partitions = state.placement().keys().copied();
             partitions.filter(is_short).map(|it| it.0).collect()
