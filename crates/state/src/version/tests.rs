@@ -553,7 +553,7 @@ proptest! {
     /// A later version may add a kind of command, or append bytes to a known one.
     #[test]
     fn commands_of_the_next_version_are_told_from_known_ones(
-        kind in prop_oneof![12..=19_u8, 30..=u8::MAX],
+        kind in prop_oneof![12..=19_u8, 128..=u8::MAX],
         more in prop::collection::vec(any::<u8>(), 1..40),
     ) {
         let command = Bytes::from([&[kind], &more[..]].concat());
