@@ -72,14 +72,14 @@ pub struct Attached {
     pub session_present: bool,
     /// The attachment that this one replaced.
     pub superseded: Option<Superseded>,
-    /// The connections that earlier attaches replaced, and that have not detached yet. Since data format 5.
+    /// Of the connections that earlier attaches replaced, and that have not detached yet, the newest on each holder. Since data format 5.
     pub earlier: Vec<Superseded>,
     /// The number of sessions that the user now owns in this partition. It is 0 if the client already had a session or gave no user name.
     pub owned: u32,
 }
 
 /// An attachment that a takeover replaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Superseded {
     /// Always lower than the epoch of the attach that replaced it.
     pub epoch: Epoch,

@@ -17,13 +17,16 @@ pub(super) struct Predecessors {
 }
 
 impl Predecessors {
-    /// Those of `client`, oldest first.
+    /// The newest one of `client` on each holder. A fleet that shares one client id can have thousands, and answers must stay small.
     pub(super) fn of(&self, client: &ClientId) -> Vec<Superseded> {
         let epochs = (client.clone(), Epoch(0))..=(client.clone(), Epoch(u64::MAX));
-        self.holders
-            .range(epochs)
-            .map(|(&(_, epoch), &holder)| Superseded { epoch, holder })
-            .collect()
+        let mut newest: Vec<Superseded> = Vec::new();
+        for (&(_, epoch), &holder) in self.holders.range(epochs).rev() {
+            if newest.iter().all(|it| it.holder != holder) {
+                newest.push(Superseded { epoch, holder });
+            }
+        }
+        newest
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (&ClientId, Superseded)> {

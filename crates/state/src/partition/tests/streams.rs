@@ -340,7 +340,9 @@ fn an_attach_learns_of_superseded_connections_until_they_detach_or_their_node_en
 
     replica.send(A1, &[detach("phone", first, false)]);
     assert_eq!(connect(&mut replica, A1).earlier, []);
-    assert_eq!(replica.state.predecessors().count(), 1);
+    let newest = connect(&mut replica, A1).superseded;
+    assert_eq!(connect(&mut replica, A1).earlier, Vec::from_iter(newest));
+    assert_eq!(replica.state.predecessors().count(), 3);
     replica.apply(&PartitionCommand::EndStream { stream: A1 });
     assert_eq!(replica.state.predecessors().count(), 0);
 }
