@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Found;
 use super::owed::follows;
 use crate::plan::Right;
-use crate::record::{At, Delivery, Kind, Record, Session, Span};
+use crate::record::{At, Delivery, Kind, Record, Session, Span, Subscription};
 
 /// A retained copy is not older than a value that was acknowledged before every SUBSCRIBE that can have caused it.
 pub(super) fn are_current(record: &Record, session: &Session, found: &mut Found) {
@@ -61,15 +61,23 @@ pub(super) fn are_delivered(record: &Record, session: &Session, found: &mut Foun
                 .iter()
                 .any(|restore| it.span.sent < restore.span.answered);
             // If the connection breaks between two copies of one message, only the first may arrive.
-            let is_enough = |got: &Delivery| {
-                let ended = record.connections[got.connection].ended;
-                let is_last = !before.iter().any(|id| {
+            let is_last = |got: &Delivery| {
+                !before.iter().any(|id| {
                     record.message(*id).topic == *topic
                         && follows(record, record.message(*id), got.message)
-                });
-                it.span.sent < got.at || (is_last && it.span.sent < ended && ended != At::NEVER)
+                })
             };
-            if is_certain && !is_restored && !copies.any(is_enough) {
+            let is_enough = |got: &Delivery| {
+                let ended = record.connections[got.connection].ended;
+                it.span.sent < got.at
+                    || (is_last(got) && it.span.sent < ended && ended != At::NEVER)
+            };
+            let mut live = session
+                .deliveries
+                .iter()
+                .filter(|got| got.topic == *topic && before.contains(&got.message));
+            let came_by_queue = is_interrupted_repeat(record, session, it) && live.any(is_last);
+            if is_certain && !is_restored && !came_by_queue && !copies.any(is_enough) {
                 let detail = format_args!(
                     "device{} lacks that of {topic}, for {}",
                     session.device, it.filter
@@ -78,4 +86,14 @@ pub(super) fn are_delivered(record: &Record, session: &Session, found: &mut Foun
             }
         }
     }
+}
+
+/// Whether the session already had this filter, and the connection of this SUBSCRIBE has ended.
+fn is_interrupted_repeat(record: &Record, session: &Session, it: &Subscription) -> bool {
+    let mut all = session.subscriptions.iter();
+    let mut connections = record.connections_of(session.device);
+    all.any(|first| first.filter == it.filter && first.span.sent < it.span.sent)
+        && connections.any(|of| {
+            of.span.sent < it.span.sent && it.span.sent < of.ended && of.ended != At::NEVER
+        })
 }
