@@ -72,7 +72,7 @@ pub struct Attached {
     pub session_present: bool,
     /// The attachment that this one replaced.
     pub superseded: Option<Superseded>,
-    /// Of the connections that earlier attaches replaced, and that have not detached yet, the newest on each holder. Since data format 5.
+    /// The newest connection on each holder that an earlier attach replaced, and that has not detached yet. Since data format 5.
     pub earlier: Vec<Superseded>,
     /// The number of sessions that the user now owns in this partition. It is 0 if the client already had a session or gave no user name.
     pub owned: u32,
