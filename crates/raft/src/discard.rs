@@ -1,5 +1,6 @@
 //! Compaction on request, which erasure needs.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use magpie_state::StateMachine;
@@ -8,7 +9,7 @@ use super::group::RaftGroup;
 
 impl<M: StateMachine> RaftGroup<M> {
     /// Asks for a checkpoint that includes the index `checkpoint`, and for a purge up to `purge` however short and new the log is. Returns
-    /// whether both are done, and no snapshot is being received or still has the rows that it replaced. Call it again until then.
+    /// whether both are done, no snapshot is being received, and the staging slot is empty. Call it again until then.
     pub async fn discard(&self, purge: u64, checkpoint: u64) -> bool {
         let shared = &self.inner.shared;
         shared.discarded.fetch_max(purge, Ordering::Relaxed);
@@ -16,6 +17,18 @@ impl<M: StateMachine> RaftGroup<M> {
             self.checkpoint().await;
             return false;
         }
-        self.inner.store.range().start > purge && shared.receiving.try_lock().is_ok()
+        if self.inner.store.range().start <= purge {
+            return false;
+        }
+        let Ok(receiving) = Arc::clone(&shared.receiving).try_lock_owned() else {
+            return false;
+        };
+        // A transfer that broke off has left its rows in the staging slot.
+        let checkpoint = Arc::clone(&shared.checkpoint).read_owned().await;
+        let cleared = magpie_task::spawn_blocking(move || {
+            let _receiving = receiving;
+            checkpoint.drop_replaced()
+        });
+        matches!(cleared.await, Ok(Ok(())))
     }
 }
