@@ -62,6 +62,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Partition {{ $labels.partition }} dropped queued messages. Raise cluster.message_hold_bytes"
+      - alert: MagpieMessagesDamaged
+        expr: >-
+          sum by (job, partition) (increase(magpie_messages_lost_total{limit="damage"}[1h])) > 0
+          or sum by (job, partition) (magpie_messages_lost_total{limit="damage"} unless magpie_messages_lost_total offset 10m) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Partition {{ $labels.partition }} lost queued messages: no replica had an intact copy. Check the disks"
       - alert: MagpieHistoryLost
         expr: increase(magpie_history_losses_total[1h]) > 0
         labels: {severity: critical}
@@ -75,6 +82,16 @@ groups:
           summary: "{{ $labels.instance }} cannot write history, so its Raft log grows. Check its log and its disk"
 
       # Investigate within a day.
+      - alert: MagpiePayloadFileDamaged
+        expr: sum by (job, instance) (magpie_payload_files_damaged) > 0 or increase(magpie_messages_repaired_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged queued messages. Check its disk, and start the nodes that are down"
+      - alert: MagpieLimitsExceedDisk
+        expr: magpie_disk_needed_bytes > magpie_disk_size_bytes
+        labels: {severity: warning}
+        annotations:
+          summary: "The limits of {{ $labels.instance }} allow more data than its disk holds. Run magpie ctl alarms for values that fit"
       - alert: MagpieHistoryNotRepaired
         expr: max by (job, instance) (magpie_history_repair_stalled_seconds) > 120
         labels: {severity: warning}

@@ -154,6 +154,11 @@ pub(crate) fn of_node(
                     disk space";
         raise(Severity::Warning, what.into());
     }
+    if now.damaged_files > 0 {
+        let what = "has queued messages that it cannot read, and is waiting for intact copies: start the nodes that are down, or remove those that are \
+                    lost, and check this node's disk";
+        raise(Severity::Warning, what.into());
+    }
     // Every replica counts these, so only the leader reports them.
     let led = status.groups.iter().filter(|group| group.leading);
     let not_retained = led.map(|group| now.not_retained(&before, &group.group));

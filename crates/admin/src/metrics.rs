@@ -240,11 +240,31 @@ fn describe_messages() {
     );
     describe_counter!(
         "magpie_messages_lost_total",
-        "Queued messages dropped from a partition that this node leads, by the limit that was reached: room (message_hold_bytes), age or bytes."
+        "Queued messages dropped from a partition that this node leads, by the limit that was reached: room (message_hold_bytes), age or bytes; or damage, if no replica had an intact copy."
     );
     describe_counter!(
         "magpie_messages_lost_untold_total",
         "The part of magpie_messages_lost_total that was not added to the lost messages of the affected sessions."
+    );
+    describe_counter!(
+        "magpie_messages_repaired_total",
+        "Queued messages that were damaged on this node, and were replaced by an intact copy."
+    );
+    describe_gauge!(
+        "magpie_payload_file_bytes",
+        "Size of the payload files of this node's replica of a partition, including deleted messages."
+    );
+    describe_gauge!(
+        "magpie_payload_files_damaged",
+        "Payload files of this node's replica of a partition that have messages which are waiting for repair."
+    );
+    describe_gauge!(
+        "magpie_disk_size_bytes",
+        "Capacity of the file system that has the data directory."
+    );
+    describe_gauge!(
+        "magpie_disk_needed_bytes",
+        "Disk space that this node can use before the limits on queued messages, history and sinks apply."
     );
     describe_gauge!(
         "magpie_messages_young",
@@ -252,7 +272,7 @@ fn describe_messages() {
     );
     describe_gauge!(
         "magpie_messages_kept",
-        "Queued messages that have moved from the log to the store, in a partition that this node leads."
+        "Queued messages that have moved from the log to payload files, in a partition that this node leads."
     );
     describe_gauge!(
         "magpie_messages_kept_bytes",

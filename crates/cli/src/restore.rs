@@ -91,6 +91,7 @@ impl RestoreArgs {
             cluster,
             contents,
             gaps,
+            lost_messages,
             is_clock_wrong,
         } = restored;
         println!("\nRestored as cluster {cluster}.\n");
@@ -110,6 +111,12 @@ impl RestoreArgs {
             eprintln!(
                 "magpie: warning: the sources lack a part of {series} in these of the old partitions: {}. {remedy}",
                 partitions.join(", ")
+            );
+        }
+        if *lost_messages > 0 {
+            eprintln!(
+                "magpie: warning: {lost_messages} queued messages are not restored, because their files in payloads/ are damaged or missing. Another \
+                 node's directory or a backup may have them"
             );
         }
         if contents.sinks > 0 {

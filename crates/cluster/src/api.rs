@@ -171,6 +171,12 @@ impl Cluster {
         self.inner.control.store_usage()
     }
 
+    /// Why the limits on queued messages, history and sinks do not fit this node's disk, phrased to follow the node's name.
+    #[must_use]
+    pub fn disk_shortfall(&self) -> Option<String> {
+        self.inner.control.disk_shortfall()
+    }
+
     /// The status for operators: members, Raft groups, and this node's role in them.
     #[must_use]
     pub fn status(&self) -> Status {

@@ -14,6 +14,7 @@ mod addresses;
 mod announce;
 mod consistency_check;
 mod control_leader;
+mod disk_budget;
 mod every_node;
 mod failover;
 mod failure_detector;
@@ -48,7 +49,7 @@ use magpie_rpc::{Channels, Guard, Identity};
 use magpie_state::control::{ControlState, Member, MemberState, Settings};
 use magpie_state::partition::PartitionState;
 use magpie_state::{Incarnation, NodeId, NodeIncarnation, PartitionId};
-use magpie_storage::{KeyValue, Log};
+use magpie_storage::Log;
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
@@ -83,7 +84,7 @@ pub(crate) struct ControlParts {
     pub(crate) guard: Guard,
     pub(crate) registry: Registry,
     pub(crate) log: Log,
-    pub(crate) store: Arc<dyn KeyValue>,
+    pub(crate) stores: magpie_raft::Stores,
     pub(crate) groups: Groups,
     pub(crate) leaders: Leaders,
     pub(crate) feed_of: FeedOf,
@@ -106,7 +107,7 @@ struct LocalMember {
     guard: Guard,
     registry: Registry,
     log: Log,
-    store: Arc<dyn KeyValue>,
+    stores: magpie_raft::Stores,
     groups: Groups,
     leaders: Leaders,
     feed_of: FeedOf,
@@ -142,6 +143,8 @@ struct LocalMember {
     load: OwnLoad,
     versions: versions::Versions,
     compared: consistency_check::Comparisons,
+    /// See [`ControlPlane::disk_shortfall`].
+    disk_shortfall: Mutex<Option<String>>,
     /// Logs what the node is waiting for while it forms or joins a cluster.
     waiting: ThrottledLog,
     /// Held while this node adopts a cluster, which it does only once.
@@ -170,7 +173,7 @@ impl ControlPlane {
                 guard: parts.guard,
                 registry: parts.registry,
                 log: parts.log,
-                store: parts.store,
+                stores: parts.stores,
                 groups: parts.groups,
                 leaders: parts.leaders,
                 feed_of: parts.feed_of,
@@ -199,6 +202,7 @@ impl ControlPlane {
                 load: OwnLoad::default(),
                 versions: versions::Versions::default(),
                 compared: consistency_check::Comparisons::default(),
+                disk_shortfall: Mutex::default(),
                 waiting: ThrottledLog::default(),
                 adoption_lock: tokio::sync::Mutex::default(),
                 streams: OnceLock::new(),
@@ -227,6 +231,7 @@ impl ControlPlane {
         magpie_task::spawn(this.clone().watch_readiness());
         magpie_task::spawn(this.clone().run_failover());
         magpie_task::spawn(this.clone().keep_format());
+        magpie_task::spawn(this.clone().compare_with_disk());
         Ok(this)
     }
 

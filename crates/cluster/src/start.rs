@@ -9,11 +9,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use magpie_codec::TopicFilter;
 use magpie_dial::TcpListener;
-use magpie_raft::Registry;
+use magpie_raft::{Registry, Stores};
 use magpie_rpc::{Channels, Directory, Guard, Identity, MESSAGE_BYTES_MAX, NodeTls, Secret};
 use magpie_state::control::Settings;
 use magpie_state::{NodeIncarnation, PartitionId};
-use magpie_storage::{DataDir, KeyValue, Log, RealDisk, SledStore};
+use magpie_storage::{DataDir, Log, PayloadDir, RealDisk, SledStore};
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -32,6 +32,7 @@ use crate::direct::link::retained_flush::RetainedFlush;
 use crate::direct::routes::Routes;
 use crate::erasure::Eraser;
 use crate::history::HistoryTasks;
+use crate::interface::group_ids::CONTROL;
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::partitions::clock;
 use crate::partitions::groups::Groups;
@@ -76,7 +77,7 @@ const EVENTS: usize = 256;
 /// The page cache size of the state store. sled counts a page by its size on disk, and uses two to three times as much memory.
 const STORE_CACHE_BYTES: u64 = 8 << 20;
 
-/// How often the node tries to restore the disk reserve for small files after using it.
+/// How often the node tries to restore its disk reserves after using them.
 const KEEP_RESERVE_EVERY: Duration = Duration::from_secs(60);
 
 /// The grace period for running calls from other nodes at shutdown.
@@ -158,7 +159,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
         guard: guard.clone(),
         registry: registry.clone(),
         log: disk.log.clone(),
-        store: Arc::clone(&disk.store),
+        stores: disk.stores.clone(),
         groups: groups.clone(),
         leaders: leaders.clone(),
         feed_of,
@@ -168,7 +169,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
     })
     .await
     .map_err(|error| match error {
-        StartError::Disk(why) if disk.store.has_found_no_room() => StartError::Full(why),
+        StartError::Disk(why) if disk.stores.rows.has_found_no_room() => StartError::Full(why),
         error => error,
     })?;
     let parts = Parts {
@@ -247,7 +248,7 @@ struct OnDisk {
     dir: Arc<DataDir>,
     identity_file: IdentityFile,
     log: Log,
-    store: Arc<dyn KeyValue>,
+    stores: Stores,
     identity: Arc<Identity>,
 }
 
@@ -280,14 +281,22 @@ async fn open_disk(config: &Arc<Config>) -> Result<OnDisk, StartError> {
             torn_tail = recovered.torn_tail.is_some(),
             "log recovered"
         );
-        let store: Arc<dyn KeyValue> =
-            Arc::new(SledStore::open(dir.db_dir(), STORE_CACHE_BYTES).map_err(in_dir)?);
+        let stores = Stores {
+            rows: Arc::new(SledStore::open(dir.db_dir(), STORE_CACHE_BYTES).map_err(in_dir)?),
+            payloads: PayloadDir::new(dir.payload_dir(), RealDisk),
+        };
+        magpie_raft::erase_remains(&log, &stores, |group| group != CONTROL).map_err(|error| {
+            StartError::Disk(format!(
+                "cannot remove the data of a former replica: {error}"
+            ))
+        })?;
         dir.keep_reserve();
+        stores.payloads.keep_reserve();
         Ok(OnDisk {
             dir,
             identity_file,
             log,
-            store,
+            stores,
             identity,
         })
     });
@@ -535,7 +544,7 @@ async fn run(
     tokio::select! {
         () = stop.cancelled() => {}
         () = follow => {}
-        () = keep_reserve(&disk.dir) => {}
+        () = keep_reserves(&disk) => {}
     }
     for (_, group) in parts.groups.partitions() {
         group.stop().await;
@@ -557,13 +566,17 @@ async fn run(
     cluster.inner.stopped.cancel();
 }
 
-/// Periodically takes back the disk space that is reserved for small files. Never returns.
-async fn keep_reserve(dir: &Arc<DataDir>) {
+/// Periodically takes back the disk space that is reserved for small files and for payload files. Never returns.
+async fn keep_reserves(disk: &OnDisk) {
     loop {
         tokio::time::sleep(KEEP_RESERVE_EVERY).await;
-        let dir = Arc::clone(dir);
+        let (dir, payloads) = (Arc::clone(&disk.dir), disk.stores.payloads.clone());
         // It fails only if it panics, which ends the process.
-        let _ = magpie_task::spawn_blocking(move || dir.keep_reserve()).await;
+        let _ = magpie_task::spawn_blocking(move || {
+            dir.keep_reserve();
+            payloads.keep_reserve();
+        })
+        .await;
     }
 }
 

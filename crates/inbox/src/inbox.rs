@@ -7,6 +7,7 @@ use std::collections::{HashSet, VecDeque};
 use std::mem;
 
 use magpie_codec::{QoS, TopicFilter};
+use magpie_failpoint::Size;
 use magpie_session::{Delivery, Session, SubscriptionState, Token};
 use magpie_state::{ClientId, PartitionId, Position, StoredSubscription};
 
@@ -28,6 +29,10 @@ pub(crate) const LOG_SPACE: Weight = Weight {
     messages: 1024,
     bytes: 2 * LogRead::BYTES,
 };
+
+/// A persistent session reads its next page when it has at most this many bytes left to send. Otherwise each session that returns to a long queue
+/// would fill its whole mailbox. Other sessions read all that fits, because the log does not wait for them.
+const READ_AHEAD_BYTES: Size<usize> = Size::new(LogRead::BYTES / 2, "queue page", 600);
 
 /// The number of assignments in one read. Their size is unknown beforehand, so half of the queue's bytes must be free.
 const SHARED_SPACE: Weight = Weight {
@@ -53,6 +58,8 @@ pub struct Inbox {
     pub(crate) is_persistent: bool,
     /// A log may have unread messages. While this is false, `poll_read` does not take the lock.
     has_unread: bool,
+    /// The bytes to send until the last page that was read is sent. Later live messages do not count, so they cannot keep a lane from reading.
+    unsent_bytes: u32,
     is_reading_log: bool,
     is_reading_shared: bool,
     /// Counts subscription changes. A read that began before a change may lack messages, so it is repeated.
@@ -83,6 +90,7 @@ impl Inbox {
     /// true if there is something new to deliver or to read.
     #[inline]
     pub fn exchange(&mut self, queue: &mut Queue, wants_deliveries: bool) -> bool {
+        self.unsent_bytes = self.unsent_bytes.saturating_sub(self.freed.bytes as u32);
         queue.held -= mem::take(&mut self.freed);
         let mut has_unread = mem::take(&mut queue.has_deferred);
         for (partition, position) in self.finished.drain(..) {
@@ -235,7 +243,10 @@ impl Inbox {
     }
 
     fn request_lane(&mut self, queue: &mut Queue) -> Option<ReadRequest> {
-        if self.is_reading_log || !queue.has_space_to_read(LOG_SPACE) {
+        // Messages may also have been withdrawn, or be held back by a replay.
+        let has_unsent = !self.batch.is_empty() || !queue.deliveries.is_empty();
+        let is_ahead = has_unsent && self.unsent_bytes as usize > READ_AHEAD_BYTES.get();
+        if self.is_reading_log || is_ahead || !queue.has_space_to_read(LOG_SPACE) {
             return None;
         }
         let (partition, unread) = queue.lanes.as_mut()?.next_to_read()?;
@@ -308,8 +319,12 @@ impl Inbox {
             let are_past = |positions: &Positions| lanes.are_past(positions, |_| Position::START);
             self.subscriptions.forget(are_past);
         }
+        let counts = self.is_persistent && !found.is_empty();
         for (_, delivery) in found {
             queue.push(delivery);
+        }
+        if counts {
+            self.unsent_bytes = u32::try_from(queue.held().bytes).unwrap_or(u32::MAX);
         }
     }
 

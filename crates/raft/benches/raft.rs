@@ -15,7 +15,7 @@ use magpie_rpc::{self as rpc, Channels, Directory, Guard, Identity, Secret};
 use magpie_state::{
     ClusterId, DecodeError, Incarnation, NodeId, Row, RowValue, StateMachine, Version,
 };
-use magpie_storage::{Log, Options, RealDisk, SledStore};
+use magpie_storage::{Log, Options, PayloadDir, RealDisk, SledStore};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -59,7 +59,10 @@ async fn start(id: u64, dir: &std::path::Path, directory: &Directory) -> RaftGro
     };
     let dir = dir.join(id.to_string());
     let (log, _) = Log::open(dir.join("log"), options, RealDisk).unwrap();
-    let store = Arc::new(SledStore::open(dir.join("db"), 1 << 20).unwrap());
+    let stores = magpie_raft::Stores {
+        rows: Arc::new(SledStore::open(dir.join("db"), 1 << 20).unwrap()),
+        payloads: PayloadDir::new(dir.join("payloads"), RealDisk),
+    };
     let incarnation = Incarnation {
         counter: 1,
         nonce: id,
@@ -81,7 +84,7 @@ async fn start(id: u64, dir: &std::path::Path, directory: &Directory) -> RaftGro
         group: GroupId(1),
         node: NodeId(id),
         log,
-        store,
+        stores,
         channels: Channels::new(identity, directory.clone()),
         registry,
         config: Config {

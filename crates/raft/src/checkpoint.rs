@@ -1,6 +1,7 @@
 //! A group's applied state in the key-value store: incremental checkpoints, and the staging slot for incoming snapshots.
 //!
-//! Rows are opaque here. `driver` supplies them, and `snapshot` transfers them. Each group has two slots, one active and one for staging:
+//! Rows are opaque here. `driver` supplies them, and `snapshot` transfers them. The values of queued messages are in [payload files](payloads).
+//! Each group has two slots, one active and one for staging:
 //!
 //! ```text
 //! tree "raft"                 group (u32)        -> slot: 0 or 1      the active slot
@@ -12,31 +13,30 @@
 //! ```
 //!
 //! **A checkpoint is atomic.** Rows of a later index must never be found with an earlier `'m'`, because replaying the log over them would
-//! apply commands twice. A small checkpoint writes its rows and `'m'` in one batch. One that exceeds a batch uses a redo record:
-//!
-//! 1. Write all changes as redo pieces, and flush.
-//! 2. Write `'e'`, and flush. This is the commit point.
-//! 3. Write the rows in place. A last batch sets `'m'` and removes `'e'`.
-//!
-//! After a crash, opening repeats step 3 if `'e'` exists, and otherwise deletes the pieces. The pieces hold whole values, so step 3 is
-//! idempotent.
+//! apply commands twice. A small checkpoint writes its rows and `'m'` in one batch. One that exceeds a batch uses a [redo record](redo).
 //!
 //! **A snapshot is installed atomically.** It is written to the staging slot and flushed, and then a write of one key switches the slots. A
 //! crash leaves either the old state or the new one.
 
 mod long_keys;
+mod payloads;
+mod redo;
 mod rows;
+mod upkeep;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use magpie_state::{Position, Row, RowValue, Version};
-use magpie_storage::{Batch, GroupId, KeyValue, Tree};
+use bytes::{BufMut as _, Bytes};
+use magpie_failpoint::fail_point;
+use magpie_state::{Position, RecordTable, Row, RowValue, Version};
+use magpie_storage::{Batch, Claim, GroupId, KeyValue, PayloadDir, Tree};
 use parking_lot::Mutex;
 use prost::Message as _;
 
+pub(super) use self::payloads::Records;
+use self::payloads::{Payloads, Update};
 pub(super) use self::rows::Rows;
 use self::rows::{part_count, part_key, prefixed};
 use super::entry::SnapshotMeta;
@@ -47,8 +47,8 @@ const SLOTS: &str = "raft";
 const META: u8 = b'm';
 const ROW: u8 = b'r';
 const PART: u8 = b'p';
-const REDO: u8 = b'd';
-const REDO_END: u8 = b'e';
+/// The first byte of the keys of rows that belong to the checkpoint and not to the state. They sort last.
+const OWN_ROWS: u8 = 0xFF;
 /// The length of a redo piece, and of the parts into which longer values are split.
 const PART_BYTES: usize = 60 << 10;
 /// The limit on bytes of rows in one batch.
@@ -58,6 +58,15 @@ const MOVED_BYTES: usize = 64 << 20;
 
 /// Reads the record at a position from the log, as the value of a [`RowValue::Logged`] row. Returns `None` if there is no such record.
 pub(super) type ReadBack<'a> = &'a mut dyn FnMut(Position) -> io::Result<Option<Bytes>>;
+
+/// Where a node keeps the checkpoints of its groups.
+#[derive(Clone)]
+pub struct Stores {
+    /// The rows of their states.
+    pub rows: Arc<dyn KeyValue>,
+    /// The queued messages that have left the log.
+    pub payloads: PayloadDir,
+}
 
 /// The checkpoint of one group. All methods block.
 pub(super) struct Checkpoint {
@@ -72,37 +81,54 @@ pub(super) struct Checkpoint {
     format: Version,
     /// The long keys that are stored in full, as before data format 5.
     unshortened: BTreeSet<Vec<u8>>,
+    table: Option<RecordTable>,
+    payloads: Payloads,
+    /// Set while rows are written, and for good if that fails. The store may then be ahead of what is known here.
+    is_torn: bool,
 }
 
 impl Checkpoint {
-    /// Opens the group's checkpoint, and completes or rolls back a write that a crash interrupted.
-    pub(super) fn open(store: Arc<dyn KeyValue>, group: GroupId) -> io::Result<Self> {
-        let slots = store.tree(SLOTS).map_err(io::Error::other)?;
-        let slot = match slots
+    /// Opens the group's checkpoint, and completes or rolls back a write that a crash interrupted. `table` is that of the group's state.
+    ///
+    /// It removes no file. The store may be the wrong one, which shows only when the group starts.
+    pub(super) fn open(
+        stores: &Stores,
+        group: GroupId,
+        table: Option<RecordTable>,
+    ) -> io::Result<Self> {
+        let claims = [0, 1].map(|slot| stores.payloads.claim(&tree_name(group, slot)));
+        let slots = stores.rows.tree(SLOTS).map_err(io::Error::other)?;
+        let slot = slots
             .get(&group.0.to_be_bytes())
-            .map_err(io::Error::other)?
-        {
-            Some(value) if value[..] == [1] => 1,
-            _ => 0,
-        };
-        // A crash may have left a snapshot that was never installed, or the rows that one replaced.
-        store
-            .drop_tree(&tree_name(group, 1 - slot))
             .map_err(io::Error::other)?;
-        let tree = store
-            .tree(&tree_name(group, slot))
-            .map_err(io::Error::other)?;
-        let mut checkpoint = Self::empty(store, group, slot, tree);
+        let slot = u8::from(slot.is_some_and(|value| value[..] == [1]));
+        let claim = claims[usize::from(slot)].clone();
+        let mut checkpoint = Self::empty(Arc::clone(&stores.rows), claim, (group, slot), table)?;
         if let Some(meta) = checkpoint.get(&[META])? {
             checkpoint.meta = decode_meta(meta)?;
         }
         checkpoint.scan_keys()?;
         checkpoint.recover()?;
+        checkpoint.payloads.load()?;
+        // A process that was killed may have left rows that a power loss would still revert. They must not outlive their files.
+        checkpoint.flush()?;
+
         Ok(checkpoint)
     }
 
-    fn empty(store: Arc<dyn KeyValue>, group: GroupId, slot: u8, tree: Arc<dyn Tree>) -> Self {
-        Self {
+    fn empty(
+        store: Arc<dyn KeyValue>,
+        claim: Claim,
+        (group, slot): (GroupId, u8),
+        table: Option<RecordTable>,
+    ) -> io::Result<Self> {
+        let tree = store
+            .tree(&tree_name(group, slot))
+            .map_err(io::Error::other)?;
+        let rows = Rows {
+            tree: Arc::clone(&tree),
+        };
+        Ok(Self {
             store,
             group,
             slot,
@@ -111,7 +137,10 @@ impl Checkpoint {
             parts: HashMap::new(),
             format: Version::FIRST,
             unshortened: BTreeSet::new(),
-        }
+            table,
+            payloads: Payloads::new(claim, rows, table)?,
+            is_torn: false,
+        })
     }
 
     /// The data format of the state, as last [raised](Self::raise_format).
@@ -136,10 +165,47 @@ impl Checkpoint {
     /// machine cannot report the same changes again.
     pub(super) fn write(
         &mut self,
-        rows: Vec<Row>,
+        mut rows: Vec<Row>,
         meta: SnapshotMeta,
         read_back: ReadBack<'_>,
     ) -> io::Result<()> {
+        self.exclusively(|this| {
+            let update = this.take_records(&mut rows, read_back)?;
+            this.payloads.sync()?;
+            this.commit(rows, update, meta, read_back)
+        })
+    }
+
+    fn take_records(&mut self, rows: &mut Vec<Row>, read_back: ReadBack<'_>) -> io::Result<Update> {
+        self.payloads
+            .take(rows, self.format >= Version::FIFTH, read_back)
+    }
+
+    /// Makes a change, unless the slot has another owner by now.
+    fn exclusively(&mut self, change: impl FnOnce(&mut Self) -> io::Result<()>) -> io::Result<()> {
+        let claim = self.payloads.claim().clone();
+        let _busy = claim.hold().map_err(io::Error::other)?;
+        if self.is_torn {
+            return Err(io::Error::other(
+                "an earlier write of the checkpoint has failed",
+            ));
+        }
+        change(self)
+    }
+
+    /// Writes rows and an update of the catalog, whose records are durable, in one step.
+    fn commit(
+        &mut self,
+        mut rows: Vec<Row>,
+        mut update: Update,
+        meta: SnapshotMeta,
+        read_back: ReadBack<'_>,
+    ) -> io::Result<()> {
+        if !update.rows.is_empty() {
+            fail_point!("payloads.written", [b""]);
+        }
+        self.is_torn = true;
+        rows.append(&mut update.rows);
         let rows = self.shorten_keys(rows, read_back)?;
         if let Some(changes) = self.resolve_if_small(&rows, read_back)? {
             let mut batch = Batch::default();
@@ -158,20 +224,57 @@ impl Checkpoint {
             self.finish_in_place(pending, &meta)?;
         }
         self.flush()?;
+        self.is_torn = false;
         self.meta = meta;
-        Ok(())
+        self.payloads.publish(update);
+        self.payloads.remove_unused_files()
     }
 
-    /// Returns the rows after the key `after`, in order: about `bytes_max` bytes, and at least one row if any remains.
+    /// Returns the rows after the one with the key `after`: about `bytes_max` bytes, and at least one row if any remains. Those in payload
+    /// files come last.
     pub(super) fn rows_after(
         &self,
         after: Option<&[u8]>,
         bytes_max: usize,
     ) -> io::Result<Vec<StoredRow>> {
-        self.rows().after(&[], after, bytes_max)
+        let mut records = self.records();
+        let filed = after.and_then(|key| records.position_of(key));
+        if filed.is_none() {
+            let rows = self.rows().after(&[], after, bytes_max)?;
+            if !rows.is_empty() {
+                return Ok(rows);
+            }
+        }
+        records.after(filed, bytes_max)
     }
 
-    /// A view of the rows for readers that do not hold the checkpoint's lock.
+    /// The rows from which the state is loaded, reading about `bytes_max` bytes at a time. Those in payload files have only a position.
+    pub(super) fn state_rows(&self, bytes_max: usize) -> impl Iterator<Item = io::Result<Row>> {
+        let stored = self.rows().scan(&[], bytes_max).map(|row| {
+            let (key, value) = row?;
+            let value = Some(value.to_vec().into());
+            Ok(Row { key, value })
+        });
+        let filed = self
+            .records()
+            .positions()
+            .into_iter()
+            .filter_map(|position| {
+                let (key, value) = (
+                    self.table?.key(position),
+                    Some(RowValue::Logged { position }),
+                );
+                Some(Ok(Row { key, value }))
+            });
+        stored.chain(filed)
+    }
+
+    /// A reader of the records that needs no lock.
+    pub(super) fn records(&self) -> Records {
+        self.payloads.records()
+    }
+
+    /// The rows that are in the store.
     pub(super) fn rows(&self) -> Rows {
         Rows {
             tree: Arc::clone(&self.tree),
@@ -180,10 +283,8 @@ impl Checkpoint {
 
     /// Clears the staging slot for a new snapshot of a state in this data format.
     pub(super) fn stage(&self, format: Version) -> io::Result<Staging> {
-        let name = tree_name(self.group, 1 - self.slot);
-        self.store.drop_tree(&name).map_err(io::Error::other)?;
-        let tree = self.store.tree(&name).map_err(io::Error::other)?;
-        let mut staged = Self::empty(Arc::clone(&self.store), self.group, 1 - self.slot, tree);
+        let (claim, slot) = (self.clear_inactive()?, (self.group, 1 - self.slot));
+        let mut staged = Self::empty(Arc::clone(&self.store), claim, slot, self.table)?;
         staged.raise_format(self.format.max(format));
         Ok(Staging(staged))
     }
@@ -194,6 +295,8 @@ impl Checkpoint {
         if staged.slot == self.slot {
             return Err(io::Error::other("another snapshot was installed meanwhile"));
         }
+        let claim = staged.payloads.claim().clone();
+        let _busy = claim.hold().map_err(io::Error::other)?;
         staged.flush()?;
         let mut batch = Batch::default();
         batch.put(self.group.0.to_be_bytes().to_vec(), vec![staged.slot]);
@@ -204,11 +307,15 @@ impl Checkpoint {
         Ok(())
     }
 
-    /// Clears the inactive slot, which holds the rows that [`install`](Self::install) replaced, or a discarded snapshot. Otherwise the next
-    /// start or the next snapshot clears it.
+    /// Clears the inactive slot, which holds the rows that [`install`](Self::install) replaced, or a discarded snapshot.
     pub(super) fn drop_replaced(&self) -> io::Result<()> {
-        let old = tree_name(self.group, 1 - self.slot);
-        self.store.drop_tree(&old).map_err(io::Error::other)
+        self.clear_inactive().map(drop)
+    }
+
+    fn clear_inactive(&self) -> io::Result<Claim> {
+        let own = self.payloads.claim();
+        let _busy = own.hold().map_err(io::Error::other)?;
+        clear_slot(&*self.store, own.dir(), self.group, 1 - self.slot)
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
@@ -345,48 +452,6 @@ impl Checkpoint {
         }
     }
 
-    /// Writes the redo record and its commit marker, both durably.
-    fn write_redo(
-        &self,
-        rows: &[Row],
-        meta: &SnapshotMeta,
-        read_back: ReadBack<'_>,
-    ) -> io::Result<()> {
-        let mut pieces = 0u32;
-        let mut batch = Batch::default();
-        let mut buffer = BytesMut::new();
-        let mut emit = |piece: Bytes, batch: &mut Batch| {
-            batch.put(numbered(REDO, pieces), piece);
-            pieces += 1;
-            if batch.len() >= BATCH_BYTES / PART_BYTES {
-                return self.apply(std::mem::take(batch));
-            }
-            Ok(())
-        };
-        for row in rows {
-            match &row.value {
-                Some(RowValue::Bytes(value)) => encode_change(&row.key, Some(value), &mut buffer),
-                other => {
-                    let value = value_of(other.clone(), read_back)?;
-                    encode_change(&row.key, value.as_deref(), &mut buffer);
-                }
-            }
-            while buffer.len() >= PART_BYTES {
-                emit(buffer.split_to(PART_BYTES).freeze(), &mut batch)?;
-            }
-        }
-        emit(buffer.freeze(), &mut batch)?;
-        self.apply(batch)?;
-        self.flush()?;
-        let mut end = BytesMut::new();
-        end.put_u32_le(pieces);
-        end.put(&encode_meta(meta)[..]);
-        let mut batch = Batch::default();
-        batch.put(vec![REDO_END], end.freeze());
-        self.apply(batch)?;
-        self.flush()
-    }
-
     /// Adds a row to the pending batch. Writes that batch first if the row would overfill it.
     fn write_in_place(&mut self, pending: &mut PendingBatch, change: Change) -> io::Result<()> {
         let more = change_bytes(&change);
@@ -404,61 +469,6 @@ impl Checkpoint {
     fn apply_all(&self, batch: Batch) -> io::Result<()> {
         batch.split().try_for_each(|batch| self.apply(batch))
     }
-
-    fn finish_in_place(&self, pending: PendingBatch, meta: &SnapshotMeta) -> io::Result<()> {
-        self.apply_all(pending.batch)?;
-        let mut batch = Batch::default();
-        batch.put(vec![META], encode_meta(meta));
-        batch.delete(vec![REDO_END]);
-        self.apply(batch)?;
-        // If a crash interrupts this, the remaining pieces are ignored, because their commit marker is gone.
-        self.remove_pieces()
-    }
-
-    /// Replays a committed redo record, or deletes the pieces of an uncommitted one.
-    fn recover(&mut self) -> io::Result<()> {
-        let Some(mut end) = self.get(&[REDO_END])? else {
-            return self.remove_pieces();
-        };
-        if end.len() < 4 {
-            return Err(io::Error::other("a redo record cannot be read"));
-        }
-        let pieces = end.get_u32_le();
-        let meta = decode_meta(end)?;
-        let mut buffer = BytesMut::new();
-        let mut pending = PendingBatch::default();
-        for piece in 0..pieces {
-            let piece = self.get(&numbered(REDO, piece))?;
-            buffer
-                .put(piece.ok_or_else(|| io::Error::other("a piece of a redo record is missing"))?);
-            while let Some(change) = take_change(&mut buffer) {
-                self.write_in_place(&mut pending, change)?;
-            }
-        }
-        if !buffer.is_empty() {
-            return Err(io::Error::other("a redo record cannot be read"));
-        }
-        self.finish_in_place(pending, &meta)?;
-        self.flush()?;
-        self.meta = meta;
-        Ok(())
-    }
-
-    fn remove_pieces(&self) -> io::Result<()> {
-        let mut keys = Vec::new();
-        self.tree
-            .scan_prefix(&[REDO], &[REDO], &mut |key, _| {
-                keys.push(key.to_vec());
-                true
-            })
-            .map_err(io::Error::other)?;
-        for chunk in keys.chunks(Batch::KEYS_MAX) {
-            let mut batch = Batch::default();
-            chunk.iter().for_each(|key| batch.delete(key.clone()));
-            self.apply(batch)?;
-        }
-        Ok(())
-    }
 }
 
 /// Row changes collected for the next batch.
@@ -475,57 +485,84 @@ type Change = (Vec<u8>, Option<Bytes>);
 pub(super) struct Staging(Checkpoint);
 
 impl Staging {
-    /// Adds rows. Each key may occur only once in a snapshot.
+    /// Adds rows. Only the key of a record may occur more than once.
     pub(super) fn put(&mut self, rows: Vec<StoredRow>) -> io::Result<()> {
-        let mut pending = PendingBatch::default();
-        for (mut key, mut value) in rows {
-            if self.0.must_shorten(&key) {
-                value = long_keys::value_with_key(&key, &value).into();
-                key = long_keys::shortened_key(&key);
+        self.0.exclusively(|staged| {
+            let row = |(key, value): StoredRow| Row {
+                key,
+                value: Some(value.to_vec().into()),
+            };
+            let (mut rows, read_back) = (rows.into_iter().map(row).collect(), &mut |_| Ok(None));
+            let mut update = staged.take_records(&mut rows, read_back)?;
+            rows.append(&mut update.rows);
+            let mut pending = PendingBatch::default();
+            for row in staged.shorten_keys(rows, read_back)? {
+                staged.write_in_place(&mut pending, (row.key, value_of(row.value, read_back)?))?;
             }
-            self.0.write_in_place(&mut pending, (key, Some(value)))?;
-        }
-        self.0.apply_all(pending.batch)
+            staged.apply_all(pending.batch)?;
+            staged.payloads.publish(update);
+            Ok(())
+        })
     }
 
     /// Completes the snapshot with its applied index and membership, after the last row.
     pub(super) fn finish(&mut self, meta: SnapshotMeta) -> io::Result<()> {
-        let mut batch = Batch::default();
-        batch.put(vec![META], encode_meta(&meta));
-        self.0.apply(batch)?;
-        self.0.meta = meta;
-        Ok(())
+        self.0.exclusively(|staged| {
+            staged.payloads.sync()?;
+            staged.payloads.remove_unused_files()?;
+            let mut batch = Batch::default();
+            batch.put(vec![META], encode_meta(&meta));
+            staged.meta = meta;
+            staged.apply(batch)
+        })
     }
 
-    pub(super) fn rows_after(
-        &self,
-        after: Option<&[u8]>,
-        bytes_max: usize,
-    ) -> io::Result<Vec<StoredRow>> {
-        self.0.rows_after(after, bytes_max)
+    pub(super) const fn checkpoint(&self) -> &Checkpoint {
+        &self.0
     }
 }
 
 /// Deletes the checkpoint of a group that is not running. Blocks.
-pub(super) fn remove(store: &dyn KeyValue, group: GroupId) -> io::Result<()> {
-    let slots = store.tree(SLOTS).map_err(io::Error::other)?;
+pub(super) fn remove(stores: &Stores, group: GroupId) -> io::Result<()> {
     for slot in [0, 1] {
-        store
-            .drop_tree(&tree_name(group, slot))
-            .map_err(io::Error::other)?;
+        clear_slot(&*stores.rows, &stores.payloads, group, slot)?;
     }
     let mut batch = Batch::default();
     batch.delete(group.0.to_be_bytes().to_vec());
+    let slots = stores.rows.tree(SLOTS).map_err(io::Error::other)?;
     slots.apply(batch).map_err(io::Error::other)?;
-    store.flush().map_err(io::Error::other)
+    stores.rows.flush().map_err(io::Error::other)
 }
 
+/// The groups that have a checkpoint.
+pub(super) fn groups(stores: &Stores) -> BTreeSet<GroupId> {
+    let group = |name: &String| name.strip_prefix("raft-")?.split_once('-')?.0.parse().ok();
+    stores
+        .rows
+        .tree_names()
+        .iter()
+        .filter_map(group)
+        .map(GroupId)
+        .collect()
+}
+
+/// The files go first: that frees disk space, which a change of the store may wait for.
+fn clear_slot(
+    store: &dyn KeyValue,
+    dir: &PayloadDir,
+    group: GroupId,
+    slot: u8,
+) -> io::Result<Claim> {
+    let name = tree_name(group, slot);
+    let claim = dir.claim(&name);
+    claim.remove_all().map_err(io::Error::other)?;
+    store.drop_tree(&name).map_err(io::Error::other)?;
+    Ok(claim)
+}
+
+/// Also the name of the slot's payload files.
 fn tree_name(group: GroupId, slot: u8) -> String {
     format!("raft-{group}-{slot}")
-}
-
-fn numbered(prefix: u8, number: u32) -> Vec<u8> {
-    prefixed(prefix, &number.to_be_bytes())
 }
 
 fn change_bytes((key, value): &Change) -> usize {
@@ -548,40 +585,6 @@ fn decode_meta(bytes: Bytes) -> io::Result<SnapshotMeta> {
     let meta = proto::SnapshotMeta::decode(bytes).map_err(io::Error::other)?;
     wire::to_snapshot_meta(meta)
         .ok_or_else(|| io::Error::other("the checkpoint's membership is missing or invalid"))
-}
-
-fn encode_change(key: &[u8], value: Option<&[u8]>, buffer: &mut BytesMut) {
-    let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("rows are far below 4 GiB");
-    buffer.put_u32_le(length(key));
-    buffer.put(key);
-    match value {
-        None => buffer.put_u8(0),
-        Some(value) => {
-            buffer.put_u8(1);
-            buffer.put_u32_le(length(value));
-            buffer.put(value);
-        }
-    }
-}
-
-/// Removes one change from the front of `buffer`; returns `None` if it is incomplete.
-fn take_change(buffer: &mut BytesMut) -> Option<Change> {
-    let mut rest = &buffer[..];
-    let key_bytes = rest.try_get_u32_le().ok()? as usize;
-    rest = rest.get(key_bytes..)?;
-    let value_bytes = match rest.try_get_u8().ok()? {
-        0 => None,
-        _ => Some(rest.try_get_u32_le().ok()? as usize),
-    };
-    rest.get(..value_bytes.unwrap_or(0))?;
-    buffer.advance(4);
-    let key = buffer.split_to(key_bytes).to_vec();
-    buffer.advance(1);
-    let value = value_bytes.map(|bytes| {
-        buffer.advance(4);
-        Bytes::copy_from_slice(&buffer.split_to(bytes))
-    });
-    Some((key, value))
 }
 
 /// A group's checkpoint, shared by its driver and snapshot transfers. A sender holds the read lock to keep it unchanged.

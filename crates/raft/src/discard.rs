@@ -1,6 +1,5 @@
 //! Compaction on request, which erasure needs.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use magpie_state::StateMachine;
@@ -17,18 +16,7 @@ impl<M: StateMachine> RaftGroup<M> {
             self.checkpoint().await;
             return false;
         }
-        if self.inner.store.range().start <= purge {
-            return false;
-        }
-        let Ok(receiving) = Arc::clone(&shared.receiving).try_lock_owned() else {
-            return false;
-        };
-        // A transfer that broke off has left its rows in the staging slot.
-        let checkpoint = Arc::clone(&shared.checkpoint).read_owned().await;
-        let cleared = magpie_task::spawn_blocking(move || {
-            let _receiving = receiving;
-            checkpoint.drop_replaced()
-        });
-        matches!(cleared.await, Ok(Ok(())))
+        self.inner.store.range().start > purge
+            && shared.staging.try_lock().is_ok_and(|is_used| !*is_used)
     }
 }

@@ -14,14 +14,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use magpie_failpoint::fail_point;
-use magpie_state::{Position, Row, RowValue, StateMachine};
-use magpie_storage::{GroupId, KeyValue};
+use magpie_state::{Position, StateMachine};
+use magpie_storage::GroupId;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, alias};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::sync::{oneshot, watch};
 
-use super::checkpoint::{self, Checkpoint, LatestMeta, Rows, Staging};
+use super::checkpoint::{self, Checkpoint, LatestMeta, Records, Staging, Stores};
 use super::entry::{LogId, Reply, SnapshotMeta, StoredMembership, Types};
 use super::log_store::LogStore;
 use super::snapshot::SnapshotBody;
@@ -76,8 +76,8 @@ pub(super) struct AppliedState<M: StateMachine> {
     /// The callers of [`until`](Self::until). Locked after `state`.
     conditions: Mutex<Vec<Condition<M>>>,
     store: LogStore,
-    /// Gives access to the checkpoint's rows without its lock, which is held for long while a checkpoint is written.
-    rows: RwLock<Rows>,
+    /// Gives access to the checkpoint's records without its lock, which is held for long while a checkpoint is written.
+    records: RwLock<Records>,
     /// The state machine's [purge bound](StateMachine::purge_bound) as of the last durable checkpoint.
     purge_bound: AtomicU64,
     /// See [`RaftGroup::set_archived`](crate::RaftGroup::set_archived).
@@ -91,8 +91,8 @@ pub(super) struct AppliedState<M: StateMachine> {
     observer: Arc<dyn Observer<M>>,
     pub(super) checkpoint: checkpoint::CheckpointLock,
     pub(super) latest: LatestMeta,
-    /// Held while a snapshot is received and installed, because there is only one staging slot.
-    pub(super) receiving: Arc<tokio::sync::Mutex<()>>,
+    /// Whether the staging slot may have content. Locked while a snapshot is received and installed, because there is only one slot.
+    pub(super) staging: Arc<tokio::sync::Mutex<bool>>,
     /// Bytes of commands applied since the group started.
     applied_bytes: AtomicU64,
     /// The value of `applied_bytes` when the last checkpoint collected its rows.
@@ -122,14 +122,14 @@ impl<M> State<M> {
 impl<M: StateMachine> Driver<M> {
     /// Loads the last checkpoint. Blocks.
     pub(super) fn open(
-        key_value: Arc<dyn KeyValue>,
+        stores: &Stores,
         group: GroupId,
         store: LogStore,
         observer: Arc<dyn Observer<M>>,
     ) -> io::Result<Self> {
-        let mut checkpoint = Checkpoint::open(key_value, group)?;
+        let mut checkpoint = Checkpoint::open(stores, group, M::RECORDS)?;
         let meta = checkpoint.meta().clone();
-        let machine: M = load(&store, |after| checkpoint.rows_after(after, LOAD_BYTES))?;
+        let machine: M = load(&store, &checkpoint)?;
         checkpoint.raise_format(machine.data_format());
         let applied = meta.last_log_id.map_or(0, |last| last.index);
         let latest = LatestMeta::default();
@@ -137,7 +137,7 @@ impl<M: StateMachine> Driver<M> {
         Ok(Self {
             shared: Arc::new(AppliedState {
                 store,
-                rows: RwLock::new(checkpoint.rows()),
+                records: RwLock::new(checkpoint.records()),
                 purge_bound: AtomicU64::new(machine.purge_bound()),
                 archived: AtomicU64::new(0),
                 discarded: AtomicU64::new(0),
@@ -154,7 +154,8 @@ impl<M: StateMachine> Driver<M> {
                 observer,
                 checkpoint: Arc::new(tokio::sync::RwLock::new(checkpoint)),
                 latest,
-                receiving: Arc::default(),
+                // A crash may have left a snapshot that was never installed, or the rows that one replaced.
+                staging: Arc::new(true.into()),
                 applied_bytes: AtomicU64::new(0),
                 checkpointed_bytes: AtomicU64::new(0),
             }),
@@ -169,8 +170,8 @@ impl<M: StateMachine> Driver<M> {
     async fn copy(
         &self,
         from: checkpoint::CheckpointLock,
-    ) -> io::Result<(Staging, tokio::sync::OwnedMutexGuard<()>)> {
-        let receiving = Arc::clone(&self.shared.receiving).lock_owned().await;
+    ) -> io::Result<(Staging, tokio::sync::OwnedMutexGuard<bool>)> {
+        let receiving = Arc::clone(&self.shared.staging).lock_owned().await;
         let from = from.read_owned().await;
         let own = Arc::clone(&self.shared.checkpoint).read_owned().await;
         magpie_task::spawn_blocking(move || {
@@ -218,10 +219,9 @@ impl<M: StateMachine> AppliedState<M> {
         conditions.retain(|(holds, is_met)| !is_met.is_closed() && !holds(&state.machine));
     }
 
-    /// The rows of the last checkpoint.
-    pub(super) fn rows(&self) -> Rows {
-        let rows = self.rows.read();
-        rows.clone()
+    /// The records of the last checkpoint.
+    pub(super) fn records(&self) -> Records {
+        self.records.read().clone()
     }
 
     /// The index up to which the log may be purged. Later entries are needed to restore the state.
@@ -441,17 +441,17 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         let store = self.shared.store.clone();
         let (machine, checkpoint, receiving) = magpie_task::spawn_blocking(move || {
             let (staging, receiving) = *staged;
-            let machine: M = load(&store, |after| staging.rows_after(after, LOAD_BYTES))?;
+            let machine: M = load(&store, staging.checkpoint())?;
             checkpoint.install(staging)?;
             Ok::<_, io::Error>((machine, checkpoint, receiving))
         })
         .await
         .map_err(io::Error::other)??;
-        let (meta, rows) = (checkpoint.meta().clone(), checkpoint.rows());
+        let meta = checkpoint.meta().clone();
         let index = meta.last_log_id.map_or(0, |last| last.index);
         let shared = &self.shared;
         shared.extend_snapshot_gap(index);
-        *shared.rows.write() = rows;
+        *shared.records.write() = checkpoint.records();
         shared
             .purge_bound
             .store(machine.purge_bound(), Ordering::Release);
@@ -473,8 +473,8 @@ impl<M: StateMachine> RaftStateMachine<Types> for Driver<M> {
         fail_point!("snapshot.installed", [index.to_le_bytes()]);
         // Drop the old rows last, so that a reader that finds rows missing also sees the changed count.
         magpie_task::spawn_blocking(move || {
-            let _receiving = receiving;
-            checkpoint.drop_replaced()
+            let mut is_used = receiving;
+            checkpoint.drop_replaced().map(|()| *is_used = false)
         })
         .await
         .map_err(io::Error::other)?
@@ -503,27 +503,12 @@ impl<M: StateMachine> RaftSnapshotBuilder<Types> for Driver<M> {
     }
 }
 
-/// Builds a state machine from the rows that `rows_after` returns page by page. Blocks.
-fn load<M: StateMachine>(
-    store: &LogStore,
-    mut rows_after: impl FnMut(Option<&[u8]>) -> io::Result<Vec<(Vec<u8>, Bytes)>>,
-) -> io::Result<M> {
+/// Builds a state machine from a checkpoint, without reading its payload files. Blocks.
+fn load<M: StateMachine>(store: &LogStore, checkpoint: &Checkpoint) -> io::Result<M> {
     let mut machine = M::default();
-    let mut after: Option<Vec<u8>> = None;
-    loop {
-        let rows = rows_after(after.as_deref())?;
-        let Some((last, _)) = rows.last() else {
-            break;
-        };
-        after = Some(last.clone());
-        for (key, value) in rows {
-            let row = Row {
-                key,
-                value: Some(RowValue::Bytes(value.to_vec())),
-            };
-            let loaded = machine.load(row);
-            loaded.map_err(|error| store.mark_unreadable("a row of the state", error))?;
-        }
+    for row in checkpoint.state_rows(LOAD_BYTES) {
+        let loaded = machine.load(row?);
+        loaded.map_err(|error| store.mark_unreadable("a row of the state", error))?;
     }
     // The loaded rows are already on disk, so they do not count as changed.
     machine.take_changed();

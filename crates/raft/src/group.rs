@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use magpie_rpc::Channels;
 use magpie_state::{LogExcerpt, NodeId, StateMachine, Version};
-use magpie_storage::{GroupId, KeyValue, Log};
+use magpie_storage::{GroupId, Log};
 use magpie_task::OpaqueArc;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
@@ -24,7 +24,7 @@ use tracing::{Instrument as _, Span, debug_span};
 
 use super::any_driver::{AnyDriver, Raft};
 use super::candidacy::Candidacy;
-use super::checkpoint;
+use super::checkpoint::Stores;
 use super::compaction::Compaction;
 use super::config::Config;
 use super::driver::{AppliedState, Driver, Observer};
@@ -54,8 +54,8 @@ pub struct GroupParts<M: StateMachine> {
     pub node: NodeId,
     /// The node-wide log.
     pub log: Log,
-    /// The store for checkpoints.
-    pub store: Arc<dyn KeyValue>,
+    /// The stores for checkpoints.
+    pub stores: Stores,
     /// Connections to the other nodes.
     pub channels: Channels,
     /// The registry that routes incoming RPCs to the group.
@@ -147,7 +147,7 @@ impl<M: StateMachine> RaftGroup<M> {
             group,
             node,
             log,
-            store: key_value,
+            stores,
             channels,
             registry,
             config,
@@ -164,7 +164,7 @@ impl<M: StateMachine> RaftGroup<M> {
         observer.started(RawAccess {});
         let driver = {
             let store = store.clone();
-            magpie_task::spawn_blocking(move || Driver::open(key_value, group, store, observer))
+            magpie_task::spawn_blocking(move || Driver::open(&stores, group, store, observer))
         };
         let start_error = |source| match store.unreadable() {
             Some(why) => StartError::Newer(why),
@@ -209,6 +209,8 @@ impl<M: StateMachine> RaftGroup<M> {
             hold,
         };
         magpie_task::spawn(compaction.run(stop.clone()).instrument(span.clone()));
+        let upkeep = super::upkeep::run(Arc::clone(&shared), group);
+        magpie_task::spawn(stop.clone().run_until_cancelled_owned(upkeep));
         let candidacy = Candidacy::new(raft.clone(), node.0);
         registry.add(
             group,
@@ -420,7 +422,7 @@ impl<M: StateMachine> RaftGroup<M> {
     pub fn stored(&self, _: RawAccess) -> Stored {
         Stored {
             store: self.inner.store.clone(),
-            rows: self.inner.shared.rows(),
+            records: self.inner.shared.records(),
         }
     }
 
@@ -528,27 +530,6 @@ impl<M: StateMachine> RaftGroup<M> {
         // This fails only if a task panicked, which has already been reported.
         let _ = self.inner.raft.shutdown().await;
     }
-}
-
-/// Deletes the log, the vote and the checkpoint of a group that is not running. This node must no longer be a member: without its stored
-/// vote, it could vote twice in one term.
-///
-/// # Errors
-/// The log or the store fails.
-pub async fn erase(log: &Log, store: &Arc<dyn KeyValue>, group: GroupId) -> io::Result<()> {
-    let (done, removed) = oneshot::channel();
-    // Remove the log first, in case of a crash in between. A checkpoint without a log can be opened, but a purged log without its
-    // checkpoint cannot.
-    log.remove_group(group, move |outcome| drop(done.send(outcome)))
-        .map_err(io::Error::other)?;
-    removed
-        .await
-        .map_err(io::Error::other)?
-        .map_err(io::Error::other)?;
-    let store = Arc::clone(store);
-    magpie_task::spawn_blocking(move || checkpoint::remove(&*store, group))
-        .await
-        .map_err(io::Error::other)?
 }
 
 /// Creates the span of a group's tasks and incoming RPCs. openraft's own spans become its children.

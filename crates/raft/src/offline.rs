@@ -6,10 +6,10 @@ use std::ops::Range;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use magpie_state::{NodeId, Version};
-use magpie_storage::{GroupId, KeyValue, Log, Purged, ReadOnlyLog};
+use magpie_state::{NodeId, Position, RecordTable, Row, Version};
+use magpie_storage::{GroupId, Log, Purged, ReadOnlyLog};
 
-use super::checkpoint::{Checkpoint, Staging};
+use super::checkpoint::{Checkpoint, Staging, Stores};
 use super::entry::{self, Membership, Payload, SnapshotMeta, StoredMembership, Vote};
 use super::log_store::{decode_committed, encode_vote};
 use super::row::StoredRow;
@@ -28,16 +28,17 @@ pub struct StoppedReplica {
 }
 
 impl StoppedReplica {
-    /// Opens a group's replica; `None` if the node has no data of it. An interrupted checkpoint is completed in `store`, so pass a copy.
+    /// Opens a group's replica; `None` if the node has no data of it. An interrupted checkpoint is completed in the store, so pass a copy.
     ///
     /// # Errors
     /// The checkpoint cannot be read, or entries are missing between it and the log.
     pub fn open(
         log: Arc<ReadOnlyLog>,
-        store: Arc<dyn KeyValue>,
+        stores: &Stores,
         group: GroupId,
+        table: Option<RecordTable>,
     ) -> io::Result<Option<Self>> {
-        let checkpoint = Checkpoint::open(store, group)?;
+        let checkpoint = Checkpoint::open(stores, group, table)?;
         let applied = checkpoint.meta().last_log_id;
         let applied = applied.map(|id| (entry::term_of(&id), id.index));
         let id_at = |index| Some((entry::term_of_tag(log.term(group, index)?), index));
@@ -104,24 +105,16 @@ impl StoppedReplica {
             .collect())
     }
 
-    /// Passes each row of the checkpoint whose key begins with `prefix` to `each`.
-    ///
-    /// # Errors
-    /// The store cannot read a row, or `each` fails.
-    pub fn for_each_row(
-        &self,
-        prefix: &[u8],
-        each: &mut dyn FnMut(StoredRow) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let mut after: Option<Vec<u8>> = None;
-        loop {
-            let rows = (self.checkpoint.rows()).after(prefix, after.as_deref(), READ_BYTES)?;
-            let Some((last, _)) = rows.last() else {
-                return Ok(());
-            };
-            after = Some(last.clone());
-            rows.into_iter().try_for_each(&mut *each)?;
-        }
+    /// The rows from which the checkpoint's state is loaded. Stop at the first error.
+    pub fn rows(&self) -> impl Iterator<Item = io::Result<Row>> {
+        self.checkpoint.state_rows(READ_BYTES)
+    }
+
+    /// Returns a function that reads a record of the checkpoint, if it has one at that position. Damage is an error of the kind
+    /// `InvalidData`.
+    pub fn records(&self) -> impl FnMut(Position) -> io::Result<Option<Bytes>> + use<> {
+        let mut records = self.checkpoint.records();
+        move |position| records.get(position)
     }
 
     /// Passes each command in the log from the index `from` on to `each`, with its index. The last ones may not have been committed.
@@ -158,12 +151,12 @@ pub struct FirstReplica {
 }
 
 impl FirstReplica {
-    /// Begins a group of which `store` has no data.
+    /// Begins a group of which the stores have no data.
     ///
     /// # Errors
     /// The store fails.
-    pub fn begin(store: Arc<dyn KeyValue>, group: GroupId) -> io::Result<Self> {
-        let checkpoint = Checkpoint::open(store, group)?;
+    pub fn begin(stores: &Stores, group: GroupId, table: Option<RecordTable>) -> io::Result<Self> {
+        let checkpoint = Checkpoint::open(stores, group, table)?;
         Ok(Self {
             group,
             staging: checkpoint.stage(Version::NEWEST)?,
@@ -224,14 +217,14 @@ mod tests {
     /// A replica whose checkpoint is at index 10 of term 1, and whose log has commands with these terms from `first` on. None of them is
     /// known to be committed.
     fn stopped(first: u64, terms: &[u64]) -> io::Result<StoppedReplica> {
-        let store: Arc<dyn KeyValue> = Arc::new(MemoryStore::default());
+        let stores = crate::tests::in_memory(MemoryStore::default());
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
             segment_bytes: 64 << 10,
             ..Options::default()
         };
         let (log, _) = Log::open(dir.path(), options, RealDisk).unwrap();
-        let replica = FirstReplica::begin(Arc::clone(&store), GROUP).unwrap();
+        let replica = FirstReplica::begin(&stores, GROUP, None).unwrap();
         replica.finish(&log, NodeId(7), 10).unwrap();
         log.remove_group(GROUP, |_| {}).unwrap();
         let entries = (first..).zip(terms).map(|(index, term)| Entry {
@@ -242,7 +235,7 @@ mod tests {
         log.append(GROUP, entries.collect(), |_| {}).unwrap();
         log.close();
         let log = Arc::new(ReadOnlyLog::open(dir.path()).unwrap());
-        StoppedReplica::open(log, store, GROUP).map(Option::unwrap)
+        StoppedReplica::open(log, &stores, GROUP, None).map(Option::unwrap)
     }
 
     fn indexes(replica: &StoppedReplica) -> Vec<u64> {

@@ -309,9 +309,11 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
         parts: Streaming<SnapshotPart>,
     ) -> BoxFuture<'_, Result<SnapshotReply, Status>> {
         Box::pin(async move {
-            let receiving = Arc::clone(&self.shared.receiving)
+            let mut receiving = Arc::clone(&self.shared.staging)
                 .try_lock_owned()
                 .map_err(|_| Status::aborted("another snapshot is being received"))?;
+            // Unless the snapshot is installed, `upkeep` clears the slot.
+            *receiving = true;
             let received = snapshot::receive(
                 parts,
                 Arc::clone(&self.shared.checkpoint),
@@ -320,7 +322,6 @@ impl<M: StateMachine> Handler for GroupHandler<M> {
             )
             .await?;
             if commit_from_log(&self.raft, received.vote, received.meta.last_log_id).await? {
-                snapshot::discard(received.body, Arc::clone(&self.shared.checkpoint)).await?;
                 return Ok(SnapshotReply {
                     vote: Some(wire::vote(&received.vote)),
                 });

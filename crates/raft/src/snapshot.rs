@@ -43,7 +43,7 @@ pub(super) enum SnapshotBody {
     /// A checkpoint, from which a snapshot can be sent.
     Checkpoint(checkpoint::CheckpointLock),
     /// A completely received snapshot, with the lock on the staging slot.
-    Staged(Box<(Staging, OwnedMutexGuard<()>)>),
+    Staged(Box<(Staging, OwnedMutexGuard<bool>)>),
 }
 
 /// Sends the current checkpoint, which may be newer than the one that openraft asked for.
@@ -248,7 +248,7 @@ pub(super) struct Received {
 pub(super) async fn receive(
     mut incoming: Streaming<SnapshotPart>,
     checkpoint: checkpoint::CheckpointLock,
-    receiving: OwnedMutexGuard<()>,
+    receiving: OwnedMutexGuard<bool>,
     progress_within: Duration,
 ) -> Result<Received, Status> {
     let mut next = async || {
@@ -304,20 +304,6 @@ pub(super) async fn receive(
         meta,
         body: SnapshotBody::Staged(Box::new((staging, receiving))),
     })
-}
-
-/// Deletes a received snapshot from the staging slot.
-pub(super) async fn discard(
-    body: SnapshotBody,
-    checkpoint: checkpoint::CheckpointLock,
-) -> Result<(), Status> {
-    let checkpoint = checkpoint.read_owned().await;
-    blocking(move || {
-        // The body holds the lock that keeps the next snapshot out of the staging slot.
-        let _body = body;
-        checkpoint.drop_replaced()
-    })
-    .await
 }
 
 async fn blocking<T: Send + 'static>(

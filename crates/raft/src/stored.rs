@@ -8,12 +8,11 @@ use std::marker::PhantomData;
 use std::ops::Range;
 
 use bytes::Bytes;
-use magpie_state::{Position, StateMachine};
+use magpie_state::{Position, RecordSummary, StateMachine};
 
-use super::checkpoint::Rows;
+use super::checkpoint::Records;
 use super::entry;
 use super::log_store::LogStore;
-use super::row::StoredRow;
 
 /// The permission to read a replica's log and rows as they are stored, with their erased messages. Only the caller of
 /// [`start`](crate::RaftGroup::start) and the group's [`Observer`](crate::Observer) receive it. Keep it in a private field, and filter what
@@ -22,7 +21,7 @@ use super::row::StoredRow;
 /// ```no_run
 /// # use magpie_raft::{RaftGroup, RawAccess};
 /// fn read(group: RaftGroup<impl magpie_state::StateMachine>, access: RawAccess) {
-///     let _ = group.stored(access).row(b"key");
+///     let _ = group.stored(access).range();
 /// }
 /// ```
 ///
@@ -31,18 +30,18 @@ use super::row::StoredRow;
 /// ```compile_fail,E0639
 /// # use magpie_raft::{RaftGroup, RawAccess};
 /// fn read(group: RaftGroup<impl magpie_state::StateMachine>) {
-///     let _ = group.stored(RawAccess {}).row(b"key");
+///     let _ = group.stored(RawAccess {}).range();
 /// }
 /// ```
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct RawAccess {}
 
-/// Reads a replica's log and the rows of its last checkpoint. It is cheap to create. Create one per use, because installing a snapshot
-/// replaces the rows.
+/// Reads a replica's log and the records of its last checkpoint. It is cheap to create. Create one per use, because installing a snapshot
+/// replaces the records.
 pub struct Stored {
     pub(super) store: LogStore,
-    pub(super) rows: Rows,
+    pub(super) records: Records,
 }
 
 impl Stored {
@@ -68,25 +67,25 @@ impl Stored {
         Ok(commands.map(|entry| (entry.index, entry.payload)).collect())
     }
 
-    /// Reads a row's value from the last checkpoint.
+    /// Reads a record from the last checkpoint; `None` if it has none at this position.
     ///
     /// # Errors
-    /// The store cannot read the row.
-    pub fn row(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        self.rows.row(key)
+    /// The record cannot be read. If the kind is `InvalidData`, it is [damaged](crate::RaftGroup::damaged).
+    pub fn record(&mut self, position: Position) -> io::Result<Option<Bytes>> {
+        self.records.get(position)
     }
 
-    /// Reads the rows whose key begins with `prefix`, after the key `after`: about `bytes_max` bytes, and at least one row if any remains.
+    /// Passes the position, length and summary of each record in the last checkpoint to `each`, ascending. Deleted ones may be among
+    /// them. It reads about `bytes_max` bytes of the store at a time, and no payload file.
     ///
     /// # Errors
     /// The store cannot read a row.
-    pub fn rows_after(
+    pub fn for_each_summary(
         &self,
-        prefix: &[u8],
-        after: Option<&[u8]>,
         bytes_max: usize,
-    ) -> io::Result<Vec<StoredRow>> {
-        self.rows.after(prefix, after, bytes_max)
+        each: &mut dyn FnMut(Position, u32, RecordSummary),
+    ) -> io::Result<()> {
+        self.records.for_each_summary(bytes_max, each)
     }
 }
 

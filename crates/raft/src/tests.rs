@@ -9,5 +9,15 @@ mod heartbeats;
 mod install;
 mod log_behind;
 mod log_suite;
+mod payloads;
 mod peer;
 mod power_loss;
+
+/// Stores for a state that has no records.
+pub(crate) fn in_memory(rows: impl magpie_storage::KeyValue) -> crate::Stores {
+    let disk = magpie_storage::SimulatedDisk::default();
+    crate::Stores {
+        rows: std::sync::Arc::new(rows),
+        payloads: magpie_storage::PayloadDir::new("/payloads", disk),
+    }
+}

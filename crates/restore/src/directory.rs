@@ -9,14 +9,14 @@ use bytes::Bytes;
 use magpie_backup::Group;
 use magpie_cluster::{StoredIdentity, entry_of, erasure_filter, history_dir};
 use magpie_history::{Entry, Span, Store, StoreFiles};
-use magpie_raft::{StoppedReplica, StoredRow};
+use magpie_raft::{StoppedReplica, StoredRow, Stores};
 use magpie_state::partition::{PartitionCommand, PartitionState, Queueable, Skip, queueable};
 use magpie_state::{
     Archived, NodeId, PartitionId, Position, Row, RowValue, StateMachine, Version, published_ms,
 };
-use magpie_storage::{KeyValue, ReadOnlyLog, StoppedDataDir};
+use magpie_storage::{ReadOnlyLog, StoppedDataDir};
 
-use crate::target::{check_space, group_id};
+use crate::target::{check_space, group_id, record_table};
 use crate::{Error, STORE_CACHE_BYTES};
 
 /// The entries at the end of a log that are searched for its newest message.
@@ -30,7 +30,7 @@ pub(crate) struct Directory {
     pub(crate) identity: StoredIdentity,
     pub(crate) format: u32,
     log: Arc<ReadOnlyLog>,
-    store: Arc<dyn KeyValue>,
+    stores: Stores,
     _locked: StoppedDataDir,
 }
 
@@ -56,15 +56,18 @@ impl Directory {
             identity,
             format: dir.format()?,
             log,
-            store: Arc::new(store),
+            stores: Stores {
+                rows: Arc::new(store),
+                payloads: dir.payloads(),
+            },
             _locked: dir,
         })
     }
 
     /// The node's replica of a group, if it has one.
     pub(crate) fn replica(&self, group: Group) -> Result<Option<Replica<'_>>, Error> {
-        let (log, store) = (Arc::clone(&self.log), Arc::clone(&self.store));
-        let stopped = StoppedReplica::open(log, store, group_id(group));
+        let log = Arc::clone(&self.log);
+        let stopped = StoppedReplica::open(log, &self.stores, group_id(group), record_table(group));
         let stopped = stopped.map_err(|error| self.unreadable(group, error))?;
         Ok(stopped.map(|stopped| Replica {
             directory: self,
@@ -93,6 +96,26 @@ impl Directory {
     }
 }
 
+/// The queued messages of a replica that cannot be read.
+#[derive(Default)]
+pub(crate) struct Damaged {
+    pub(crate) positions: BTreeSet<Position>,
+    /// The first error, which names a file.
+    pub(crate) cause: Option<io::Error>,
+}
+
+impl Damaged {
+    /// Returns a row of another source if it makes up for a damaged message, which then counts as intact.
+    pub(crate) fn take(
+        &mut self,
+        row: StoredRow,
+        is_valid: impl Fn(Position) -> bool,
+    ) -> Option<StoredRow> {
+        let position = PartitionState::message_of_row(&row.0)?;
+        (is_valid(position) && self.positions.remove(&position)).then_some(row)
+    }
+}
+
 /// One group's data in a source directory.
 pub(crate) struct Replica<'a> {
     pub(crate) directory: &'a Directory,
@@ -114,10 +137,11 @@ impl Replica<'_> {
     /// may have acknowledged it.
     pub(crate) fn state<M: StateMachine>(&self) -> Result<M, Error> {
         let mut state = M::default();
-        self.checked(self.stopped.for_each_row(&[], &mut |(key, value)| {
-            let value = Some(value.to_vec().into());
-            state.load(Row { key, value }).map_err(io::Error::other)
-        }))?;
+        self.checked(
+            self.stopped
+                .rows()
+                .try_for_each(|row| state.load(row?).map_err(io::Error::other)),
+        )?;
         let from = self.stopped.checkpointed() + 1;
         self.checked(self.stopped.for_each_command(from, &mut |index, command| {
             M::unreadable(&state.apply(index, &command)).map_or(Ok(()), |error| {
@@ -128,23 +152,30 @@ impl Replica<'_> {
     }
 
     /// As [`state`](Self::state), with all messages that the partition may still need as rows, as a snapshot would have them. Each such row
-    /// is passed to `message`, some of them twice. Erased messages are among them, because the state has their erasures.
+    /// is passed to `message`, some of them twice. Erased messages are among them, because the state has their erasures. Damaged ones are left out, and returned.
     pub(crate) fn partition(
         &self,
         message: &mut dyn FnMut(StoredRow) -> Result<(), Error>,
-    ) -> Result<PartitionState, Error> {
+    ) -> Result<(PartitionState, Damaged), Error> {
         let mut state: PartitionState = self.state()?;
-        let rows = [PartitionState::MESSAGE_ROWS];
-        self.checked(self.stopped.for_each_row(&rows, &mut |row| {
-            match PartitionState::message_of_row(&row.0).is_some_and(|it| state.may_need(it)) {
-                true => message(row).map_err(io::Error::other),
-                false => Ok(()),
+        let (mut read, mut damaged) = (self.stopped.records(), Damaged::default());
+        for position in state.rows_held() {
+            match read(position) {
+                Ok(Some(record)) => message((PartitionState::message_row(position), record))?,
+                // It was kept after the checkpoint, so the log has it.
+                Ok(None) => {}
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    damaged.positions.insert(position);
+                    damaged.cause.get_or_insert(error);
+                }
+                Err(error) => return self.checked(Err(error)),
             }
-        }))?;
+        }
         self.checked(self.stopped.for_each_command(0, &mut |index, command| {
             for (position, record) in messages(&state, index, &command) {
                 if state.may_need(position) {
                     let key = PartitionState::message_row(position);
+                    damaged.positions.remove(&position);
                     message((key.clone(), record)).map_err(io::Error::other)?;
                     let value = Some(RowValue::Logged { position });
                     state.load(Row { key, value }).map_err(io::Error::other)?;
@@ -152,7 +183,22 @@ impl Replica<'_> {
             }
             Ok(())
         }))?;
-        Ok(state)
+        Ok((state, damaged))
+    }
+
+    /// Passes this replica's copies of the messages that are `damaged` in the `newest` replica to `message`.
+    pub(crate) fn make_up_for(
+        &self,
+        newest: &Self,
+        damaged: &mut Damaged,
+        message: &mut dyn FnMut(StoredRow) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        // The end of an older term's log may have been overruled.
+        let is_valid = |at: Position| {
+            self.last().0 == newest.last().0 || at.index() <= self.stopped.checkpointed()
+        };
+        let mut copy = |row| damaged.take(row, is_valid).map_or(Ok(()), &mut *message);
+        self.partition(&mut copy).map(drop)
     }
 
     /// The positions for which the log has the messages. `state` is this replica's. If its last entry is not of the term `newest_term`, a

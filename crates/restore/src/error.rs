@@ -46,6 +46,19 @@ pub enum Error {
         /// The cause.
         error: io::Error,
     },
+    /// A payload file is damaged or missing.
+    #[error(
+        "{cause}. {messages} queued messages of {group} cannot be read. Keep the directory. When its node runs, it copies them from the other \
+         replicas. For a restore, add the other nodes' directories or a backup, which make up for them"
+    )]
+    Payloads {
+        /// The replica's group.
+        group: Group,
+        /// The number of its messages that are damaged.
+        messages: usize,
+        /// The first error, which names a file.
+        cause: io::Error,
+    },
     /// The backup cannot be read.
     #[error("{} cannot be restored: {error}", path.display())]
     Backup {

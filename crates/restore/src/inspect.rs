@@ -58,7 +58,15 @@ pub fn inspect(path: &Path) -> Result<Inspected, Error> {
         let (term, index) = replica.last();
         replicas.push(Section { group, index, term });
         if let Group::Partition(partition) = group {
-            let state = replica.partition(&mut |_| Ok(()))?;
+            let (state, damaged) = replica.partition(&mut |_| Ok(()))?;
+            if let Some(cause) = damaged.cause.filter(|_| !damaged.positions.is_empty()) {
+                let messages = damaged.positions.len();
+                return Err(Error::Payloads {
+                    group,
+                    messages,
+                    cause,
+                });
+            }
             contents.add_partition(&state);
             let holes = add_history(&replica, partition, &state, &mut contents)?;
             history_holes.extend((holes > 0).then_some((partition, holes)));

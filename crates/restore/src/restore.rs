@@ -53,6 +53,8 @@ pub struct Restored {
     pub contents: Contents,
     /// The history and the sink backlogs of which no source had all.
     pub gaps: BTreeMap<String, Shortfall>,
+    /// The number of queued messages of which no source had an intact copy.
+    pub lost_messages: usize,
     /// Whether this machine's clock is behind the sources or implausible. Two such restores of one source give the same ids to new messages.
     pub is_clock_wrong: bool,
 }
@@ -191,7 +193,7 @@ impl Loader {
             .skip(1)
             .map(|group| target.begin(group));
         let mut new_groups = new_groups.collect::<Result<Vec<_>, _>>()?;
-        let mut states = self.load_partitions(&mut new_groups)?;
+        let (mut states, lost_messages) = self.load_partitions(&mut new_groups)?;
 
         let choices = self.plan.groups.iter().flat_map(|(_, choice)| choice);
         let highest = choices.map(|it| it.index).max().unwrap_or(0);
@@ -232,6 +234,7 @@ impl Loader {
             contents.add_partition(&state);
             new.finish(&state, node, index)?;
         }
+        contents.messages -= lost_messages;
         contents.add_control(&self.control);
         (target.begin(Group::Control)?).finish(&self.control, node, index)?;
         let cluster = self.control.cluster().ok_or(Error::NoControlGroup)?;
@@ -240,13 +243,17 @@ impl Loader {
             cluster,
             contents,
             gaps,
+            lost_messages,
             is_clock_wrong: by_clock.is_none(),
         })
     }
 
-    /// Loads the state of each old partition, and streams its queued messages into the new ones.
-    fn load_partitions(&mut self, new: &mut [NewGroup<'_>]) -> Result<Vec<PartitionState>, Error> {
-        let mut states = Vec::new();
+    /// Loads the state of each old partition, and streams its queued messages into the new ones. Also returns how many are lost.
+    fn load_partitions(
+        &mut self,
+        new: &mut [NewGroup<'_>],
+    ) -> Result<(Vec<PartitionState>, usize), Error> {
+        let (mut states, mut lost) = (Vec::new(), 0);
         for (parent, (group, choice)) in (0..).map(PartitionId).zip(&self.plan.groups[1..]) {
             let message = &mut |row: StoredRow| {
                 let position = PartitionState::message_of_row(&row.0).unwrap_or_default();
@@ -257,7 +264,30 @@ impl Loader {
                 .as_ref()
                 .map(|it| chosen(&self.directories, *group, it));
             states.push(match (replica.transpose()?, &mut self.backup) {
-                (Some(Some(replica)), _) => replica.partition(message)?,
+                (Some(Some(replica)), backup) => {
+                    let (state, mut damaged) = replica.partition(message)?;
+                    for other in self
+                        .directories
+                        .iter()
+                        .filter(|it| it.path != replica.directory.path)
+                    {
+                        if !damaged.positions.is_empty()
+                            && let Some(other) = other.replica(*group)?
+                        {
+                            other.make_up_for(&replica, &mut damaged, message)?;
+                        }
+                    }
+                    if let Some(backup) = backup
+                        && backup.section(*group).is_some()
+                        && !damaged.positions.is_empty()
+                    {
+                        let mut copy =
+                            |row| damaged.take(row, |_| true).map_or(Ok(()), &mut *message);
+                        backup.partition(*group, &mut copy)?;
+                    }
+                    lost += damaged.positions.len();
+                    state
+                }
                 (Some(None), Some(backup)) => backup.partition(*group, message)?,
                 _ => PartitionState::default(),
             });
@@ -265,7 +295,7 @@ impl Loader {
                 new[usize::from(child.0)].write_batch()?;
             }
         }
-        Ok(states)
+        Ok((states, lost))
     }
 }
 

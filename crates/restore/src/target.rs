@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use magpie_backup::Group;
 use magpie_cluster::{CONTROL, group_of};
-use magpie_raft::{FirstReplica, GroupId, StoredRow};
-use magpie_state::{NodeId, Row, RowValue, StateMachine};
-use magpie_storage::{DataDir, Disk as _, KeyValue, Log, Options, RealDisk, SledStore};
+use magpie_raft::{FirstReplica, GroupId, StoredRow, Stores};
+use magpie_state::partition::PartitionState;
+use magpie_state::{NodeId, RecordTable, Row, RowValue, StateMachine};
+use magpie_storage::{DataDir, Disk as _, Log, Options, PayloadDir, RealDisk, SledStore};
 
 use crate::{Error, STORE_CACHE_BYTES};
 
@@ -20,7 +21,7 @@ const FREE_BYTES_MIN: u64 = 128 << 20;
 pub(crate) struct Target {
     path: PathBuf,
     log: Log,
-    store: Arc<dyn KeyValue>,
+    stores: Stores,
 }
 
 /// A group whose rows are being written.
@@ -42,13 +43,16 @@ impl Target {
         Ok(Self {
             path: dir.path().to_owned(),
             log: Log::open(dir.log_dir(), options, RealDisk)?.0,
-            store: Arc::new(SledStore::open(dir.db_dir(), STORE_CACHE_BYTES)?),
+            stores: Stores {
+                rows: Arc::new(SledStore::open(dir.db_dir(), STORE_CACHE_BYTES)?),
+                payloads: PayloadDir::new(dir.payload_dir(), RealDisk),
+            },
         })
     }
 
     pub(crate) fn begin(&self, group: Group) -> Result<NewGroup<'_>, Error> {
         check_space(&self.path)?;
-        let replica = FirstReplica::begin(Arc::clone(&self.store), group_id(group));
+        let replica = FirstReplica::begin(&self.stores, group_id(group), record_table(group));
         Ok(NewGroup {
             target: self,
             replica: replica.map_err(Error::io(&self.path))?,
@@ -101,6 +105,13 @@ pub(crate) const fn group_id(group: Group) -> GroupId {
     match group {
         Group::Control => CONTROL,
         Group::Partition(partition) => group_of(partition),
+    }
+}
+
+pub(crate) const fn record_table(group: Group) -> Option<RecordTable> {
+    match group {
+        Group::Control => None,
+        Group::Partition(_) => PartitionState::RECORDS,
     }
 }
 

@@ -24,7 +24,7 @@ pub use ident::{
     PartitionId, Position, ShareGroupId, partition_of, partitions_of,
 };
 pub use log_message::LogMessage;
-pub use machine::{LogExcerpt, Row, RowValue, StateMachine};
+pub use machine::{LogExcerpt, RecordSummary, RecordTable, Row, RowValue, StateMachine};
 pub use record::{
     Archived, Basis, Binding, CloseKind, Cursor, Dedup, EncodedRecords, Erasure, Erasures,
     Inflight, Laggard, LostTopic, MembershipChange, MembershipLimits, MembershipOptions,

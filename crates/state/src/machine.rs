@@ -7,7 +7,7 @@ use crate::Position;
 /// One row of a state, as checkpoints write it to the store and snapshots transfer it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// The prefix byte of the table, followed by the key.
+    /// The prefix byte of the table, which is not 0xFF, followed by the key.
     pub key: Vec<u8>,
     /// `None` deletes the row.
     pub value: Option<RowValue>,
@@ -43,6 +43,40 @@ impl From<Vec<u8>> for RowValue {
     }
 }
 
+/// The table of a state whose rows are [records of the log](RowValue::Logged). A checkpoint keeps their values in payload files, and
+/// loads only their keys into the state.
+#[derive(Debug, Clone, Copy)]
+pub struct RecordTable {
+    /// The first byte of its keys. The position follows, big-endian, so that the rows sort in log order.
+    pub prefix: u8,
+    /// Summarizes a record.
+    pub summary: fn(&Bytes) -> RecordSummary,
+}
+
+/// The parts of a record that a replica needs at its start.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RecordSummary {
+    /// Empty if the record is not a message.
+    pub topic: Bytes,
+    /// When it was published, in Unix milliseconds.
+    pub published_ms: u64,
+}
+
+impl RecordTable {
+    /// The key of the record at `position`.
+    #[must_use]
+    pub fn key(self, position: Position) -> Vec<u8> {
+        [&[self.prefix], &position.0.to_be_bytes()[..]].concat()
+    }
+
+    /// The position in a key of this table; `None` for any other key.
+    #[must_use]
+    pub fn position(self, key: &[u8]) -> Option<Position> {
+        let position = key.strip_prefix(&[self.prefix])?.try_into().ok()?;
+        Some(Position(u64::from_be_bytes(position)))
+    }
+}
+
 /// A deterministic state machine, fed with committed commands in log order.
 ///
 /// The Raft driver owns it. It calls [`apply`](Self::apply) once per committed entry, takes the [changed rows](Self::take_changed) for a checkpoint,
@@ -54,6 +88,9 @@ pub trait StateMachine: Default + Send + Sync + 'static {
 
     /// Selects the log records that a snapshot includes in addition to the rows of a checkpoint.
     type LogExcerpt: LogExcerpt + Default;
+
+    /// The table whose rows are records of the log, if there is one.
+    const RECORDS: Option<RecordTable> = None;
 
     /// Applies the encoded command that was committed at `index`. Indexes only grow, and skip Raft's own entries. If the command is
     /// [unreadable](Self::unreadable), it may be partly applied, so the state must be neither used nor stored afterwards.
@@ -85,7 +122,7 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         u64::MAX
     }
 
-    /// The data format in which the rows may be stored. Only a state with long keys needs to report it.
+    /// The data format in which the rows may be stored. Only a state with long keys or records needs to report it.
     fn data_format(&self) -> crate::Version {
         crate::Version::FIRST
     }
@@ -111,6 +148,11 @@ pub trait StateMachine: Default + Send + Sync + 'static {
     fn extract(command: &Bytes, ordinal: u32) -> Option<Bytes> {
         let _ = (command, ordinal);
         None
+    }
+
+    /// Whether the table of [records](Self::RECORDS) has this position.
+    fn holds_record(&self, _: Position) -> bool {
+        false
     }
 
     /// Whether a stored row is an erased message.

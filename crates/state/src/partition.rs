@@ -425,6 +425,8 @@ impl StateMachine for PartitionState {
     type Answer = PartitionAnswer;
     type LogExcerpt = LogMessages;
 
+    const RECORDS: Option<crate::RecordTable> = Some(Self::MESSAGES);
+
     fn apply(&mut self, index: u64, entry: &Bytes) -> PartitionAnswer {
         self.prepare_sessions();
         let emits_events = self.events.is_on();
@@ -569,6 +571,10 @@ impl StateMachine for PartitionState {
 
     fn load(&mut self, row: Row) -> Result<(), DecodeError> {
         self.load_row(row)
+    }
+
+    fn holds_record(&self, position: Position) -> bool {
+        self.kept.contains(position)
     }
 
     fn hides_row(&self, key: &[u8], value: &[u8]) -> bool {

@@ -6,6 +6,7 @@
 //! reserve   room for small files on a full disk; removed when it is needed
 //! log/      the node-wide log
 //! db/       the key-value store; while it is rewritten, also db.new/ and db.old/
+//! payloads/ the payload files, with their own reserve beside them
 //! ```
 //! While a restore fills the directory, it has `restoring/` and no `FORMAT`.
 //! Further small files belong to the caller and are written with [`DataDir::write_file`].
@@ -125,6 +126,12 @@ impl DataDir {
     #[must_use]
     pub fn db_dir(&self) -> PathBuf {
         self.path.join("db")
+    }
+
+    /// Where the payload files live.
+    #[must_use]
+    pub fn payload_dir(&self) -> PathBuf {
+        self.path.join("payloads")
     }
 
     /// Reads a small file of the directory; none if it does not exist.

@@ -32,8 +32,8 @@ pub enum Error {
         /// Whether that was a [shortage](Self::is_shortage).
         is_shortage: bool,
     },
-    /// The log was closed; no operation is accepted any more.
-    #[error("the log is closed")]
+    /// The log or the replica was closed; no operation is accepted any more.
+    #[error("the storage is closed")]
     Closed,
     /// A file holds something that was synced once and cannot be read now. Starting from it could
     /// take back what was promised: this replica has to be replaced, or the file restored.
@@ -100,6 +100,12 @@ pub enum Error {
     #[error("{}: not empty: restore into a new directory, or move this one away first", path.display())]
     NotEmpty {
         /// The directory that was to be filled.
+        path: PathBuf,
+    },
+    /// The directory of the payload files is missing, although the store refers to them.
+    #[error("{}: missing, although it has queued messages: put it back. If it is lost, create it empty; the node then copies the messages from the other replicas, and drops those that none has", path.display())]
+    PayloadsMissing {
+        /// The directory.
         path: PathBuf,
     },
     /// The key-value store refuses an operation, or has found a bug in itself.

@@ -2,7 +2,8 @@
 //!
 //! - [`Log`]: one durable, ordered log for all Raft groups of the node.
 //! - [`KeyValue`]: the small store for applied state, with two implementations.
-//! - [`DataDir`]: the directory that holds both, locked against a second process.
+//! - [`PayloadDir`]: append-only files for the queued messages that have left the log.
+//! - [`DataDir`]: the directory that holds them, locked against a second process.
 //!
 //! This crate knows neither Raft nor MQTT: an entry is a group, an index, a term and bytes.
 //! Disk work runs on threads of its own; nothing here needs an async runtime.
@@ -14,6 +15,7 @@ mod error;
 mod group_id;
 mod key_value;
 mod log;
+mod payloads;
 mod permission;
 
 pub use data_dir::{DataDir, StoppedDataDir, UnfinishedDataDir, holder};
@@ -24,3 +26,4 @@ pub use key_value::{Batch, KeyValue, MemoryStore, SledStore, StoreUsage, Tree};
 pub use log::{
     Entry, FsyncHistogram, Log, Metrics, Options, Purged, ReadOnlyLog, Recovered, Space, TornTail,
 };
+pub use payloads::{Claim, Location, PayloadDir, PayloadFiles, PayloadReader};

@@ -30,12 +30,24 @@ const fn rising(
     }
 }
 
-pub(super) const RISING: [Rising; 16] = [
+pub(super) const RISING: [Rising; 18] = [
     rising(
         Critical,
         "magpie_messages_lost_total",
         "limit=\"room\"",
         "queued messages were dropped because message_hold_bytes is reached: raise it, or delete abandoned sessions",
+    ),
+    rising(
+        Critical,
+        "magpie_messages_lost_total",
+        "limit=\"damage\"",
+        "queued messages were lost because no replica has an intact copy: the nodes' logs name the files; check the disks",
+    ),
+    rising(
+        Warning,
+        "magpie_messages_repaired_total",
+        "",
+        "queued messages were damaged, and were copied from another replica: the node's log names the files; check its disk",
     ),
     rising(
         Critical,
@@ -146,6 +158,8 @@ pub(crate) struct Counts {
     not_retained: BTreeMap<String, u64>,
     /// The longest time for which a replica has failed to copy its missing history.
     pub(super) history_stalled_s: u64,
+    /// The payload files with messages that this node cannot read.
+    pub(super) damaged_files: u64,
     /// The settings whose last reload has failed.
     pub(super) failed_reloads: BTreeSet<String>,
 }
@@ -154,7 +168,7 @@ impl Counts {
     /// Reads the Prometheus text format, summing rows that differ in other labels, and the status of the groups.
     pub(crate) fn of(text: &str, groups: &[GroupStatus]) -> Self {
         let mut values = vec![0_u64; RISING.len() + CERTIFICATES.len()];
-        let mut history_stalled_s = 0;
+        let (mut history_stalled_s, mut damaged_files) = (0, 0);
         let mut failed_reloads = BTreeSet::new();
         for line in text.lines().filter(|line| line.starts_with("magpie_")) {
             let Some((what, value)) = line.rsplit_once(' ') else {
@@ -173,6 +187,9 @@ impl Counts {
             if metric == "magpie_history_repair_stalled_seconds" {
                 history_stalled_s = value.max(history_stalled_s);
             }
+            if metric == "magpie_payload_files_damaged" {
+                damaged_files += value;
+            }
             if metric == "magpie_reload_failed" && value > 0 {
                 failed_reloads.extend(labels.split('"').nth(1).map(str::to_owned));
             }
@@ -188,6 +205,7 @@ impl Counts {
             values,
             not_retained: holding.collect(),
             history_stalled_s,
+            damaged_files,
             failed_reloads,
         }
     }

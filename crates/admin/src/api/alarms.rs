@@ -59,6 +59,11 @@ impl PeerQuery for AlarmsQuery {
                 text: "Erased messages are still on a disk after cluster.erase_within: magpie ctl erasure status names the nodes. Start a node that is down or remove it, and free up disk space".to_owned(),
             });
         }
+        alarms.extend(state.cluster()?.disk_shortfall().map(|text| Alarm {
+            severity: Severity::Warning,
+            node: Some(status.node_name.clone()),
+            text,
+        }));
         if let Ok(node) = state.node() {
             alarms.extend(of_stalled_members(
                 &status.node_name,

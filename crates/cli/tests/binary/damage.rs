@@ -66,3 +66,74 @@ fn damage_is_named_with_what_to_do() {
         }
     }
 }
+
+/// The simulation covers the repair from other replicas.
+#[test]
+fn a_queued_message_without_an_intact_copy_is_counted_as_lost() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    let hasty = [("MAGPIE_CLUSTER__LOG_RETAIN", "300ms")];
+    let run = |http: &str, line: &str| {
+        let (code, output) = sh(home, http, line);
+        assert_eq!(code, 0, "{line}: {output}");
+        output
+    };
+    let phone =
+        |mqtt: &str, options| format!("magpie sub -p {mqtt} -q 1 -t inbox -c -i phone {options}");
+    let (node, http, mqtt) = node_in(&home.join("data"), &hasty);
+    run(&http, &phone(&mqtt, "-E"));
+    for text in ["first", "second", "third"] {
+        run(
+            &http,
+            &format!("magpie pub -p {mqtt} -q 1 -t inbox -m {text}"),
+        );
+    }
+    // The erasure moves the messages from the log to a payload file.
+    run(
+        &http,
+        "magpie ctl erasure flush && magpie ctl backup whole.backup",
+    );
+    run(
+        &http,
+        &format!("magpie pub -p {mqtt} -q 1 -t inbox -m fourth"),
+    );
+    drop(node);
+
+    let output = after(home, "rm -r payloads", "magpie inspect copy", 1);
+    assert!(
+        output.contains("3 queued messages of partition"),
+        "{output}"
+    );
+    let flip = "LC_ALL=C sed -i s/second/SECOND/ payloads/*";
+    let output = after(home, flip, "magpie inspect copy", 1);
+    assert!(
+        output.contains("copy/payloads/raft-") && output.contains("checksum"),
+        "{output}"
+    );
+    let warning = "1 queued messages are not restored";
+    let restore = |name, sources| {
+        run(
+            "",
+            &format!("magpie restore --yes --data-dir {name} {sources}"),
+        )
+    };
+    assert!(restore("partial", "--from-data-dir copy").contains(warning));
+    assert!(!restore("whole", "whole.backup --from-data-dir copy").contains(warning));
+
+    let (node, http, mqtt) = node_in(&home.join("whole"), &hasty);
+    assert_eq!(
+        run(&http, &phone(&mqtt, "-C 4 -W 60")),
+        "first\nsecond\nthird\nfourth\n"
+    );
+    drop(node);
+    let (_node, http, mqtt) = node_in(&home.join("copy"), &hasty);
+    assert_eq!(
+        run(&http, &phone(&mqtt, "-C 3 -W 60")),
+        "first\nthird\nfourth\n"
+    );
+    let alarms = sh(home, &http, "magpie ctl alarms").1;
+    assert!(
+        alarms.contains("1 queued messages were lost because no replica has an intact copy"),
+        "{alarms}"
+    );
+}

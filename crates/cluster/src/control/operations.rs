@@ -168,13 +168,13 @@ impl ControlPlane {
     }
 
     pub(crate) fn store_usage(&self) -> magpie_storage::StoreUsage {
-        self.inner.store.usage()
+        self.inner.stores.rows.usage()
     }
 
     /// Whether the log or the store has stopped because the disk is full.
     pub(crate) fn has_found_no_room(&self) -> bool {
         let log = self.inner.log.stopped();
-        log.is_some_and(|error| error.is_shortage()) || self.inner.store.has_found_no_room()
+        log.is_some_and(|error| error.is_shortage()) || self.inner.stores.rows.has_found_no_room()
     }
 
     /// Whether the leader of `group` was confirmed recently.

@@ -58,7 +58,7 @@ impl ControlPlane {
             group,
             node: self.node(),
             log: inner.log.clone(),
-            store: Arc::clone(&inner.store),
+            stores: inner.stores.clone(),
             channels: inner.channels.clone(),
             registry: inner.registry.clone(),
             config: raft_config(&inner.config),
@@ -148,7 +148,7 @@ impl ControlPlane {
                 // This comes first: files that outlived the log would miss later erasures.
                 let dir = history_dir(&self.inner.config.data_dir, partition);
                 on_disk(move || magpie_history::Store::destroy(&dir)).await?;
-                magpie_raft::erase(&self.inner.log, &self.inner.store, group_of(partition))
+                magpie_raft::erase(&self.inner.log, &self.inner.stores, group_of(partition))
                     .await
                     .map_err(|error| Fatal::Disk(error.to_string()))?;
                 tracing::info!(%partition, "replica removed");
@@ -169,7 +169,7 @@ impl ControlPlane {
         self.inner.log.scrub(move |result| drop(done.send(result)));
         let scrubbed = scrubbed.await.map_err(|_| "the log has stopped")?;
         scrubbed.map_err(|error| error.to_string())?;
-        let store = Arc::clone(&self.inner.store);
+        let store = Arc::clone(&self.inner.stores.rows);
         let rewritten = magpie_task::spawn_blocking(move || store.rewrite()).await;
         rewritten
             .map_err(|error| error.to_string())?

@@ -18,7 +18,8 @@ use crate::partitions::leader_gauges::LeaderGauges;
 use crate::partitions::query::{QueryContext, partition_id, replica, unavailable};
 use crate::partitions::replica_task::{Partition, propose, rounds};
 use crate::proto;
-use crate::queued::retention::{sweep, trim};
+use crate::queued::retention::trim;
+use crate::queued::sweep::sweep;
 use crate::queued::undelivered::UndeliveredQuery;
 
 const ROUND_EVERY: Duration = Duration::from_millis(400);
@@ -88,8 +89,8 @@ impl Eraser {
             }
             after = next;
         }
-        let mut swept = Position::START;
-        sweep(partition, group, &index, &query, &mut swept, usize::MAX).await?;
+
+        sweep(partition, group, &index, &query, &mut None, usize::MAX).await?;
         propose(group, &PartitionCommand::ReleaseErasures { upto }).await
     }
 

@@ -1,6 +1,7 @@
 //! Clears this node's disk of the messages whose erasures the partitions' leaders have released.
 //!
-//! Each replica writes a checkpoint, purges its log and rewrites its history files. The log's segments and the store are shared by all
+//! Each replica writes a checkpoint, purges its log, overwrites the deleted messages in its payload files, and rewrites its history
+//! files. The log's segments and the store are shared by all
 //! replicas, so they are scrubbed once for all that are ready at about the same time.
 
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use super::Eraser;
 use crate::history::blocking;
 use crate::history::maintain::collect_garbage;
 use crate::partitions::archive::Archive;
+use crate::partitions::replica_task::Partition;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const IDLE_LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -22,7 +24,7 @@ const GATHER_WITHIN: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// A replica whose log and checkpoint no longer have the messages of the erasures up to a position.
-type Ready = (Arc<Archive>, Position);
+type Ready = (Partition, Arc<Archive>, Position);
 
 impl Eraser {
     /// Never returns.
@@ -74,7 +76,7 @@ impl Eraser {
                     .discard(progress.released.index(), progress.released_at)
                     .await
                 {
-                    true => ready.push((archive, progress.released)),
+                    true => ready.push((group, archive, progress.released)),
                     false => are_more_coming = true,
                 }
             }
@@ -84,8 +86,12 @@ impl Eraser {
 
     async fn clear_disk(&self, ready: Vec<Ready>) -> Result<(), String> {
         let (began, mut rewritten, mut result) = (Instant::now(), Vec::new(), Ok(()));
-        // A replica whose history fails must not hold up the others.
-        for (archive, upto) in ready {
+        // A replica whose files fail must not hold up the others.
+        for (group, archive, upto) in ready {
+            if let Err(error) = group.scrub().await {
+                result = Err(error.to_string());
+                continue;
+            }
             let permit = Arc::clone(&self.rewrites).acquire_owned().await;
             let owned = Arc::clone(&archive);
             let collected = blocking(move || collect_garbage(&owned)).await;

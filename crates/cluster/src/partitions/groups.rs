@@ -102,6 +102,13 @@ impl Groups {
         replica.is_current().then(|| Arc::clone(&replica.index))
     }
 
+    /// As [`index`](Self::index), even if the replica has not caught up.
+    pub(crate) fn any_index(&self, partition: PartitionId) -> Option<Arc<PartitionIndex>> {
+        let partitions = self.inner.partitions.read();
+        let replica = partitions.get(&partition)?;
+        (!replica.group.is_stopped()).then(|| Arc::clone(&replica.index))
+    }
+
     /// The history of a partition, if the local replica is [`current`](Self::current).
     pub(crate) fn archive(&self, partition: PartitionId) -> Option<Arc<Archive>> {
         let partitions = self.inner.partitions.read();

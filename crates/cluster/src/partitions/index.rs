@@ -9,14 +9,16 @@ mod erased;
 mod follow;
 mod queue_size;
 mod records;
+mod repair;
 mod topic_index;
 mod topics;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_codec::TopicFilter;
+use magpie_codec::{TopicFilter, TopicName};
 use magpie_raft::{RaftGroup, RawAccess};
 use magpie_state::Position;
 use magpie_state::partition::PartitionState;
@@ -26,7 +28,7 @@ use cache::Cache;
 use follow::Followed;
 pub(crate) use queue_size::{Cut, QueueSize};
 pub(crate) use records::Records;
-pub(crate) use topic_index::{Waiting, WaitingFor};
+pub(crate) use topic_index::{KeptTopics, Waiting, WaitingFor};
 
 /// Records of one answer to a question for positions, in bytes.
 const AT_BYTES: usize = 1 << 20;
@@ -38,12 +40,15 @@ const APPLIED_WITHIN: Duration = Duration::from_millis(500);
 /// The index of one replica.
 pub(crate) struct PartitionIndex {
     group: RaftGroup<PartitionState>,
-    /// The index lists erased messages until they are deleted. Only [`read`](Self::read) returns records, and it filters them.
+    /// The index lists erased messages until they are deleted. Only [`read`](Self::read) returns records to clients, and it filters
+    /// them.
     access: RawAccess,
     followed: Mutex<Followed>,
     /// Held by whoever brings it up to date.
     following: tokio::sync::Mutex<()>,
     cache: Arc<Cache>,
+    /// The positions and lengths of needed messages of which the checkpoint has no trace.
+    missing: Mutex<BTreeMap<Position, u32>>,
 }
 
 /// Messages that were asked for.
@@ -95,6 +100,7 @@ impl PartitionIndex {
             followed: Mutex::default(),
             following: tokio::sync::Mutex::default(),
             cache: Arc::default(),
+            missing: Mutex::default(),
         }
     }
 
@@ -218,6 +224,31 @@ impl PartitionIndex {
         let followed = self.followed.lock();
         let index = &followed.index;
         Ok(index.kept_after(after, count_max, topics_max, bytes_max))
+    }
+
+    /// Lists at most `count_max` topics with kept messages, after the topic `after`.
+    pub(crate) async fn kept_topics(
+        &self,
+        after: Option<&TopicName>,
+        count_max: usize,
+    ) -> io::Result<KeptTopics> {
+        self.follow(self.group.applied()).await?;
+        Ok(self.followed.lock().index.kept_topics(after, count_max))
+    }
+
+    /// The oldest `count_max` kept messages above `after` of these topics, each up to the topic's own position.
+    pub(crate) async fn kept_up_to(
+        &self,
+        topics: &[(&TopicName, Position)],
+        after: Position,
+        count_max: usize,
+    ) -> io::Result<Vec<Position>> {
+        self.follow(self.group.applied()).await?;
+        Ok(self
+            .followed
+            .lock()
+            .index
+            .kept_up_to(topics, after, count_max))
     }
 
     /// Messages up to here were published by then, milliseconds since 1970.

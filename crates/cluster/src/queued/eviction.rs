@@ -25,7 +25,7 @@ const OUTBOX_PART: u64 = 4;
 /// The log is not trimmed while losses are reported, so a round stops reporting after `log_retain` or this time, whichever is longer.
 const TELL_WITHIN_MIN: Duration = Duration::from_secs(10);
 
-/// The limit that caused a loss.
+/// The limit that caused a loss, or the damage.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Limit {
     /// `message_hold_bytes`.
@@ -34,6 +34,8 @@ pub(super) enum Limit {
     Age,
     /// The `bytes` of a retention rule.
     Bytes,
+    /// No replica has an intact copy.
+    Damage,
 }
 
 impl Limit {
@@ -42,6 +44,7 @@ impl Limit {
             Self::Room => "room",
             Self::Age => "age",
             Self::Bytes => "bytes",
+            Self::Damage => "damage",
         }
     }
 }
@@ -163,7 +166,7 @@ fn messages_of(topics: &[LostTopic]) -> u64 {
 
 /// Registers a partition's counters at zero. Otherwise an alert on their increase would miss the first loss.
 pub(super) fn begin_to_count(partition: PartitionId) {
-    for limit in [Limit::Room, Limit::Age, Limit::Bytes] {
+    for limit in [Limit::Room, Limit::Age, Limit::Bytes, Limit::Damage] {
         count(partition, limit, 0);
     }
     count_untold(partition, 0);

@@ -7,7 +7,7 @@
 //! ```
 //! When the young part exceeds its size or age, the leader queries which of its oldest messages are still needed
 //! ([`crate::queued::undelivered`]), once for all replicas, and proposes a `Trim` that lists them. Each replica copies them from its own
-//! log at its next checkpoint, and purges its log only when that checkpoint is on disk. A continuous sweep queries the kept messages again
+//! log at its next checkpoint, and purges its log only when that checkpoint is on disk. A continuous [sweep](super::sweep) queries the kept messages again
 //! and deletes those that are no longer needed.
 //!
 //! A partition that does not respond is assumed to need everything. Nothing is trimmed then, and the log grows up to `message_hold_bytes`.
@@ -17,6 +17,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use magpie_codec::TopicName;
 use magpie_failpoint::Size;
 use magpie_state::partition::{PartitionCommand, PartitionState};
 use magpie_state::{PartitionId, Position};
@@ -26,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::eviction::{self, Eviction, Limit, by_topic, excess};
 use super::retention_rules::{self, Ages};
+use super::sweep::sweep;
 use crate::Config;
 use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
@@ -68,8 +70,8 @@ pub(crate) struct Retention {
 
 /// The state that a leader carries between rounds.
 struct Round {
-    /// The current sweep has checked the kept messages up to this position.
-    swept: Position,
+    /// The current sweep has checked the topics up to this one.
+    swept: Option<TopicName>,
     ages: Ages,
     sizes: LeaderGauges,
 }
@@ -109,6 +111,11 @@ impl Retention {
         let groups = &self.groups;
         groups.lead(&stop, self.clone(), Self::lead);
         groups.lead(&stop, self.clone(), Self::limit_session_bytes);
+        let (this, until) = (self.clone(), stop.clone());
+        magpie_task::spawn(async move {
+            let repair = |partition, group| this.clone().repair(partition, group);
+            this.groups.tend(&until, repair).await;
+        });
         while !stop.is_cancelled() {
             for (partition, group) in groups.partitions() {
                 let trimmed = group.with_state(PartitionState::trimmed);
@@ -131,7 +138,7 @@ impl Retention {
     async fn lead(self, partition: PartitionId, group: Partition) {
         eviction::begin_to_count(partition);
         let mut round = Round {
-            swept: Position::START,
+            swept: None,
             ages: Ages::default(),
             sizes: LeaderGauges::new(partition, &SIZES),
         };
@@ -180,7 +187,11 @@ impl Retention {
         )
         .await;
         // A round sweeps more batches than it has trimmed. Otherwise, under a steady load, the sweep would never reach the end and start over.
-        let batches = 2 * (1 + batches);
+        let mut batches = 2 * (1 + batches);
+        // Delivered messages must not count towards a limit.
+        if retention_rules::exceeds_bytes(&self.config, &index, partition, partitions).await? {
+            (round.swept, batches) = (None, usize::MAX);
+        }
         let swept = sweep(
             partition,
             group,
@@ -218,7 +229,10 @@ pub(crate) async fn trim(
     while group.with_state(PartitionState::trimmed) < settled {
         let young = index.oldest_young(settled, MESSAGES_MAX.get(), TOPICS_MAX);
         let young = young.await.ok()?;
-        let mut needed = undelivered_query.ask(partition, &young).await?;
+        let last = young.messages.last().map(|it| it.position);
+        let mut needed = undelivered_query
+            .ask(partition, &young.topics, last)
+            .await?;
         if group.with_state(PartitionState::share_generation) > 0 {
             needed.add_shares(&young.topics, group);
         }
@@ -289,40 +303,6 @@ fn in_steps(
     }
     steps.push((young.upto, keep));
     steps
-}
-
-/// Checks at most `batches` of the kept messages above `swept`, and deletes those that no session needs any more.
-pub(crate) async fn sweep(
-    partition: PartitionId,
-    group: &Partition,
-    index: &PartitionIndex,
-    undelivered_query: &UndeliveredQuery<'_>,
-    swept: &mut Position,
-    batches: usize,
-) -> Option<()> {
-    for _ in 0..batches {
-        let kept = index.kept_after(*swept, MESSAGES_MAX.get(), TOPICS_MAX, u64::MAX);
-        let kept = kept.await.ok()?;
-        let Some(last) = kept.messages.last() else {
-            *swept = Position::START;
-            break;
-        };
-        let last = last.position;
-        let mut needed = undelivered_query.ask(partition, &kept).await?;
-        if group.with_state(PartitionState::share_generation) > 0 {
-            needed.add_shares(&kept.topics, group);
-        }
-        let kept = kept.messages.into_iter();
-        let positions: Vec<Position> = kept
-            .filter(|message| !needed.is_needed(message.topic, message.position))
-            .map(|message| message.position)
-            .collect();
-        if !positions.is_empty() {
-            propose(group, &PartitionCommand::ForgetKept { positions }).await?;
-        }
-        *swept = last;
-    }
-    Some(())
 }
 
 /// Waits until this replica's checkpoint covers `index`, for at most [`CHECKPOINT_WITHIN`].

@@ -74,6 +74,23 @@ pub(super) async fn enforce(
     Some(())
 }
 
+/// Whether the kept messages exceed `message_hold_bytes`, or the size limit of a rule.
+pub(super) async fn exceeds_bytes(
+    config: &Config,
+    index: &PartitionIndex,
+    partition: PartitionId,
+    partitions: u16,
+) -> Option<bool> {
+    let rules = rules(config, partition, partitions).into_iter();
+    let limits = rules.filter_map(|rule| Some((rule.filter, rule.bytes?)));
+    for (filter, limit) in limits.chain([(None, config.message_hold_bytes)]) {
+        if index.kept_bytes_of(filter.as_ref()).await.ok()? > limit {
+            return Some(true);
+        }
+    }
+    Some(false)
+}
+
 /// The rules that apply to a partition, with its share of each size limit.
 fn rules(config: &Config, partition: PartitionId, partitions: u16) -> Vec<Rule> {
     let mut rules = Vec::new();

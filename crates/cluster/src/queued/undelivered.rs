@@ -12,7 +12,7 @@ use magpie_state::{PartitionId, Position};
 use tonic::Status;
 
 use crate::partitions::groups::Groups;
-use crate::partitions::index::Waiting;
+
 use crate::partitions::query::{QueryContext, partition_id, replica, unavailable};
 use crate::proto;
 
@@ -47,9 +47,16 @@ pub(crate) struct Undelivered {
 impl Undelivered {
     /// Whether the message at `position` is needed. `topic` is its topic's index in the query.
     pub(crate) fn is_needed(&self, topic: u32, position: Position) -> bool {
-        let above = self.above[topic as usize];
-        above.is_some_and(|above| position > above)
-            || self.inflight.binary_search(&position).is_ok()
+        self.above(topic).is_some_and(|above| position > above) || self.is_inflight(position)
+    }
+
+    /// The position above which a topic's messages are needed; `None` if none is, unless it is in flight.
+    pub(crate) fn above(&self, topic: u32) -> Option<Position> {
+        self.above[topic as usize]
+    }
+
+    pub(crate) fn is_inflight(&self, position: Position) -> bool {
+        self.inflight.binary_search(&position).is_ok()
     }
 
     /// Adds the messages that the share groups of the topics' own partition have not dispatched yet, or have in flight.
@@ -96,15 +103,15 @@ impl Undelivered {
 }
 
 impl UndeliveredQuery<'_> {
-    /// Queries all partition leaders about these messages of `partition`. Returns `None` if one did not respond; the caller must
-    /// then assume that every message is needed.
+    /// Queries all partition leaders about the messages of some topics in `partition`, up to the position `last`. Returns `None` if one
+    /// did not respond; the caller must then assume that every message is needed.
     pub(crate) async fn ask(
         &self,
         partition: PartitionId,
-        waiting: &Waiting,
+        topics: &[TopicName],
+        last: Option<Position>,
     ) -> Option<Undelivered> {
-        let topics = &waiting.topics;
-        let last = waiting.messages.last().filter(|_| self.awaits_reports);
+        let last = last.filter(|_| self.awaits_reports);
         let mut needed = Undelivered::nobody(topics.len());
         let mut from = 0;
         while from < topics.len() {
@@ -119,7 +126,7 @@ impl UndeliveredQuery<'_> {
                     sessions: u32::from(sessions),
                     partition: u32::from(partition.0),
                     topics: some.iter().map(|topic| topic.as_str().to_owned()).collect(),
-                    reported_upto: last.map(|it| it.position.0),
+                    reported_upto: last.map(|it| it.0),
                 };
                 self.asking
                     .leader(PartitionId(sessions), request, ANSWER_WITHIN)

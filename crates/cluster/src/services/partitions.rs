@@ -99,6 +99,13 @@ impl proto::partitions_server::Partitions for PartitionService {
         self.answer(request).await
     }
 
+    async fn queued_copies(
+        &self,
+        request: Request<proto::QueuedCopiesRequest>,
+    ) -> Result<Response<proto::QueuedCopiesReply>, Status> {
+        self.answer(request).await
+    }
+
     async fn history_read(
         &self,
         request: Request<proto::HistoryReadRequest>,

@@ -41,6 +41,7 @@ questions! {
     ErasureStatusRequest -> ErasureStatusReply: erasure_status, crate::erasure::lead::serve_status;
     NeededRequest -> NeededReply: needed, crate::queued::undelivered::serve;
     FetchRequest -> FetchReply: fetch, crate::queued::fetch::serve;
+    QueuedCopiesRequest -> QueuedCopiesReply: queued_copies, crate::queued::repair::serve;
     WeighRequest -> WeighReply: weigh, crate::queued::session_size::serve;
     SubscribedRequest -> SubscribedReply: subscribed, crate::share::serve_subscribed;
     AwaitRequest -> AwaitReply: r#await, crate::sessions::queued_events::serve;

@@ -54,6 +54,21 @@ fn one_open_message_limits_how_many_follow_it() {
 }
 
 #[test]
+fn a_long_queue_is_read_only_a_little_ahead() {
+    let mut world = World::persistent(100_000, 100_000).subscribed("t/a");
+    world.commit("t/a", 3000);
+    world.crash();
+    let answer = world.start_read(1000);
+    world.answer(answer).unwrap();
+    assert_eq!(world.take(100).len(), 100);
+    assert!(world.ask().is_none(), "most of the page is unsent");
+    assert_eq!(world.take(800).len(), 800);
+    let answer = world.start_read(1000);
+    world.answer(answer).unwrap();
+    assert_eq!(world.receive(), Vec::from_iter(901..=3000));
+}
+
+#[test]
 fn a_full_queue_turns_to_the_log_and_back() {
     for world in [World::clean(2), World::persistent(2, 1000)] {
         let mut world = world.subscribed("t/+");

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use magpie_storage::Tree;
 
-use super::{PART, PART_BYTES, ROW, long_keys};
+use super::{OWN_ROWS, PART, PART_BYTES, ROW, long_keys};
 use crate::row::StoredRow;
 
 /// Reads rows without the checkpoint's lock. Two rows may therefore come from different checkpoints, and so may the parts of a long row
@@ -26,14 +26,14 @@ impl Rows {
     }
 
     /// Returns the rows whose key begins with `prefix`, after the key `after`: about `bytes_max` bytes, and at least one row if any
-    /// remains.
+    /// remains. An empty prefix leaves out the checkpoint's own rows.
     pub(crate) fn after(
         &self,
         prefix: &[u8],
         after: Option<&[u8]>,
         bytes_max: usize,
     ) -> io::Result<Vec<StoredRow>> {
-        let prefix = prefixed(ROW, prefix);
+        let (is_all, prefix) = (prefix.is_empty(), prefixed(ROW, prefix));
         let mut from = prefix.clone();
         if let Some(after) = after {
             from = prefixed(ROW, &self.stored_key(after)?);
@@ -43,6 +43,9 @@ impl Rows {
         let mut rows = Vec::new();
         let mut bytes = 0;
         let visited = self.tree.scan_prefix(&prefix, &from, &mut |key, value| {
+            if is_all && key.get(1) == Some(&OWN_ROWS) {
+                return false;
+            }
             let parts = part_count(value).map_or(0, |parts| parts as usize * PART_BYTES);
             bytes += key.len() + value.len() + parts;
             rows.push((key[1..].to_vec(), Bytes::copy_from_slice(value)));
@@ -52,6 +55,26 @@ impl Rows {
         rows.into_iter()
             .map(|(key, value)| self.read(key, value))
             .collect()
+    }
+
+    /// Iterates over the rows whose key begins with `prefix`, reading about `bytes_max` bytes at a time. Stop at the first error.
+    pub(crate) fn scan(
+        self,
+        prefix: &[u8],
+        bytes_max: usize,
+    ) -> impl Iterator<Item = io::Result<StoredRow>> {
+        let (mut read, mut last) = (Vec::new().into_iter(), None::<Vec<u8>>);
+        std::iter::from_fn(move || {
+            if read.len() == 0 {
+                let rows = match self.after(prefix, last.as_deref(), bytes_max) {
+                    Ok(rows) => rows,
+                    Err(error) => return Some(Err(error)),
+                };
+                last = Some(rows.last()?.0.clone());
+                read = rows.into_iter();
+            }
+            read.next().map(Ok)
+        })
     }
 
     /// The key under which a row is stored. A long key is shortened, unless its row was written before data format 5.

@@ -8,17 +8,18 @@ use bytes::Bytes;
 use magpie_state::{Position, Row, RowValue, Version};
 use magpie_storage::{Batch, Error, GroupId, KeyValue, MemoryStore, SledStore, Tree};
 
+use super::in_memory;
 use crate::checkpoint::Checkpoint;
 use crate::entry::{SnapshotMeta, log_id};
 
 const GROUP: GroupId = GroupId(5);
 
-type Content = BTreeMap<Vec<u8>, Vec<u8>>;
+pub(super) type Content = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// A store that fails at a given change, and at all after it.
-struct Failing {
-    store: MemoryStore,
-    left: Arc<AtomicUsize>,
+pub(super) struct Failing {
+    pub(super) store: MemoryStore,
+    pub(super) left: Arc<AtomicUsize>,
 }
 
 struct FailingTree {
@@ -79,7 +80,11 @@ impl Tree for FailingTree {
     }
 }
 
-fn meta(index: u64) -> SnapshotMeta {
+fn open(store: impl KeyValue) -> std::io::Result<Checkpoint> {
+    Checkpoint::open(&in_memory(store), GROUP, None)
+}
+
+pub(super) fn meta(index: u64) -> SnapshotMeta {
     SnapshotMeta {
         last_log_id: Some(log_id(1, index)),
         ..SnapshotMeta::default()
@@ -98,7 +103,7 @@ fn write(checkpoint: &mut Checkpoint, content: &Content, index: u64) -> std::io:
     checkpoint.write(rows(content), meta(index), &mut |_| panic!("all is here"))
 }
 
-fn content(checkpoint: &Checkpoint) -> Content {
+pub(super) fn content(checkpoint: &Checkpoint) -> Content {
     let mut all = Content::new();
     let mut after: Option<Vec<u8>> = None;
     loop {
@@ -133,14 +138,14 @@ fn many(generation: u8) -> Content {
 /// A session with many long subscriptions is one row, of more parts than a batch may have keys.
 #[test]
 fn a_row_may_be_longer_than_a_batch() {
-    let store = Arc::new(MemoryStore::default());
-    let mut checkpoint = Checkpoint::open(store.clone(), GROUP).unwrap();
+    let store = MemoryStore::default();
+    let mut checkpoint = open(store.clone()).unwrap();
     let mut all = many(1);
     for bytes in [40_000_000, 10, 35_000_000] {
         all.insert(b"long".to_vec(), vec![7; bytes]);
         write(&mut checkpoint, &all, 3).unwrap();
         assert!(content(&checkpoint) == all, "{bytes} bytes");
-        checkpoint = Checkpoint::open(store.clone(), GROUP).unwrap();
+        checkpoint = open(store.clone()).unwrap();
         assert!(content(&checkpoint) == all, "{bytes} bytes, opened again");
     }
 }
@@ -152,7 +157,7 @@ fn check_atomic(step: impl Fn(&mut Checkpoint) -> std::io::Result<()>, new: &Con
     for allowed in 0.. {
         let is_done = [0, 1, usize::MAX].map(|kept| {
             let store = MemoryStore::default();
-            let mut checkpoint = Checkpoint::open(Arc::new(store.clone()), GROUP).unwrap();
+            let mut checkpoint = open(store.clone()).unwrap();
             write(&mut checkpoint, &many(1), 10).unwrap();
             drop(checkpoint);
             let left = Arc::new(AtomicUsize::new(usize::MAX));
@@ -160,7 +165,7 @@ fn check_atomic(step: impl Fn(&mut Checkpoint) -> std::io::Result<()>, new: &Con
                 store: store.clone(),
                 left: Arc::clone(&left),
             };
-            let mut checkpoint = Checkpoint::open(Arc::new(failing), GROUP).unwrap();
+            let mut checkpoint = open(failing).unwrap();
             left.store(allowed, Ordering::Relaxed);
             let is_done = step(&mut checkpoint).is_ok();
             store.power_loss(kept);
@@ -169,9 +174,9 @@ fn check_atomic(step: impl Fn(&mut Checkpoint) -> std::io::Result<()>, new: &Con
                 store: store.clone(),
                 left: Arc::new(AtomicUsize::new(allowed % 7)),
             };
-            drop(Checkpoint::open(Arc::new(failing), GROUP));
+            drop(open(failing));
             store.power_loss(kept);
-            let checkpoint = Checkpoint::open(Arc::new(store), GROUP).unwrap();
+            let checkpoint = open(store).unwrap();
             let found = content(&checkpoint);
             match checkpoint.meta().last_log_id.unwrap().index {
                 10 => {
@@ -229,7 +234,7 @@ fn a_big_checkpoint_of_copies_is_there_wholly_or_not_at_all() {
 #[test]
 fn rows_are_found_while_they_are_written() {
     let store = MemoryStore::default();
-    let mut checkpoint = Checkpoint::open(Arc::new(store), GROUP).unwrap();
+    let mut checkpoint = open(store).unwrap();
     let rows = checkpoint.rows();
     write(&mut checkpoint, &many(1), 1).unwrap();
     assert_eq!(rows.row(b"long").unwrap().unwrap(), vec![1; 200_000]);
@@ -262,8 +267,8 @@ fn a_snapshot_is_installed_wholly_or_not_at_all() {
 fn the_rows_that_a_snapshot_replaces_can_be_read_until_they_are_dropped() {
     // What was dropped is gone for readers, too.
     let dir = tempfile::tempdir().unwrap();
-    let store = Arc::new(SledStore::open(dir.path().join("db"), 1 << 20).unwrap());
-    let mut checkpoint = Checkpoint::open(Arc::clone(&store) as _, GROUP).unwrap();
+    let stores = in_memory(SledStore::open(dir.path().join("db"), 1 << 20).unwrap());
+    let mut checkpoint = Checkpoint::open(&stores, GROUP, None).unwrap();
     write(&mut checkpoint, &many(1), 1).unwrap();
     let before = checkpoint.rows();
     let mut staging = checkpoint.stage(Version::NEWEST).unwrap();
@@ -273,14 +278,18 @@ fn the_rows_that_a_snapshot_replaces_can_be_read_until_they_are_dropped() {
     checkpoint.drop_replaced().unwrap();
     let after = before.row(b"long");
     assert!(!matches!(after, Ok(Some(_))), "dropped");
-    assert_eq!(store.tree_names().len(), 2, "the slots, and one of them");
+    assert_eq!(
+        stores.rows.tree_names().len(),
+        2,
+        "the slots, and one of them"
+    );
     assert_eq!(checkpoint.meta(), &meta(20));
 }
 
 #[test]
 fn changes_and_deletions_add_up() {
     let store = MemoryStore::default();
-    let mut checkpoint = Checkpoint::open(Arc::new(store.clone()), GROUP).unwrap();
+    let mut checkpoint = open(store.clone()).unwrap();
     write(&mut checkpoint, &many(1), 1).unwrap();
     let gone = |key: &[u8]| Row {
         key: key.to_vec(),
@@ -298,7 +307,7 @@ fn changes_and_deletions_add_up() {
         .write(changes, meta(2), &mut |_| panic!("all is here"))
         .unwrap();
     drop(checkpoint);
-    let checkpoint = Checkpoint::open(Arc::new(store), GROUP).unwrap();
+    let checkpoint = open(store).unwrap();
     let mut expected = many(1);
     expected.remove(&b"long"[..]);
     expected.remove(&3u32.to_be_bytes()[..]);
@@ -314,8 +323,8 @@ fn unsynced_files(write: impl FnOnce(&mut Checkpoint, &Content)) -> usize {
         .collect();
     all.insert(long_key(7, 56_000), vec![2; 1 << 20]);
     let dir = tempfile::tempdir().unwrap();
-    let store = Arc::new(SledStore::open(dir.path().join("db"), 1 << 20).unwrap());
-    let mut checkpoint = Checkpoint::open(Arc::clone(&store) as _, GROUP).unwrap();
+    let stores = in_memory(SledStore::open(dir.path().join("db"), 1 << 20).unwrap());
+    let mut checkpoint = Checkpoint::open(&stores, GROUP, None).unwrap();
     write(&mut checkpoint, &all);
     assert!(content(&checkpoint) == all);
     let blobs = std::fs::read_dir(dir.path().join("db/blobs"));
@@ -356,12 +365,12 @@ fn long_keys_of_an_earlier_format_are_shortened_by_the_next_checkpoint() {
     };
     let key = |n| long_key(n, 3000);
     let mut all: Content = (0..9).map(|n| (key(n), vec![1; 70_000])).collect();
-    let mut checkpoint = Checkpoint::open(Arc::new(store.clone()), GROUP).unwrap();
+    let mut checkpoint = open(store.clone()).unwrap();
     checkpoint.raise_format(Version::FOURTH);
     write(&mut checkpoint, &all, 1).unwrap();
     assert!(longest_key() > 3000, "release 0.3.0 must still read it");
 
-    let mut checkpoint = Checkpoint::open(Arc::new(store.clone()), GROUP).unwrap();
+    let mut checkpoint = open(store.clone()).unwrap();
     checkpoint.raise_format(Version::FIFTH);
     // The first deletion meets a key in full, and the second a shortened one.
     for n in [0, 1] {

@@ -25,7 +25,7 @@ async fn a_failed_sync_ends_the_group_and_promises_nothing() {
         group: GROUP,
         node: NodeId(1),
         log,
-        store: Arc::new(MemoryStore::default()),
+        stores: super::in_memory(MemoryStore::default()),
         channels: Channels::new(identity, Directory::default()),
         registry: Registry::default(),
         config: quick(),

@@ -147,7 +147,7 @@ fn a_snapshot_of_a_later_term_is_not_sent() {
     let node = nodes.node(1);
     let _streams = peer::start(node);
     let refused = node.block_on(async {
-        let rows = Arc::new(magpie_storage::MemoryStore::default());
+        let rows = &super::in_memory(magpie_storage::MemoryStore::default());
         let mut driver = Driver::<Tally>::open(rows, GROUP, other_log(node), Arc::new(())).unwrap();
         let later = Entry {
             log_id: log_id(2, 1),

@@ -206,7 +206,7 @@ impl Nodes {
             ..Options::default()
         };
         let (log, _) = Log::open(dir.join("log"), options, RealDisk).unwrap();
-        let store = Arc::new(SledStore::open(dir.join("db"), 1 << 20).unwrap());
+        let stores = super::in_memory(SledStore::open(dir.join("db"), 1 << 20).unwrap());
         let incarnation = Incarnation {
             counter: 1,
             nonce: id,
@@ -222,7 +222,7 @@ impl Nodes {
             group: GROUP,
             node: NodeId(id),
             log: log.clone(),
-            store,
+            stores,
             channels: channels.clone(),
             registry: registry.clone(),
             config: self.config.clone(),

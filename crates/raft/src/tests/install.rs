@@ -48,14 +48,14 @@ fn store(dir: &std::path::Path) -> LogStore {
 async fn what_a_snapshot_passed_over_is_a_gap_before_the_log_is_purged() {
     let dir = tempfile::tempdir().unwrap();
     let store = store(dir.path());
-    let rows = Arc::new(MemoryStore::default());
+    let rows = &super::in_memory(MemoryStore::default());
     let mut driver = Driver::<Tally>::open(rows, GROUP, store.clone(), Arc::new(())).unwrap();
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(2, 20)),
         ..SnapshotMeta::default()
     };
     let shared = Arc::clone(driver.shared());
-    let receiving = Arc::clone(&shared.receiving).lock_owned().await;
+    let receiving = Arc::clone(&shared.staging).lock_owned().await;
     let mut staging = shared
         .checkpoint
         .read()

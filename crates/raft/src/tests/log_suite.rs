@@ -26,7 +26,7 @@ impl StoreBuilder<Types, LogStore, Driver<Tally>, tempfile::TempDir> for Builder
         let (log, _) = Log::open(dir.path(), options, RealDisk).unwrap();
         let group = GroupId(3);
         let store = LogStore::new(log, group, 1 << 20);
-        let rows = Arc::new(MemoryStore::default());
+        let rows = &super::in_memory(MemoryStore::default());
         let driver = Driver::open(rows, group, store.clone(), Arc::new(())).unwrap();
         Ok((dir, store, driver))
     }

@@ -20,7 +20,7 @@ async fn life(log: Log, store: MemoryStore, from: u64, count: u64) -> u64 {
         group: GROUP,
         node: NodeId(1),
         log,
-        store: Arc::new(store),
+        stores: super::in_memory(store),
         channels: Channels::new(identity, Directory::default()),
         registry: Registry::default(),
         config: Config {

@@ -1,6 +1,6 @@
 //! Finds the messages of a batch that sessions may queue, and turns them into rows for a snapshot.
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use magpie_codec::{QoS, Text, TopicName};
 
 use super::kept::Kept;
@@ -8,7 +8,7 @@ use super::skipped::{Skip, Skipped};
 use super::{PartitionCommand, PartitionState, table};
 use crate::record::skim;
 use crate::wire::read_u8;
-use crate::{DecodeError, LogExcerpt, Position, Record};
+use crate::{DecodeError, LogExcerpt, Position, Record, RecordSummary, RecordTable, published_ms};
 
 /// A message that sessions may queue: it has QoS 1 or 2, and is not rejected, a duplicate, or only to be retained.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,25 +26,36 @@ pub struct Queueable {
 }
 
 impl PartitionState {
-    /// The first byte of the key of a message row. The row's value is the encoded record.
-    pub const MESSAGE_ROWS: u8 = table::KEPT;
+    /// The table of kept messages. A row's value is the encoded record.
+    pub const MESSAGES: RecordTable = RecordTable {
+        prefix: table::KEPT,
+        summary,
+    };
 
     /// The key of the row that holds the message at `position`, if it is kept.
     #[must_use]
     pub fn message_row(position: Position) -> Vec<u8> {
-        let mut key = vec![table::KEPT];
-        // Big-endian, so that the rows sort in log order.
-        key.put_u64(position.0);
-        key
+        Self::MESSAGES.key(position)
     }
 
     /// The position in the key of a message row; `None` for any other key.
     #[must_use]
     pub fn message_of_row(key: &[u8]) -> Option<Position> {
-        let (&table::KEPT, position) = key.split_first()? else {
-            return None;
-        };
-        Some(Position(u64::from_be_bytes(position.try_into().ok()?)))
+        Self::MESSAGES.position(key)
+    }
+}
+
+fn summary(record: &Bytes) -> RecordSummary {
+    let topic = match skim(record) {
+        Some(skimmed) => record.slice(skimmed.topic),
+        None => match Record::decode(&mut record.clone()) {
+            Ok(Record::Publish(it)) => Bytes::copy_from_slice(it.message.topic.as_str().as_bytes()),
+            _ => Bytes::new(),
+        },
+    };
+    RecordSummary {
+        topic,
+        published_ms: published_ms(record).unwrap_or(0),
     }
 }
 

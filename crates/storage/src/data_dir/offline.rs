@@ -13,6 +13,7 @@ use super::{DataDir, FORMAT_FILE, LOCK_FILE, LOST_AND_FOUND, RESTORING_DIR, lock
 use crate::error::Error;
 use crate::key_value::SledStore;
 use crate::log::ReadOnlyLog;
+use crate::payloads::PayloadDir;
 
 /// The data directory of a stopped node, which is only read. No node can start on it until this is dropped.
 #[derive(Debug)]
@@ -71,6 +72,12 @@ impl StoppedDataDir {
     pub fn log(&self) -> Result<ReadOnlyLog, Error> {
         self.0.check_log()?;
         ReadOnlyLog::open(&self.0.log_dir())
+    }
+
+    /// The payload files.
+    #[must_use]
+    pub fn payloads(&self) -> PayloadDir {
+        PayloadDir::read_only(self.0.payload_dir())
     }
 
     /// Copies the key-value store into the new directory `to`, and opens the copy. sled cannot open a store without writing to it.
@@ -175,10 +182,11 @@ impl UnfinishedDataDir {
 
 /// Refuses a directory that holds anything but the remains of an unfinished restore.
 fn check_empty(path: &Path) -> Result<(), Error> {
-    const WRITTEN: [&str; 8] = [
+    const WRITTEN: [&str; 9] = [
         RESTORING_DIR,
         "log",
         "history",
+        "payloads",
         "db",
         "db.new",
         "db.old",

@@ -18,6 +18,15 @@ const COPYING: [u32; 4] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0x3434];
 pub struct RealDisk;
 
 impl RealDisk {
+    /// The capacity of the file system that has this directory.
+    ///
+    /// # Errors
+    /// The directory does not exist.
+    pub fn size_bytes(dir: &Path) -> io::Result<u64> {
+        let stat = statvfs(dir)?;
+        Ok(stat.f_blocks.saturating_mul(stat.f_frsize))
+    }
+
     /// Opens an existing file, to which every write then fails.
     pub(crate) fn open_read_only(path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(RealFile(descriptors::open(|| File::open(path))?)))

@@ -128,10 +128,13 @@ async fn erased_messages_reach_no_client_and_leave_every_disk() {
     }
     for place in dirs
         .iter()
-        .flat_map(|dir| ["log", "db", "history"].map(|it| dir.join(it)))
+        .flat_map(|dir| ["log", "db", "payloads", "history"].map(|it| dir.join(it)))
     {
+        // The store has only the retained ones.
+        let is_due = |text| text != "kept-1" || !place.ends_with("db");
         until(&format!("all copies are in {place:?}"), async || {
-            sent.iter().all(|(.., text)| has(&place, text))
+            sent.iter()
+                .all(|(.., text)| !is_due(*text) || has(&place, text))
         })
         .await;
     }

@@ -9,7 +9,7 @@ use magpie_raft::{Members, Registry};
 use magpie_rpc::{Channels, Directory, Guard, Identity, Secret};
 use magpie_state::control::{ControlState, MemberState};
 use magpie_state::{NodeId, PartitionId, Version};
-use magpie_storage::{DataDir, Log, Options, RealDisk, SledStore};
+use magpie_storage::{DataDir, Log, Options, PayloadDir, RealDisk, SledStore};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
@@ -185,7 +185,10 @@ impl Nodes {
             ..Options::default()
         };
         let (log, _) = Log::open(dir.join("log"), options, RealDisk).unwrap();
-        let store = Arc::new(SledStore::open(dir.join("db"), 1 << 20).unwrap());
+        let stores = magpie_raft::Stores {
+            rows: Arc::new(SledStore::open(dir.join("db"), 1 << 20).unwrap()),
+            payloads: PayloadDir::new(dir.join("payloads"), RealDisk),
+        };
         let identity = Identity::knowing(
             config.newest,
             identity_file.node(),
@@ -205,7 +208,7 @@ impl Nodes {
             guard: guard.clone(),
             registry: registry.clone(),
             log: log.clone(),
-            store,
+            stores,
             groups: groups.clone(),
             leaders: leaders.clone(),
             feed_of: Arc::new(|_| (Arc::new(()), Arc::new(u64::MAX.into()))),

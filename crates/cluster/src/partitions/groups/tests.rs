@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use magpie_codec::{QoS, TopicFilter, TopicName};
 use magpie_raft::{Config, GroupParts, Leadership, RaftGroup, Registry};
 use magpie_state::{PartitionId, Position};
-use magpie_storage::{Log, MemoryStore, Options, RealDisk};
+use magpie_storage::{Log, MemoryStore, Options, PayloadDir, RealDisk};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -75,7 +75,10 @@ async fn make_blank(node: &Node, partition: PartitionId) -> tempfile::TempDir {
         group: group_of(partition),
         node: node.cluster.node_id(),
         log,
-        store: Arc::new(MemoryStore::default()),
+        stores: magpie_raft::Stores {
+            rows: Arc::new(MemoryStore::default()),
+            payloads: PayloadDir::new(disk.path().join("payloads"), RealDisk),
+        },
         channels: inner.channels.clone(),
         registry: Registry::default(),
         config: Config::default(),

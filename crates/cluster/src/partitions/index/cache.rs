@@ -1,6 +1,7 @@
 //! Commands that were read from disk lately: sessions that come back at the same time read the same ones.
+//!
+//! A full cache takes nothing new. Each of those sessions scans the log in order, so a new command would evict the one that is needed next.
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -10,10 +11,10 @@ use parking_lot::Mutex;
 
 /// Commands kept, in bytes.
 const CACHE_BYTES: Size<usize> = Size::new(8 << 20, "cache", 1000);
-/// An older command goes when the next one comes.
+/// A command expires when it has not been used for this long.
 const CACHED_FOR: Duration = Duration::from_secs(2);
 
-/// Commands by log index; the oldest to come is the first to go.
+/// Commands by log index.
 #[derive(Default)]
 pub(super) struct Cache {
     inner: Mutex<CachedCommands>,
@@ -21,38 +22,48 @@ pub(super) struct Cache {
 
 #[derive(Default)]
 struct CachedCommands {
-    commands: HashMap<u64, Bytes, foldhash::fast::RandomState>,
-    order: VecDeque<(u64, Instant)>,
+    /// Each with the time of its last use.
+    commands: HashMap<u64, (Bytes, Instant), foldhash::fast::RandomState>,
     bytes: usize,
+    expired_at: Option<Instant>,
 }
 
 impl Cache {
     pub(super) fn get(&self, index: u64) -> Option<Bytes> {
-        self.inner.lock().commands.get(&index).cloned()
+        let mut inner = self.inner.lock();
+        let (command, used) = inner.commands.get_mut(&index)?;
+        *used = Instant::now();
+        Some(command.clone())
     }
 
     pub(super) fn put(&self, index: u64, command: &Bytes) {
         let mut inner = self.inner.lock();
-        if command.len() > CACHE_BYTES.get() / 8 {
+        if inner.bytes + command.len() > CACHE_BYTES.get() || inner.commands.contains_key(&index) {
             return;
         }
-        // A copy: the command is a slice of all that was read at once.
-        let command = Bytes::copy_from_slice(command);
-        let now = Instant::now();
         inner.bytes += command.len();
-        if let Some(before) = inner.commands.insert(index, command) {
-            inner.bytes -= before.len();
-        } else {
-            inner.order.push_back((index, now));
-        }
-        while let Some(&(oldest, since)) = inner.order.front()
-            && (inner.bytes > CACHE_BYTES.get() || now - since > CACHED_FOR)
+        // A copy: the command is a slice of all that was read at once.
+        inner
+            .commands
+            .insert(index, (Bytes::copy_from_slice(command), Instant::now()));
+    }
+
+    /// Drops the commands that have expired. It may be called often.
+    pub(super) fn expire(&self) {
+        let mut inner = self.inner.lock();
+        if inner.bytes == 0
+            || inner
+                .expired_at
+                .is_some_and(|at| at.elapsed() < CACHED_FOR / 4)
         {
-            inner.order.pop_front();
-            if let Some(gone) = inner.commands.remove(&oldest) {
-                inner.bytes -= gone.len();
-            }
+            return;
         }
+        let now = Instant::now();
+        inner
+            .commands
+            .retain(|_, (_, used)| now - *used < CACHED_FOR);
+        inner.bytes = inner.commands.values().map(|(it, _)| it.len()).sum();
+        inner.expired_at = Some(now);
     }
 
     /// What is cached is of a log that a snapshot replaced.

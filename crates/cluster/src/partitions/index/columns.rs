@@ -1,6 +1,6 @@
 //! Messages in log order, 24 bytes each, in columns: a search for topics reads nothing but topics.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use magpie_state::Position;
 
@@ -30,6 +30,18 @@ pub(super) struct Columns {
     first: u32,
     next: u32,
     gone: u32,
+    /// Some places of each chain, by topic and position, at which a search can begin.
+    marks: BTreeMap<(u32, Position), Mark>,
+    /// Their numbers, ascending.
+    marked: VecDeque<u32>,
+}
+
+/// A place in a topic's chain.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Mark {
+    pub(super) number: u32,
+    /// The chain's [`pushed_bytes`](super::topics::Chain::pushed_bytes), including this message.
+    pub(super) pushed_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -85,6 +97,19 @@ impl Columns {
         self.blocks[block].nexts[at] = next;
     }
 
+    /// Marks the newest message.
+    pub(super) fn add_mark(&mut self, mark: Mark) {
+        self.marks
+            .insert((self.topic(mark.number), self.position(mark.number)), mark);
+        self.marked.push_back(mark.number);
+    }
+
+    /// A topic's last mark at or below a position.
+    pub(super) fn mark(&self, topic: u32, upto: Position) -> Option<Mark> {
+        let mut marks = self.marks.range((topic, Position::START)..=(topic, upto));
+        marks.next_back().map(|(_, mark)| *mark)
+    }
+
     /// The message of the same topic behind this one.
     pub(super) fn after(&self, number: u32) -> Option<u32> {
         let (block, at) = self.place(number);
@@ -121,6 +146,11 @@ impl Columns {
         if self.message(number).is_none() {
             self.gone -= 1;
         }
+        if self.marked.front() == Some(&number) {
+            self.marked.pop_front();
+            self.marks
+                .remove(&(self.topic(number), self.position(number)));
+        }
         self.first = number.wrapping_add(1);
         if self.first.wrapping_sub(self.block_start) as usize == BLOCK {
             self.blocks.pop_front();
@@ -150,6 +180,14 @@ impl Columns {
         self.first.wrapping_add(low)
     }
 
+    /// The message at this position, with its number.
+    pub(super) fn at(&self, position: Position) -> Option<(u32, Placed)> {
+        let above = self.above(position);
+        let number = (above != self.first).then(|| above.wrapping_sub(1))?;
+        let message = self.message(number).filter(|it| it.position == position)?;
+        Some((number, message))
+    }
+
     /// The first message in `from..to` whose topic is wanted.
     pub(super) fn find(
         &self,
@@ -174,7 +212,7 @@ impl Columns {
 
     /// Bytes that the columns take.
     pub(super) fn memory(&self) -> usize {
-        self.blocks.len() * BLOCK * 24
+        self.blocks.len() * BLOCK * 24 + self.marks.len() * 64
     }
 
     /// Begins to count here, while there is nothing.

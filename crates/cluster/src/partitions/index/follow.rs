@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magpie_codec::TopicName;
+use magpie_codec::{Text, TopicName};
 use magpie_failpoint::Size;
 use magpie_raft::Stored;
-use magpie_state::partition::{PartitionCommand, PartitionState, Skip, queueable};
-use magpie_state::{Position, Record, published_ms};
+use magpie_state::partition::{PartitionCommand, Skip, queueable};
+use magpie_state::{Position, published_ms};
 
 use super::PartitionIndex;
 use super::topic_index::{Found, TopicIndex};
@@ -52,6 +52,7 @@ impl PartitionIndex {
         let mut applied = self.group.watch_applied();
         loop {
             let upto = *applied.borrow_and_update();
+            self.cache.expire();
             if let Err(error) = self.follow(upto).await {
                 if self.group.is_stopped() {
                     return;
@@ -231,34 +232,26 @@ fn step(index: u64, command: &Bytes, skipped: &[u32]) -> Option<Step> {
 /// The messages that are rows and not in the log any more. Blocks.
 fn load_rows(stored: &Stored, trimmed: u64, held: &[Position]) -> io::Result<TopicIndex> {
     let mut index = TopicIndex::new(trimmed);
-    let mut after: Option<Vec<u8>> = None;
-    let prefix = [PartitionState::MESSAGE_ROWS];
-    loop {
-        let rows = stored.rows_after(&prefix, after.as_deref(), READ_BYTES.get())?;
-        let Some((last, _)) = rows.last() else {
-            return Ok(index);
-        };
-        after = Some(last.clone());
-        for (key, record) in &rows {
-            let Some(position) = PartitionState::message_of_row(key) else {
-                continue;
-            };
-            if held.binary_search(&position).is_err() {
-                continue;
-            }
-            let bytes = u32::try_from(record.len()).map_err(io::Error::other)?;
-            match Record::decode(&mut record.clone()) {
-                Ok(Record::Publish(publish)) => {
-                    let found = Found {
-                        position,
-                        offset: 0,
-                        bytes,
-                    };
-                    index.note_time(position, publish.published_ms);
-                    index.add(&publish.message.topic, found);
-                }
-                _ => tracing::error!(%position, "a kept message cannot be read"),
-            }
+    let mut held = held.iter().copied().peekable();
+    stored.for_each_summary(READ_BYTES.get(), &mut |position, bytes, summary| {
+        while held.next_if(|it| *it < position).is_some() {}
+        if held.next_if_eq(&position).is_none() {
+            return;
         }
-    }
+        let topic = Text::try_from(summary.topic).ok();
+        let Some(topic) = topic.and_then(|topic| TopicName::try_from(topic).ok()) else {
+            return tracing::error!(%position, "a kept message cannot be read");
+        };
+        let offset = 0;
+        index.note_time(position, summary.published_ms);
+        index.add(
+            &topic,
+            Found {
+                position,
+                offset,
+                bytes,
+            },
+        );
+    })?;
+    Ok(index)
 }

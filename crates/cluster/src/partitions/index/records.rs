@@ -6,8 +6,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use magpie_failpoint::Size;
 use magpie_raft::Stored;
-use magpie_state::partition::PartitionState;
-use magpie_state::{Erasures, Position};
+use magpie_state::{Erasures, Position, StateMachine as _};
 
 use super::PartitionIndex;
 use super::cache::Cache;
@@ -26,7 +25,8 @@ pub(crate) struct Records {
 
 impl PartitionIndex {
     /// Reads the records of the messages that `find` selects from the current index, in order. Erased messages are left out, and their
-    /// positions are returned. A message that no session needs may be gone by now, and is left out too.
+    /// positions are returned. A message that no session needs may be gone by now, and is left out too. If one that is needed
+    /// cannot be read, that is an error, and another replica must serve it.
     pub(super) async fn read<T>(
         &self,
         find: impl FnOnce(&Followed) -> (Vec<Found>, T),
@@ -38,33 +38,51 @@ impl PartitionIndex {
         let Some(first) = found.first() else {
             return Ok((Records::default(), Vec::new(), result));
         };
-        let stored = self.group.stored(self.access);
+        let installs = self.group.installs();
+        let mut stored = self.group.stored(self.access);
         let first = first.position.index();
         let is_row = first < stored.range().start;
         let cache = Arc::clone(&self.cache);
         let is_in_memory = !is_row && !stored.needs_disk(first);
-        let read = move || collect(&stored, &cache, &found, &erasures);
-        let (records, erased) = match is_in_memory {
+        let mut read = move || collect(&mut stored, &cache, &found, &erasures);
+        let (records, erased, absent) = match is_in_memory {
             true => read()?,
             false => magpie_task::spawn_blocking(read)
                 .await
                 .map_err(io::Error::other)??,
         };
+        self.check_deleted(absent, installs)?;
         Ok((records, erased, result))
+    }
+
+    /// Fails if the state still needs one of the messages that were absent from the disk.
+    fn check_deleted(&self, mut absent: Vec<Found>, installs: u64) -> io::Result<()> {
+        if !absent.is_empty() {
+            self.group
+                .with_state(|state| absent.retain(|it| state.holds_record(it.position)));
+        }
+        if absent.is_empty() {
+            return Ok(());
+        }
+        for found in absent.iter().filter(|_| self.group.installs() == installs) {
+            self.note_missing(found.position, found.bytes);
+        }
+        Err(io::Error::other("queued messages are missing"))
     }
 }
 
-/// Reads each entry once, and copies the records out of it: what is handed on holds no more memory than it needs.
+/// Reads each entry once, and copies the records out of it: what is handed on holds no more memory than it needs. Also returns the
+/// erased messages, and the absent ones.
 fn collect(
-    stored: &Stored,
+    stored: &mut Stored,
     cache: &Cache,
     found: &[Found],
     erasures: &Erasures,
-) -> io::Result<(Records, Vec<Position>)> {
+) -> io::Result<(Records, Vec<Position>, Vec<Found>)> {
     let bytes = found.iter().map(|found| found.bytes as usize).sum();
     let mut bytes = BytesMut::with_capacity(bytes);
     let mut positions = Vec::with_capacity(found.len());
-    let mut erased = Vec::new();
+    let (mut erased, mut absent) = (Vec::new(), Vec::new());
     let mut ahead: Vec<(u64, Bytes)> = Vec::new();
     let mut rest = found;
     while let Some(first) = rest.first() {
@@ -83,7 +101,7 @@ fn collect(
                     record.map(|record| command.slice_ref(record))
                 }
                 // The log was purged: if the message is still needed, the checkpoint has it.
-                None => stored.row(&PartitionState::message_row(found.position))?,
+                None => stored.record(found.position)?,
             };
             match record {
                 Some(record) if erasures.hides_record(&record, found.position) => {
@@ -93,13 +111,13 @@ fn collect(
                     bytes.extend_from_slice(&record);
                     positions.push(found.position);
                 }
-                None => {}
+                None => absent.push(*found),
             }
         }
         rest = others;
     }
     let bytes = bytes.freeze();
-    Ok((Records { positions, bytes }, erased))
+    Ok((Records { positions, bytes }, erased, absent))
 }
 
 /// The command at `index`, if the log has it. Those behind it that are needed next, without a gap, are read along with it.

@@ -1,26 +1,27 @@
 //! Which messages of a partition wait, by topic and in order: pure, fed by whoever reads the log.
 
+mod chains;
 mod queue_size;
 mod rules;
 mod times;
 
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::VecDeque;
 
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_failpoint::Size;
 use magpie_state::Position;
 
-use super::columns::{Columns, Placed};
+use super::columns::{Columns, Mark, Placed};
 use super::topics::{Age, Topics};
 
+pub(crate) use chains::KeptTopics;
 pub(super) use queue_size::SubscribedTopics;
 pub(crate) use queue_size::WaitingFor;
 
 /// Topics that a search looks at before it rather goes through the messages.
 const TOPICS_LOOKED_AT: usize = 4096;
-/// Following the chain of a topic costs so many times what going past a message does.
-const CHAIN_COST: u64 = 8;
+/// One in this many messages of a topic is marked, which bounds the walk to any position in its chain.
+const MARK_EVERY: u32 = if cfg!(test) { 3 } else { 64 };
 /// Records of so many different entries at most are found at once: each entry is read.
 const ENTRIES_MAX: Size<usize> = Size::new(2048, "queue page", 2);
 /// Kept messages that are gone are swept out when there are more than this, and more than are there.
@@ -177,24 +178,23 @@ impl TopicIndex {
     /// Nobody needs these kept messages any more.
     pub(super) fn forget(&mut self, positions: &[Position]) {
         for position in positions {
-            let number = self.kept.above(*position).wrapping_sub(1);
-            if self.kept.len() == 0 || number == self.kept.first().wrapping_sub(1) {
-                continue;
-            }
-            if self.kept.position(number) == *position
-                && let Some(message) = self.kept.message(number)
-            {
+            if let Some((number, message)) = self.kept.at(*position) {
                 self.kept.remove(number);
                 self.kept_bytes -= u64::from(message.bytes);
-                self.topics.chain_mut(message.topic, Age::Kept).bytes -= u64::from(message.bytes);
+                let chain = self.topics.chain_mut(message.topic, Age::Kept);
+                chain.bytes -= u64::from(message.bytes);
+                while self.kept.message(chain.first).is_none()
+                    && chain.bytes > 0
+                    && let Some(next) = self.kept.after(chain.first)
+                {
+                    chain.first = next;
+                }
             }
         }
         while self.kept.len() > 0 && self.kept.message(self.kept.first()).is_none() {
             let topic = self.kept.topic(self.kept.first());
-            let after = self.kept.pop();
-            let chain = self.topics.chain_mut(topic, Age::Kept);
-            chain.count -= 1;
-            chain.first = after.unwrap_or(chain.first);
+            self.kept.pop();
+            self.topics.chain_mut(topic, Age::Kept).count -= 1;
             self.topics.release(topic);
         }
         if self.kept.gone() > GONE_MAX && self.kept.gone() > self.kept.len() / 2 {
@@ -251,22 +251,20 @@ impl TopicIndex {
         for age in [Age::Kept, Age::Young] {
             let columns = self.columns(age);
             let from = columns.above(after);
-            let left = u64::from(columns.next().wrapping_sub(from));
+            let left = columns.next().wrapping_sub(from);
             if left == 0 {
                 continue;
             }
-            let chained = matching.as_deref().map(|topics| {
-                let counts = topics.iter();
-                let counts = counts.map(|topic| u64::from(self.topics.chain(*topic, age).count));
-                (topics, counts.sum::<u64>())
-            });
-            let went = match chained {
-                Some((_, 0)) => Went::Through,
-                Some((topics, count)) if count.saturating_mul(CHAIN_COST) < left => {
-                    self.follow_chains(topics, age, after, &mut taken)
+            let went = match matching.as_deref() {
+                Some(topics) if self.are_chains_shorter(topics.iter().copied(), age, left) => {
+                    let chains = topics.iter().map(|topic| (*topic, Position(u64::MAX)));
+                    match self.merged(age, chains, after).all(|it| taken.take(it)) {
+                        true => Went::Through,
+                        false => Went::Full,
+                    }
                 }
-                Some(([topic], _)) => go_through(columns, from, |of| of == *topic, &mut taken),
-                Some((topics, _)) => {
+                Some([topic]) => go_through(columns, from, |of| of == *topic, &mut taken),
+                Some(topics) => {
                     let mut is_wanted = vec![false; self.topics.end()];
                     topics.iter().for_each(|of| is_wanted[*of as usize] = true);
                     go_through(columns, from, |of| is_wanted[of as usize], &mut taken)
@@ -291,19 +289,16 @@ impl TopicIndex {
     /// Those of the messages at these positions that there are.
     pub(super) fn at(&self, positions: &[Position]) -> Vec<Found> {
         let found = positions.iter().filter_map(|position| {
-            let columns = self.columns(if position.index() > self.trimmed {
-                Age::Young
-            } else {
-                Age::Kept
-            });
-            let above = columns.above(*position);
-            if above == columns.first() {
-                return None;
-            }
-            let message = columns.message(above.wrapping_sub(1))?;
-            (message.position == *position).then(|| message.into())
+            let is_young = position.index() > self.trimmed;
+            let columns = if is_young { &self.young } else { &self.kept };
+            columns.at(*position).map(|(_, message)| message.into())
         });
         found.collect()
+    }
+
+    /// Those of the messages at these positions that are kept.
+    pub(super) fn kept_at(&self, positions: &[Position]) -> Waiting {
+        self.waiting(positions.iter().filter_map(|at| Some(self.kept.at(*at)?.1)))
     }
 
     /// Young messages from the oldest on, up to log index `upto`: whole entries, at least one, of about `count_max` messages and
@@ -371,45 +366,24 @@ impl TopicIndex {
             bytes,
         });
         let chain = self.topics.chain_mut(topic, age);
-        if chain.count == 0 {
+        if chain.bytes == 0 {
             chain.first = number;
-        } else {
+        }
+        if chain.count > 0 {
             columns.link(chain.last, number);
         }
         chain.last = number;
         chain.count += 1;
         chain.bytes += u64::from(bytes);
-    }
-
-    /// Merges the chains of some topics.
-    fn follow_chains(&self, topics: &[u32], age: Age, after: Position, taken: &mut Taken) -> Went {
-        let columns = self.columns(age);
-        let mut heads = BinaryHeap::with_capacity(topics.len());
-        for topic in topics {
-            let chain = self.topics.chain(*topic, age);
-            if chain.count == 0 || columns.position(chain.last) <= after {
-                continue;
-            }
-            let mut number = chain.first;
-            while columns.position(number) <= after {
-                match columns.after(number) {
-                    Some(next) => number = next,
-                    None => break,
-                }
-            }
-            heads.push(Reverse((columns.position(number), number)));
+        chain.pushed_bytes += u64::from(bytes);
+        chain.unmarked = (chain.unmarked + 1) % MARK_EVERY;
+        if chain.unmarked == 0 {
+            let pushed_bytes = chain.pushed_bytes;
+            columns.add_mark(Mark {
+                number,
+                pushed_bytes,
+            });
         }
-        while let Some(Reverse((_, number))) = heads.pop() {
-            if let Some(message) = columns.message(number)
-                && !taken.take(message)
-            {
-                return Went::Full;
-            }
-            if let Some(next) = columns.after(number) {
-                heads.push(Reverse((columns.position(next), next)));
-            }
-        }
-        Went::Through
     }
 
     /// Goes through the messages, and matches each topic when it is met first.

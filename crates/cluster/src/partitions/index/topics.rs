@@ -29,9 +29,15 @@ struct Topic {
 /// The first and the last of a topic's messages; what is in between is linked.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Chain {
+    /// The first that is not gone, if `bytes` is not 0.
     pub(super) first: u32,
     pub(super) last: u32,
+    /// Including those that are gone.
     pub(super) count: u32,
+    /// The messages since the last one that was marked.
+    pub(super) unmarked: u32,
+    /// The length of all records that were ever added.
+    pub(super) pushed_bytes: u64,
     /// Of the records of those that are not gone.
     pub(super) bytes: u64,
 }
@@ -61,6 +67,20 @@ impl Topics {
 
     pub(super) fn name(&self, topic: u32) -> Option<&TopicName> {
         self.topics[topic as usize].name.as_ref()
+    }
+
+    pub(super) fn find(&self, name: &TopicName) -> Option<u32> {
+        self.by_name.get(name).copied()
+    }
+
+    /// The topics after this one, in the order of their names; `None` stands for all.
+    pub(super) fn after(
+        &self,
+        name: Option<&TopicName>,
+    ) -> impl Iterator<Item = (&TopicName, u32)> {
+        let from = name.map_or(Bound::Unbounded, Bound::Excluded);
+        let topics = self.by_name.range::<TopicName, _>((from, Bound::Unbounded));
+        topics.map(|(name, number)| (name, *number))
     }
 
     pub(super) fn number(&mut self, name: &TopicName) -> u32 {

@@ -16,7 +16,7 @@ use magpie_state::{
     ClientId, ClusterId, Epoch, Incarnation, NodeId, NodeIncarnation, Position, Publish, Record,
     Version,
 };
-use magpie_storage::{GroupId, Log, MemoryStore, Options, RealDisk};
+use magpie_storage::{GroupId, Log, MemoryStore, Options, PayloadDir, RealDisk};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tonic::service::Routes;
@@ -132,7 +132,7 @@ impl Replicas {
             cache_bytes: 1 << 20,
             ..Options::default()
         };
-        let (log, _) = Log::open(disk.0.path(), options, RealDisk).unwrap();
+        let (log, _) = Log::open(disk.0.path().join("log"), options, RealDisk).unwrap();
         let incarnation = Incarnation {
             counter: 1,
             nonce: id,
@@ -146,7 +146,10 @@ impl Replicas {
             group: GROUP,
             node: NodeId(id),
             log: log.clone(),
-            store: Arc::new(disk.1.clone()),
+            stores: magpie_raft::Stores {
+                rows: Arc::new(disk.1.clone()),
+                payloads: PayloadDir::new(disk.0.path().join("payloads"), RealDisk),
+            },
             channels,
             registry: registry.clone(),
             config: eager(),

@@ -3,7 +3,7 @@
 use magpie_codec::TopicFilter;
 use magpie_state::Position;
 
-use super::{Age, TopicIndex};
+use super::{Age, Placed, TopicIndex};
 
 /// Selects the messages of a partition that are queued for a session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -20,28 +20,37 @@ pub(crate) struct WaitingFor {
 #[derive(Debug, Default)]
 pub(in super::super) struct SubscribedTopics {
     generation: Option<u64>,
-    since: hashbrown::HashMap<u32, Position, foldhash::fast::FixedState>,
+    since: Since,
 }
 
+type Since = hashbrown::HashMap<u32, Position, foldhash::fast::FixedState>;
+
 impl TopicIndex {
-    /// Bytes of all messages of the session's subscribed topics: an upper bound on its queue.
+    /// An upper bound on the bytes of a session's queue, which costs little for each of its topics.
     pub(in super::super) fn weigh_topics(&self, of: &WaitingFor) -> u64 {
-        let filters: Vec<_> = of
-            .filters
-            .iter()
-            .map(|(filter, _)| filter.clone())
-            .collect();
-        match self.topics.matching(&filters, super::TOPICS_LOOKED_AT) {
-            None => self.kept_bytes + self.young_bytes,
-            Some(topics) => topics
-                .into_iter()
-                .map(|topic| {
-                    let ages = [Age::Kept, Age::Young].into_iter();
-                    ages.map(|age| self.topics.chain(topic, age).bytes)
-                        .sum::<u64>()
-                })
-                .sum(),
+        let Some(topics) = self.subscribed(of, super::TOPICS_LOOKED_AT) else {
+            return self.kept_bytes + self.young_bytes;
+        };
+        let bytes = topics.into_iter().flat_map(|(topic, since)| {
+            [Age::Kept, Age::Young].map(|age| self.bytes_above(topic, age, since.max(of.floor)))
+        });
+        bytes.sum()
+    }
+
+    /// The session's topics, each with the position above which its messages are queued. Returns `None` if more than `topics_max`
+    /// topics would have to be looked at for one filter.
+    fn subscribed(&self, of: &WaitingFor, topics_max: usize) -> Option<Since> {
+        let mut subscribed = Since::default();
+        for (filter, since) in &of.filters {
+            for topic in self
+                .topics
+                .matching(std::slice::from_ref(filter), topics_max)?
+            {
+                let known = subscribed.entry(topic).or_insert(*since);
+                *known = (*since).min(*known);
+            }
         }
+        Some(subscribed)
     }
 
     /// Calls `show` for each queued message above `after` and up to `upto`, in order, scanning at most `places_max` messages. Returns the
@@ -65,18 +74,31 @@ impl TopicIndex {
             if left == 0 || left > columns.len() {
                 continue;
             }
-            let to = from.wrapping_add(left.min(places));
-            let is_wanted = |topic| wanted.since.contains_key(&topic);
-            while let Some(number) = columns.find(from, to, is_wanted) {
-                if let Some(message) = columns.message(number)
-                    && wanted
-                        .since
-                        .get(&message.topic)
-                        .is_some_and(|since| *since < message.position)
+            let mut offer = |message: Placed| {
+                if wanted
+                    .since
+                    .get(&message.topic)
+                    .is_some_and(|since| *since < message.position)
                     && of.done.binary_search(&message.position).is_err()
                 {
                     show(message.position, message.bytes);
                 }
+            };
+            if self.are_chains_shorter(wanted.since.keys().copied(), age, left) {
+                let chains = wanted.since.keys().map(|topic| (*topic, upto));
+                for message in self.merged(age, chains, after.max(of.floor)) {
+                    offer(message);
+                    places -= 1;
+                    if places == 0 {
+                        return Some(message.position);
+                    }
+                }
+                continue;
+            }
+            let to = from.wrapping_add(left.min(places));
+            let is_wanted = |topic| wanted.since.contains_key(&topic);
+            while let Some(number) = columns.find(from, to, is_wanted) {
+                columns.message(number).into_iter().for_each(&mut offer);
                 from = number.wrapping_add(1);
             }
             places -= left.min(places);
@@ -98,16 +120,7 @@ impl SubscribedTopics {
             return;
         }
         self.generation = Some(generation);
-        self.since.clear();
-        for (filter, since) in &of.filters {
-            let topics = index
-                .topics
-                .matching(std::slice::from_ref(filter), usize::MAX);
-            for topic in topics.unwrap_or_default() {
-                let known = self.since.entry(topic).or_insert(*since);
-                *known = (*since).min(*known);
-            }
-        }
+        self.since = index.subscribed(of, usize::MAX).unwrap_or_default();
     }
 }
 

@@ -3,7 +3,7 @@
 use magpie_codec::TopicFilter;
 use magpie_state::Position;
 
-use super::{Age, LOST_MAX, TopicIndex, Waiting, WaitingMessage};
+use super::{Age, LOST_MAX, TopicIndex, Waiting};
 
 impl TopicIndex {
     /// A message at this place, or close to it, was published then; in order.
@@ -45,50 +45,39 @@ impl TopicIndex {
         count_max: usize,
         topics_max: usize,
     ) -> Waiting {
-        let mut waiting = Waiting::default();
-        // By number: which of the topics it is, if it matches.
-        let mut numbers =
-            hashbrown::HashMap::<u32, Option<u32>, foldhash::fast::FixedState>::default();
-        let (mut left, mut number) = (bytes, self.kept.first());
-        while number != self.kept.next()
-            && self.kept.position(number) <= upto
-            && left > 0
-            && waiting.messages.len() < count_max
-        {
-            if let Some(message) = self.kept.message(number) {
-                let topics = &mut waiting.topics;
-                let topic = *numbers.entry(message.topic).or_insert_with(|| {
-                    let name = self.topics.name(message.topic)?;
-                    let matches = filter.is_none_or(|filter| filter.matches(name));
-                    if !matches || topics.len() >= topics_max {
-                        return None;
-                    }
-                    topics.push(name.clone());
-                    u32::try_from(topics.len() - 1).ok()
-                });
-                if let Some(topic) = topic {
-                    left = left.saturating_sub(u64::from(message.bytes));
-                    waiting.messages.push(WaitingMessage {
-                        position: message.position,
-                        topic,
-                        bytes: message.bytes,
-                    });
-                }
-            }
-            number = number.wrapping_add(1);
+        if self.kept.len() == 0 || self.kept.position(self.kept.first()) > upto {
+            return Waiting::default();
         }
-        waiting
+        let topics = match filter.map(std::slice::from_ref) {
+            Some(filter) => self.topics.matching(filter, usize::MAX).unwrap_or_default(),
+            None => (0..self.topics.end() as u32).collect(),
+        };
+        let oldest = |topic| {
+            let chain = self.topics.chain(topic, Age::Kept);
+            let position = (chain.bytes > 0).then(|| self.kept.position(chain.first))?;
+            (position <= upto).then_some((position, topic))
+        };
+        let mut topics: Vec<_> = topics.into_iter().filter_map(oldest).collect();
+        topics.sort_unstable();
+        let chains = topics
+            .into_iter()
+            .take(topics_max)
+            .map(|(_, it)| (it, upto));
+        let mut taken = 0;
+        let messages = self
+            .merged(Age::Kept, chains, Position::START)
+            .take_while(|message| {
+                let is_wanted = taken < bytes;
+                taken += u64::from(message.bytes);
+                is_wanted
+            });
+        self.waiting(messages.take(count_max))
     }
 
     /// A limit: these kept messages go (ascending).
     pub(in super::super) fn lose_at(&mut self, positions: &[Position]) {
         for position in positions {
-            let number = self.kept.above(*position).wrapping_sub(1);
-            if self.kept.len() == 0 || number == self.kept.first().wrapping_sub(1) {
-                continue;
-            }
-            let message = self.kept.message(number);
-            let Some(message) = message.filter(|message| message.position == *position) else {
+            let Some((_, message)) = self.kept.at(*position) else {
                 continue;
             };
             let name = self.topics.name(message.topic).cloned();

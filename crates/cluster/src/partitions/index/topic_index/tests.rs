@@ -6,7 +6,7 @@ use magpie_codec::{TopicFilter, TopicName};
 use magpie_state::Position;
 use proptest::prelude::*;
 
-use super::{Found, TopicIndex};
+use super::{Found, SubscribedTopics, TopicIndex, WaitingFor};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -135,6 +135,8 @@ fn check(steps: Vec<Step>, start: u32) {
                 }
                 let all = index.search(&filters, after, usize::MAX, u32::MAX).found;
                 assert_eq!(in_steps, all);
+                check_queue(&index, &all, &filters, after);
+                check_kept(&index, &naive, &filters[0], after);
             }
         }
         let all: Vec<Position> = naive.iter().map(|(found, _)| found.position).collect();
@@ -155,6 +157,61 @@ fn check(steps: Vec<Step>, start: u32) {
             "a topic without messages goes"
         );
     }
+}
+
+/// `queue` has the messages above `floor` that the filters match.
+fn check_queue(index: &TopicIndex, queue: &[Found], filters: &[TopicFilter], floor: Position) {
+    let of = WaitingFor {
+        filters: filters
+            .iter()
+            .map(|it| (it.clone(), Position::START))
+            .collect(),
+        floor,
+        done: Vec::new(),
+    };
+    let (mut shown, mut from, mut wanted) = (Vec::new(), Some(floor), SubscribedTopics::default());
+    while let Some(after) = from {
+        from = index.show_waiting(&of, &mut wanted, after, Position(u64::MAX), 2, |at, _| {
+            shown.push(at)
+        });
+    }
+    assert_eq!(shown, Vec::from_iter(queue.iter().map(|it| it.position)));
+    let bytes: u64 = queue.iter().map(|it| u64::from(it.bytes)).sum();
+    assert!(index.weigh_topics(&of) >= bytes);
+}
+
+fn check_kept(
+    index: &TopicIndex,
+    naive: &[(Found, TopicName)],
+    filter: &TopicFilter,
+    upto: Position,
+) {
+    let kept = naive
+        .iter()
+        .filter(|(it, _)| it.position.index() <= index.trimmed());
+    let old = kept
+        .clone()
+        .filter(|(it, topic)| it.position <= upto && filter.matches(topic));
+    let old = Vec::from_iter(old.map(|(it, _)| it.position));
+    let found = index
+        .oldest_kept_of(Some(filter), upto, u64::MAX, 5, 100)
+        .messages;
+    assert!(found.iter().map(|it| &it.position).eq(old.iter().take(5)));
+
+    let (mut topics, mut next) = (Vec::new(), None);
+    while {
+        let listed = index.kept_topics(next.as_ref(), 1);
+        topics.extend(listed.topics);
+        next = listed.next;
+        next.is_some()
+    } {}
+    let expected: std::collections::BTreeSet<_> = kept.map(|(_, topic)| topic).collect();
+    assert!(topics.iter().eq(expected));
+    let matching = topics.iter().filter(|it| filter.matches(it));
+    let bounds = Vec::from_iter(matching.map(|it| (it, upto)));
+    let after = old.get(old.len() / 2).copied().unwrap_or_default();
+    let rest = old.iter().filter(|it| **it > after);
+    assert!(index.kept_up_to(&bounds, after, usize::MAX).iter().eq(rest));
 }
 
 proptest! {
@@ -207,6 +264,21 @@ fn many_kept_messages_are_swept_out() {
     assert_eq!(found, kept);
     let topics = index.topic_count();
     assert_eq!(topics, 5, "every tenth message is of one of five topics");
+}
+
+/// Otherwise each round of the session limit would scan the queues of all members of a busy group.
+#[test]
+fn the_bound_on_a_queue_leaves_out_what_the_session_has_received() {
+    let of = WaitingFor {
+        filters: vec![(
+            TopicFilter::from_static("chat/user/1/inbox"),
+            Position::START,
+        )],
+        floor: Position::end_of(99),
+        done: Vec::new(),
+    };
+    let bound = filled(10_000, 10).weigh_topics(&of);
+    assert!((10 * 300..13 * 300).contains(&bound), "{bound}");
 }
 
 #[test]

@@ -1,0 +1,142 @@
+//! Reads a checkpoint's records without its lock: from payload files, or from the rows that a data format before 5 has left.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use magpie_state::{Position, RecordSummary, RecordTable};
+use magpie_storage::PayloadReader;
+use parking_lot::RwLock;
+
+use super::catalog::{Catalog, Damage};
+use super::page;
+use crate::checkpoint::Rows;
+use crate::row::StoredRow;
+
+/// A reader of records. It keeps a file open, so use a clone for each batch of reads. Methods that return a `Result` block.
+#[derive(Clone)]
+pub(crate) struct Records {
+    pub(super) table: Option<RecordTable>,
+    pub(super) rows: Rows,
+    pub(super) catalog: Arc<RwLock<Catalog>>,
+    pub(super) files: PayloadReader,
+}
+
+impl Records {
+    /// Reads a record; `None` if the checkpoint has none at this position. Damage is an error of the kind `InvalidData`, and is noted
+    /// for repair.
+    pub(crate) fn get(&mut self, position: Position) -> io::Result<Option<Bytes>> {
+        loop {
+            let location = self.catalog.read().location(position);
+            let Some(location) = location else {
+                let key = self.table.map(|table| table.key(position));
+                return key.map_or(Ok(None), |key| self.rows.row(&key));
+            };
+            let error = match self.files.read(position.0, location) {
+                Ok(record) => return Ok(Some(record)),
+                Err(error) if error.is_damage() => error,
+                Err(error) => return Err(io::Error::other(error)),
+            };
+            let mut catalog = self.catalog.write();
+            // Otherwise the record was moved or deleted during the read.
+            if catalog.location(position) == Some(location) {
+                catalog.damaged.entry(location.file).or_insert_with(|| {
+                    tracing::error!(%error, "a payload file is damaged");
+                    Damage::Found
+                });
+                return Err(io::Error::new(io::ErrorKind::InvalidData, error));
+            }
+        }
+    }
+
+    /// Passes the position, length and summary of each record to `each`, ascending, without reading payload files. Deleted records may
+    /// be among them.
+    pub(crate) fn for_each_summary(
+        &self,
+        bytes_max: usize,
+        each: &mut dyn FnMut(Position, u32, RecordSummary),
+    ) -> io::Result<()> {
+        let Some(table) = self.table else {
+            return Ok(());
+        };
+        let prefix = [table.prefix];
+        let mut rows = self.rows.clone().scan(&prefix, bytes_max).peekable();
+        let mut pass_rows =
+            |before: Position, each: &mut dyn FnMut(Position, u32, RecordSummary)| {
+                let is_before = |(key, _): &StoredRow| table.position(key) < Some(before);
+                while let Some(row) = rows.next_if(|row| row.as_ref().ok().is_none_or(is_before)) {
+                    let (key, record) = row?;
+                    let position = table.position(&key).ok_or_else(page::unreadable)?;
+                    let bytes = u32::try_from(record.len()).map_err(io::Error::other)?;
+                    each(position, bytes, (table.summary)(&record));
+                }
+                io::Result::Ok(())
+            };
+        // Pages are never split or merged, so a checkpoint that is being written moves no record past this scan.
+        for row in self.rows.clone().scan(&page::SLOTS, bytes_max) {
+            for slot in page::decode(row?.1)? {
+                pass_rows(slot.position, each)?;
+                each(slot.position, slot.location.bytes, slot.summary);
+            }
+        }
+        pass_rows(Position(u64::MAX), each)
+    }
+
+    /// The position in this key, if its record is in a payload file.
+    pub(crate) fn position_of(&self, key: &[u8]) -> Option<Position> {
+        let position = self.table?.position(key)?;
+        self.catalog.read().location(position).map(|_| position)
+    }
+
+    /// The positions of the records in payload files, ascending.
+    pub(crate) fn positions(&self) -> Vec<Position> {
+        self.catalog
+            .read()
+            .after(None)
+            .map(|it| it.position)
+            .collect()
+    }
+
+    /// The records in payload files above a position, as rows: about `bytes_max` bytes, and at least one if any remains.
+    pub(crate) fn after(
+        &mut self,
+        after: Option<Position>,
+        bytes_max: usize,
+    ) -> io::Result<Vec<StoredRow>> {
+        let mut bytes = 0;
+        let positions: Vec<Position> = {
+            let catalog = self.catalog.read();
+            let entries = catalog.after(after).take_while(|entry| {
+                let has_room = bytes < bytes_max;
+                bytes += entry.location.bytes as usize;
+                has_room
+            });
+            entries.map(|entry| entry.position).collect()
+        };
+        let mut rows = Vec::with_capacity(positions.len());
+        for position in positions {
+            let key = self.table.map(|table| table.key(position));
+            rows.push(key.zip(self.get(position)?).ok_or_else(page::unreadable)?);
+        }
+        Ok(rows)
+    }
+
+    /// The positions and lengths of at most `count_max` records that are known to be damaged, and that are `wanted`.
+    pub(crate) fn damaged(
+        &self,
+        count_max: usize,
+        wanted: impl Fn(Position) -> bool,
+    ) -> Vec<(Position, u32)> {
+        let catalog = self.catalog.read();
+        let files = catalog.files_with(Damage::Isolated);
+        let entries = files.flat_map(|file| catalog.in_file(file));
+        let entries = entries.filter(|it| wanted(it.position)).take(count_max);
+        entries.map(|it| (it.position, it.location.bytes)).collect()
+    }
+
+    /// The length of all payload files, and the number of those that are damaged.
+    pub(crate) fn usage(&self) -> (u64, usize) {
+        let catalog = self.catalog.read();
+        (catalog.file_bytes, catalog.damaged.len())
+    }
+}

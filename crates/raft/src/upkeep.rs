@@ -1,0 +1,103 @@
+//! Background work on a replica's checkpoint: it compacts payload files, and clears the staging slot after a start or a failed transfer.
+//! `cluster` decides when to repair and to scrub.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use magpie_state::{Position, StateMachine};
+use tokio::time::Instant;
+
+use super::driver::AppliedState;
+use super::group::RaftGroup;
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The shortest pause after a compaction. It is otherwise as long as the compaction took, which leaves the disk to the log.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+
+/// Never returns.
+pub(super) async fn run<M: StateMachine>(shared: Arc<AppliedState<M>>, group: crate::GroupId) {
+    loop {
+        let began = Instant::now();
+        match step(&shared).await {
+            Ok(true) => tokio::time::sleep(began.elapsed().max(PAUSE_MIN)).await,
+            Ok(false) => magpie_task::tick(LOOK_EVERY).await,
+            Err(error) => {
+                tracing::warn!(%group, %error, "cannot reclaim the disk space of deleted messages; the node retries");
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        }
+    }
+}
+
+/// Returns whether more may be due. It never queues for the checkpoint's lock, where it would hold up others behind a backup.
+async fn step<M: StateMachine>(shared: &AppliedState<M>) -> io::Result<bool> {
+    let checkpoint = Arc::clone(&shared.checkpoint);
+    if let Ok(mut is_used) = Arc::clone(&shared.staging).try_lock_owned()
+        && *is_used
+        && let Ok(checkpoint) = Arc::clone(&checkpoint).try_read_owned()
+    {
+        blocking(move || checkpoint.drop_replaced().map(|()| *is_used = false)).await?;
+    }
+    if !checkpoint.try_read().is_ok_and(|it| it.is_compaction_due()) {
+        return Ok(false);
+    }
+    if let Ok(mut checkpoint) = checkpoint.try_write_owned() {
+        blocking(move || checkpoint.compact()).await?;
+    }
+    Ok(true)
+}
+
+impl<M: StateMachine> RaftGroup<M> {
+    /// Durably stores intact copies of records that are [damaged](Self::damaged) or missing. Returns how many the state still needed.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub async fn repair(&self, mut records: Vec<(Position, Bytes)>) -> io::Result<usize> {
+        let mut checkpoint = Arc::clone(&self.inner.shared.checkpoint)
+            .write_owned()
+            .await;
+        // Under the lock, so that a later deletion is left to a later checkpoint.
+        self.with_state(|state| records.retain(|(position, _)| state.holds_record(*position)));
+        let count = records.len();
+        blocking(move || checkpoint.repair(records).map(|()| count)).await
+    }
+
+    /// The positions and lengths of at most `count_max` damaged records that the state needs.
+    #[must_use]
+    pub fn damaged(&self, count_max: usize) -> Vec<(Position, u32)> {
+        let records = self.inner.shared.records();
+        self.with_state(|state| records.damaged(count_max, |it| state.holds_record(it)))
+    }
+
+    /// The length of this replica's payload files, and the number of those that are damaged.
+    #[must_use]
+    pub fn payload_usage(&self) -> (u64, usize) {
+        self.inner.shared.records().usage()
+    }
+
+    /// Overwrites what the payload files have of the records that the last checkpoint has deleted. The store has their topics until it
+    /// is rewritten.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub async fn scrub(&self) -> io::Result<()> {
+        let checkpoint = &self.inner.shared.checkpoint;
+        let steps = checkpoint.read().await.scrub_steps();
+        for step in steps {
+            let mut checkpoint = Arc::clone(checkpoint).write_owned().await;
+            blocking(move || checkpoint.scrub(&step)).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    magpie_task::spawn_blocking(work)
+        .await
+        .map_err(io::Error::other)?
+}
