@@ -8,12 +8,13 @@ use crate::os::{lock, threads};
 use crate::story::count;
 
 /// The groups of sizes in the source.
-pub(crate) const SIZES: [&str; 11] = [
+pub(crate) const SIZES: [&str; 12] = [
     "cache",
     "history file",
     "history page",
     "log read",
     "log segment",
+    "payload file",
     "push step",
     "queue page",
     "replay step",
@@ -23,7 +24,7 @@ pub(crate) const SIZES: [&str; 11] = [
 ];
 
 /// The fail points of a node.
-pub(crate) const POINTS: [&str; 19] = [
+pub(crate) const POINTS: [&str; 21] = [
     "answer.attached",
     "answer.published",
     "answer.released",
@@ -36,6 +37,8 @@ pub(crate) const POINTS: [&str; 19] = [
     "log.encoded",
     "log.synced",
     "log.written",
+    "payloads.committed",
+    "payloads.written",
     "progress.composed",
     "progress.reported",
     "read",

@@ -275,6 +275,8 @@ pub(crate) enum Fault {
         node: usize,
         free_mib: u64,
     },
+    /// Damages the payload files that one node has, or gets within the duration. It is always the same node, so an intact copy remains.
+    DamagePayloads,
     Isolate(usize),
     Cut(usize, usize),
     CutOneWay(usize, usize),

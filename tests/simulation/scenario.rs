@@ -22,12 +22,7 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Violation> {
     let mut devices = set_up(world).await?;
     follow_plan(world, &devices).await?;
     settle(world, &mut devices).await?;
-    world
-        .within(
-            "an erasure leaves the disks",
-            backend::finish_erasures(world),
-        )
-        .await?;
+    finish_erasures(world).await?;
     sleep(AFTERMATH).await;
     check::disks(world)?;
     count_metrics(world).await;
@@ -103,6 +98,11 @@ async fn settle(world: &Rc<World>, devices: &mut Vec<Device>) -> Result<(), Viol
         .until("devices finish their work", || devices.iter().all(is_quiet))
         .await?;
     eventually(world, check::liveness_while_offline).await?;
+    // Once the queues are drained, their files are gone with whatever an erasure has missed in them.
+    if !world.record.borrow().erasures.is_empty() {
+        finish_erasures(world).await?;
+        check::disks(world)?;
+    }
     let are_idle = |devices: &[Device]| {
         devices.iter().for_each(Device::wake);
         devices.iter().all(Device::is_idle)
@@ -139,6 +139,11 @@ async fn settle(world: &Rc<World>, devices: &mut Vec<Device>) -> Result<(), Viol
         }
     }
     eventually(world, check::liveness).await
+}
+
+async fn finish_erasures(world: &World) -> Result<(), Violation> {
+    let finishing = backend::finish_erasures(world);
+    world.within("an erasure leaves the disks", finishing).await
 }
 
 const fn disconnect(ms: Option<u64>) -> Action {

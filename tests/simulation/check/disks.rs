@@ -119,6 +119,7 @@ async fn leftover(world: &World, have_keys_ended: bool) -> Result<Option<String>
         };
         let (markers, others): (Vec<_>, Vec<_>) = within("history").partition(is_marker);
         if !others.is_empty()
+            || within("payloads").next().is_some()
             || markers.len() > 2 * partitions
             || within("log").count() > LOG_FILES_MAX
         {

@@ -177,6 +177,32 @@ impl Disk {
         Ok(())
     }
 
+    /// Durably removes, truncates or alters each file of a directory. Returns whether it had any.
+    pub(crate) fn damage(&self, directory: &str) -> io::Result<bool> {
+        let mut files = self.files();
+        files.retain(|it| it.starts_with(directory));
+        files.sort();
+        for path in files.iter().map(|it| self.root.join(it)) {
+            count("disk: a file is damaged");
+            let file = File::options().write(true).open(&path)?;
+            let offset = random().u64(..file.metadata()?.len().max(1));
+            let kind = random().u8(..3);
+            match kind {
+                0 => file.write_all_at(b"?", offset)?,
+                1 => file.set_len(offset)?,
+                _ => {
+                    let mut state = lock(&self.state);
+                    let listing = state.directories.get_mut(&self.root.join(directory));
+                    listing
+                        .zip(path.file_name())
+                        .map(|(it, name)| it.remove(name));
+                    fs::remove_file(&path)?;
+                }
+            }
+        }
+        Ok(!files.is_empty())
+    }
+
     /// Replaces the disk with an empty one.
     pub(crate) fn wipe(&self) -> io::Result<()> {
         *lock(&self.state) = State::default();

@@ -243,10 +243,11 @@ impl Generator {
     }
 
     fn add(&mut self, kind: Use) {
-        let any = (self.free_device(None), pick(&mut self.rng, &self.topics));
         if kind == Use::Episode {
-            return self.episode(any);
+            let uses = self.pick(&EPISODES);
+            return self.episode(uses);
         }
+        let any = self.any_focus();
         let (device, topic) = self.focus.unwrap_or(any);
         let step = (self.action(kind, device, topic))
             .or_else(|| self.call(kind, topic).map(Step::Backend))
@@ -266,9 +267,13 @@ impl Generator {
             .expect("two devices")
     }
 
-    fn episode(&mut self, focus: (usize, &'static str)) {
-        self.focus = Some(focus);
-        let mut uses = self.pick(&EPISODES).to_vec();
+    fn any_focus(&mut self) -> (usize, &'static str) {
+        (self.free_device(None), pick(&mut self.rng, &self.topics))
+    }
+
+    fn episode(&mut self, uses: &[Use]) {
+        self.focus = Some(self.any_focus());
+        let mut uses = uses.to_vec();
         let mut interruptions = INTERRUPTIONS.to_vec();
         interruptions.retain(|it| self.uses.iter().any(|known| known.0 == *it));
         uses.extend((0..self.rng.u8(..3)).map(|_| self.pick(&interruptions)));

@@ -113,6 +113,17 @@ async fn apply(
             sleep(time).await;
             machines[node].disk.leave_free(None);
         }
+        Fault::DamagePayloads => {
+            let end = Instant::now() + time;
+            while !machines[1]
+                .disk
+                .damage("payloads")
+                .expect("a writable directory")
+                && Instant::now() < end
+            {
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
         Fault::Isolate(node) => isolate(world, node, time).await,
         Fault::Cut(a, b) => {
             links.cut(name(a), name(b));

@@ -14,7 +14,7 @@ const BLACKOUT: Kind = |it, _, _| {
 };
 const FAIL_RECEIVER: Kind = |_, _, _| Some(Fault::FailReceiver);
 
-const KINDS: [Kind; 22] = [
+const KINDS: [Kind; 24] = [
     |_, node, _| Some(Fault::Stop(node)),
     |_, node, _| Some(Fault::Kill(node)),
     |it, _, _| Some(Fault::KillAt(it.pick(&POINTS).into())),
@@ -31,6 +31,8 @@ const KINDS: [Kind; 22] = [
         let free_mib = it.pick(&[0, 0, 10, 100]);
         Some(Fault::FillDisk { node, free_mib })
     },
+    |_, _, _| Some(Fault::DamagePayloads),
+    |it, node, _| Some(it.fault_in_a_trim(node)),
     |_, node, _| Some(Fault::Isolate(node)),
     |_, node, other| Some(Fault::Cut(node, other)),
     |_, node, other| Some(Fault::CutOneWay(node, other)),
@@ -96,6 +98,33 @@ impl Generator {
         let step = Step::Device(self.free_device(None), leave);
         self.plan.steps.push((self.at_ms, step));
         Fault::KillAt("attach.committed".into())
+    }
+
+    /// A backlog is published, and a fault strikes at about the time when it moves from the log to payload files.
+    fn fault_in_a_trim(&mut self, node: usize) -> Fault {
+        self.plan
+            .settings
+            .insert("cluster.log_retain".into(), "1s".into());
+        self.episode(&[
+            Use::Join,
+            Use::Subscribe,
+            Use::Sleep,
+            Use::Publish,
+            Use::Publish,
+        ]);
+        self.at_ms += self.rng.u64(500..2000);
+        match self.rng.u8(..5) {
+            0 => Fault::DamagePayloads,
+            1 => Fault::KillAt("payloads.written".into()),
+            2 => {
+                self.plan.has_fallocate = true;
+                Fault::FillDisk { node, free_mib: 0 }
+            }
+            _ => Fault::PowerLoss {
+                node,
+                in_sync: self.rng.u32(1..12),
+            },
+        }
     }
 
     fn restore(&mut self) -> Option<Fault> {
