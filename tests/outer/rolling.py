@@ -24,6 +24,7 @@ from durable_faults import kill, kill_one
 from durable_rig import Rig
 from nodes import Cluster
 from report import Suite, check, wait_until
+from rolling_backlog import Backlog
 from rolling_features import Chat
 
 # The exit code of a node that finds data of a newer format.
@@ -102,25 +103,28 @@ def begin(first, this):
     return fault
 
 
-def finish(others, before, this):
+def finish(others, before, this, backlog):
     """The others follow, then one goes back and comes again."""
     def fault(rig):
         began = time.monotonic()
         exchange(rig.cluster, others, this)
+        backlog.add(is_in_files=False)
         back = rig.random.choice(rig.cluster.nodes)
         exchange(rig.cluster, [back], before)
+        backlog.drain(back, "early")
         exchange(rig.cluster, [back], this)
         return measured(rig, began, f"{back.name} went back")
 
     return fault
 
 
-def switch_on(formats):
+def switch_on(formats, backlog):
     """The cluster writes the data format that this version brings, if it brings one, and a node is killed."""
     def fault(rig):
         written, = formats.written()
         if formats.newest() > written:
             formats.raise_to(formats.newest())
+        backlog.add(is_in_files=True)
         figures = kill_one(rig)
         return {**figures, "told": f"format {formats.newest()}, {figures['told']} killed"}
 
@@ -179,19 +183,22 @@ def scenario(suite, before, this, following):
         return
     rig = Rig(cluster, None, suite.random, suite.seed)
     chat = Chat(cluster, before.magpie)
+    backlog = Backlog(cluster)
     rows = []
     first, *others = suite.random.sample(cluster.nodes, 3)
     formats = Formats(cluster, this.magpie)
     steps = {
         f"one node goes to {this}, one is killed": begin(first, this),
-        f"all go to {this}, one back to {before} and forth again": finish(others, before, this),
-        f"the cluster writes the data format of {this}": switch_on(formats),
+        f"all go to {this}, one back to {before} and forth again": finish(others, before, this, backlog),
+        f"the cluster writes the data format of {this}": switch_on(formats, backlog),
         f"all go to {following}, and write its data format": go_on([before, this], following, formats),
     }
     try:
-        if suite.step("a chat gets history, a member and a sink", chat.start) and suite.step("clients start and subscribe", rig.start):
+        setup = {"a chat gets history, a member and a sink": chat.start, "sessions get a backlog": backlog.start, "clients start and subscribe": rig.start}
+        if all(suite.step(*it) for it in setup.items()):
             for name, fault in steps.items():
                 suite.step(name, step, rig, chat, name, fault, rows)
+            suite.step("the backlog of all versions arrives", backlog.drain, first, "late")
     finally:
         rig.stop()
         chat.stop()

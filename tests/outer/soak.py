@@ -184,6 +184,7 @@ def goes_away(cluster, shape):
         # Idempotency keys last for ten minutes or more.
         found["live MiB"] = max(one.get("magpie_store_live_bytes", 0) for one in metrics) // (4 * MIB) * 4
         found["file MiB above 80"] = max(0, max((node.directory / "db" / "db").stat().st_size for node in cluster.nodes) // MIB - 80)
+        found["payload files"] = sum(len(list(node.directory.glob("payloads/*"))) for node in cluster.nodes)
         # A file without messages is smaller than a payload. Each series keeps at most two, which record its progress.
         files = [[path.stat().st_size for path in history_files(node)] for node in cluster.nodes]
         found["history files with messages"] = sum(size > shape.payload_bytes for sizes in files for size in sizes)
