@@ -166,7 +166,7 @@ impl Driver {
             replaces: present.is_some(),
             from: None,
         };
-        let passed = self.node.cluster.tail_positions(filter);
+
         let context = Self::subscribe_context(&self.node, &self.handle, self.persistent.as_deref());
         match (
             context.insert_now(&subscription, &mut self.inbox),
@@ -178,11 +178,6 @@ impl Driver {
                 if present.is_some_and(|it| it.options.qos > QoS::AtMostOnce) {
                     // The client may have subscribed after the join reached the stored session.
                     new.since = self.inbox.start_of(filter)?.to_vec();
-                } else {
-                    // A filtered tail has skipped messages beyond the last one that it offered.
-                    for ((_, since), (_, passed)) in new.since.iter_mut().zip(passed) {
-                        *since = passed.max(*since);
-                    }
                 }
                 (qos > QoS::AtMostOnce).then_some(new)
             }

@@ -215,13 +215,20 @@ impl SubscribeContext<'_> {
         subscription: &Subscription,
         inbox: &mut Inbox,
     ) -> Option<(Watch, StoredSubscription)> {
+        // A tail has passed more than it has offered: what it filtered out, and everything before this node's start. A lane may still read those.
+        let passed = self
+            .cluster
+            .tail_positions(&subscription.filter)
+            .into_iter();
+        let passed: Vec<_> = passed
+            .map(|(partition, it)| (partition, it.index()))
+            .collect();
         let watch = self.cluster.watch([&subscription.filter]);
-        let inserted = self
-            .insert(
-                subscription,
-                Ok(self.subscribers.positions.begun(&subscription.filter, &[])),
-            )
-            .ok()?;
+        let begun = self
+            .subscribers
+            .positions
+            .begun(&subscription.filter, &passed);
+        let inserted = self.insert(subscription, Ok(begun)).ok()?;
         let new = StoredSubscription {
             filter: subscription.filter.clone(),
             options: subscription.options,
