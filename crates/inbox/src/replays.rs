@@ -71,6 +71,8 @@ struct Running {
     replay: Replay,
     /// One for each cursor.
     tracks: Vec<Track>,
+    /// The client was told that its session is gone, after a restore. Its next SUBSCRIBE must replay again, to report what the restore has lost.
+    is_repeatable: bool,
 }
 
 /// The part of a cursor's state that is not stored.
@@ -127,8 +129,9 @@ impl Inbox {
     /// Whether the subscription to `filter` was last replayed from this starting point.
     #[must_use]
     pub fn has_replayed(&self, filter: &TopicFilter, start: &Text) -> bool {
-        self.replays()
-            .any(|it| it.filter == *filter && it.start == *start && !it.is_ended())
+        let all = self.replays.iter().flat_map(|it| it.all.values());
+        let mut known = all.filter(|it| !it.is_repeatable).map(|it| &it.replay);
+        known.any(|it| it.filter == *filter && it.start == *start && !it.is_ended())
     }
 
     /// Allocates the number of a new replay.
@@ -187,6 +190,9 @@ impl Replays {
                 ..Track::default()
             });
         }
+        for running in replays.all.values_mut() {
+            running.is_repeatable = stored.is_restored;
+        }
         // The partition lists a QoS 2 delivery in a cursor once its packet id is reused.
         for cursor in &stored.cursors {
             if let Origin::Replayed(..) = Origin::at(cursor.partition, cursor.floor) {
@@ -238,7 +244,14 @@ impl Replays {
             }
         }
         (self.is_sifting, self.must_resift) = (true, true);
-        self.all.insert(replay.number, Running { replay, tracks });
+        self.all.insert(
+            replay.number,
+            Running {
+                replay,
+                tracks,
+                is_repeatable: false,
+            },
+        );
     }
 
     /// A round is read to its end before others begin, so that few cursors have to store a topic.

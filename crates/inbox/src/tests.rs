@@ -328,9 +328,12 @@ impl World {
     }
 
     fn restore(&mut self, progress: SessionProgress) {
-        let stored = self.stored(progress);
+        self.resume(&self.stored(progress));
+    }
+
+    fn resume(&mut self, stored: &StoredSession) {
         let mut resends = Resends::default();
-        for (partition, positions) in resends.missing(&stored, |_| true) {
+        for (partition, positions) in resends.missing(stored, |_| true) {
             for position in positions.iter().filter(|it| it.index() > self.trimmed) {
                 resends.insert(partition, self.log[position.index() as usize - 1].clone());
             }
@@ -339,7 +342,7 @@ impl World {
         self.inbox.make_persistent(&self.queue, self.ahead_max);
         let session =
             self.inbox
-                .restore(&self.queue, &client(), &stored, &resends, PARTITIONS, now());
+                .restore(&self.queue, &client(), stored, &resends, PARTITIONS, now());
         self.open
             .retain(|it| session.inflight().any(|sent| sent.token == it.token));
     }

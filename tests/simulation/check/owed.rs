@@ -13,8 +13,11 @@ pub(super) fn are_delivered(record: &Record, session: &Session, found: &mut Foun
     let (mut in_history, mut in_queue) = (Vec::new(), queued(record, session));
     for (index, it) in session.subscriptions.iter().enumerate() {
         for id in replayed(record, session, index) {
-            match record.message(id).span.answered < it.span.sent {
+            let published = record.message(id).span;
+            match published.answered < it.span.sent {
                 true => in_history.push((id, it.filter.as_str())),
+                // As for any subscription, Session Present 0 reports what a restore has taken from the queue.
+                false if record.may_be_undone(published) => {}
                 false => in_queue.push((id, it.filter.as_str())),
             }
         }

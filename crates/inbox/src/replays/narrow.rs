@@ -64,7 +64,7 @@ impl Inbox {
             return;
         }
         let step = &mut replays.step;
-        for Running { replay, tracks } in replays.all.values_mut() {
+        for Running { replay, tracks, .. } in replays.all.values_mut() {
             let (is_ended, mut lacking) = (replay.is_ended(), None);
             for (at, track) in tracks.iter_mut().enumerate() {
                 let partition = replay.cursors[at].partition;

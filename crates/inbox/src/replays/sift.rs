@@ -170,7 +170,7 @@ impl Replays {
         pass: &mut Pass<'_, impl FnMut(&Replay, &TopicName) -> bool>,
     ) -> Option<Vec<&TopicFilter>> {
         let mut replaced = Vec::new();
-        for (number, Running { replay, tracks }) in &mut self.all {
+        for (number, Running { replay, tracks, .. }) in &mut self.all {
             let Some(at) = replay.cursor_of(partition) else {
                 continue;
             };

@@ -184,7 +184,7 @@ impl Replays {
         deliveries: &mut Vec<Delivery>,
     ) {
         let (number, partition, parity) = (part.number, part.cursor.partition, self.step.parity);
-        let Some((Running { replay, tracks }, at)) = self.find((number, partition)) else {
+        let Some((Running { replay, tracks, .. }, at)) = self.find((number, partition)) else {
             return;
         };
         tracks[at].is_opening = false;

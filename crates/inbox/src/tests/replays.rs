@@ -325,3 +325,18 @@ fn a_replay_that_ends_with_its_connection_does_not_return_at_a_higher_qos() {
     run.round();
     assert!(run.world.inbox.poll_replay(&run.world.queue).is_none());
 }
+
+#[test]
+fn the_same_start_replays_again_only_after_a_restore() {
+    let (filter, start) = (TopicFilter::from_static(FILTER), Text::from_static("all"));
+    for is_restored in [false, true] {
+        let mut world = begin(World::persistent(8, 8), 2, false, 0, 2).world;
+        let progress = world.close();
+        world.resume(&StoredSession {
+            is_restored,
+            ..world.stored(progress)
+        });
+        assert_eq!(world.inbox.replays().count(), 1);
+        assert_eq!(world.inbox.has_replayed(&filter, &start), !is_restored);
+    }
+}
