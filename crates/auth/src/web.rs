@@ -170,7 +170,10 @@ impl Web {
 }
 
 /// The error with its causes; the last is usually the most specific.
-fn explain(error: &dyn std::error::Error) -> String {
+fn explain(error: &(dyn std::error::Error + 'static)) -> String {
+    if let Some(text) = magpie_tls::explain(error, "auth.ca_file", None) {
+        return text;
+    }
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

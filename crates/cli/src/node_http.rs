@@ -347,6 +347,9 @@ impl NodeHttp {
                 self.timeout.as_secs()
             );
         }
+        if let Some(why) = self.tls.as_ref().and_then(|_| https::explain(error)) {
+            return anyhow::anyhow!("TLS with {} failed: {why}", self.address);
+        }
         if self.tls.is_some() && https::is_failure(error) {
             return anyhow::anyhow!(
                 "TLS with {} failed ({error}); is this the node's https_listen, under a name in its certificate, and is its CA trusted (--cafile)?",

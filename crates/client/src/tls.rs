@@ -107,7 +107,11 @@ impl Tls {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let connector = if is_web { &self.web } else { &self.mqtt };
-        connector.connect(name, stream).await
+        connector.connect(name, stream).await.map_err(|error| {
+            let words = magpie_tls::explain(&error, "--cafile", Some("--cert"));
+            let kind = error.kind();
+            words.map_or(error, |words| io::Error::new(kind, words))
+        })
     }
 }
 

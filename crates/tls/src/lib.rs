@@ -1,9 +1,10 @@
-//! What all TLS connections share: PEM files, the validity and names of certificates, the crypto provider and the protocol versions.
+//! What all TLS connections share: PEM files, the validity and names of certificates, error messages, the crypto provider and the protocol versions.
 //!
 //! Listeners, connections between nodes, the command-line clients and HTTP authenticators each add their own rules: which side presents a
 //! certificate, and which CAs are trusted. This crate knows no socket, no handshake and no setting.
 
 mod chain;
+mod failure;
 mod files;
 mod names;
 mod validity;
@@ -14,6 +15,7 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 
 pub use chain::has_lost_intermediates;
+pub use failure::explain;
 pub use files::{Error, authorities, certificates, private_key};
 pub use names::{CertificateNames, names};
 pub use validity::Validity;

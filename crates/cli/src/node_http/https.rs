@@ -41,3 +41,12 @@ pub(super) fn is_failure(error: &ureq::Error) -> bool {
         _ => false,
     }
 }
+
+/// The cause of a TLS failure in words, with its remedy.
+pub(super) fn explain(error: &ureq::Error) -> Option<String> {
+    match error {
+        ureq::Error::Rustls(error) => magpie_tls::explain(error, "--cafile", None),
+        ureq::Error::Io(error) => magpie_tls::explain(error, "--cafile", None),
+        _ => None,
+    }
+}

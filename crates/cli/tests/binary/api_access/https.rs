@@ -60,11 +60,11 @@ fn ctl_and_health_speak_https_and_sighup_renews_the_certificate() {
     for (flags, expected) in [
         (
             format!("https://127.0.0.1:{port} --cafile first.pem"),
-            "not valid for name",
+            "does not have 127.0.0.1 in its subjectAltName",
         ),
         (
             format!("https://localhost:{plain} --cafile first.pem"),
-            "https_listen",
+            "does not use TLS on this port",
         ),
         (format!("127.0.0.1:{port}"), "use --http https://"),
         (
@@ -80,7 +80,7 @@ fn ctl_and_health_speak_https_and_sighup_renews_the_certificate() {
     certify(&node, "second.pem");
     node.reload("reloaded the HTTPS certificate");
     let error = health(&node, "first.pem").unwrap_err();
-    assert!(error.contains("is its CA trusted"), "{error}");
+    assert!(error.contains("by a trusted CA; set --cafile"), "{error}");
     health(&node, "second.pem").unwrap();
     node.write("node.key", "");
     node.reload("HTTPS keeps the previous certificate");
