@@ -202,7 +202,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Sink {{ $labels.sink }} is paused. magpie ctl sink list shows why"
+          summary: "Sink {{ $labels.sink }} is paused, or its receiver refuses it. magpie ctl sink list shows why"
       - alert: MagpieSinkBehind
         expr: |
           max by (job, sink) (magpie_sink_lag_seconds) > 300

@@ -17,6 +17,7 @@ mod batch;
 mod http_api;
 mod packet_ids;
 mod retained;
+mod strict_order;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -39,6 +40,7 @@ pub(crate) use http_api::publish as publish_by_api;
 pub use http_api::{NewMessage, NotPublished};
 pub(crate) use packet_ids::InheritedIds;
 use retained::DeferredRetained;
+use strict_order::StrictOrder;
 
 /// The user property that carries the publisher's idempotency key.
 const KEY_PROPERTY: &str = "magpie-key";
@@ -76,6 +78,8 @@ pub(crate) struct Publisher {
     allows_keys: bool,
     /// Whether the cluster's data format (4 or later) stores senders.
     allows_senders: bool,
+    /// Present if the client is a bridge from another cluster.
+    pub(crate) strict_order: Option<Arc<StrictOrder>>,
 }
 
 /// The direct messages of one burst at QoS 1 and 2.
@@ -144,6 +148,7 @@ impl Publisher {
             user: None,
             allows_keys: false,
             allows_senders: false,
+            strict_order: None,
         }
     }
 
@@ -330,6 +335,12 @@ impl Publisher {
             return backpressure;
         };
         let cluster = cluster.clone();
+        if let Some(order) = self.strict_order.clone() {
+            return Some(Box::pin(async move {
+                order.submit(&cluster, submissions).await;
+                drop(deferred);
+            }));
+        }
         Some(Box::pin(async move {
             for (partition, submission) in submissions {
                 // Submitting fails only when the node is stopping. The dropped submissions answer their tickets with an unknown outcome.

@@ -96,7 +96,7 @@ enum Command {
     /// Erase a message or a topic, or follow and force the removal of erased messages from the disks
     Erasure(erasure::ErasureArgs),
     /// Add, change, list, pause, resume or remove sinks, which send messages to a webhook or to Kafka
-    Sink(sink::SinkArgs),
+    Sink(Box<sink::SinkArgs>),
     /// Add, change, remove or list users
     User(user::UserArgs),
     /// Add users to groups, remove them, or list memberships

@@ -398,6 +398,9 @@ impl Cluster {
         messages: Vec<Direct>,
         done: Option<Box<dyn FnOnce(DirectOutcome) + Send>>,
     ) {
+        // The others are messages that a share group has redirected.
+        let published = messages.iter().filter(|it| it.plain);
+        (self.inner.groups.sink_skips()).count(&published.map(|it| &it.message.topic));
         self.inner.forwarder.forward(messages, done);
     }
 

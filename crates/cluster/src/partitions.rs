@@ -12,3 +12,4 @@ pub(crate) mod query;
 pub(crate) mod read_index;
 pub(crate) mod replica_task;
 pub(crate) mod sink_notes;
+pub(crate) mod sink_skips;

@@ -7,7 +7,7 @@
 //! | `deliver` | a partition's leader | sends, retries, and commits the cursor |
 //! | `page` | a partition's leader | reads the messages that follow a cursor |
 //! | `dead_letter` | a partition's leader | composes the copy of a rejected message |
-//! | `status` | a partition's leader | reports the lag |
+//! | `status` | a partition's leader | reports the lag and the skipped messages |
 //! | `budget` | the control group's leader | suspends sinks, and sets the gauges |
 
 mod budget;
@@ -22,8 +22,9 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use magpie_state::PartitionId;
+use magpie_state::control::ControlState;
 use magpie_state::partition::{PartitionCommand, PartitionState, SinkCommand};
+use magpie_state::{ClusterId, PartitionId};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -56,7 +57,7 @@ impl Sinks {
         this.groups.lead(&stop, this.clone(), Self::lead);
         tokio::select! {
             () = stop.cancelled() => {}
-            () = outlet::follow(&this.control, current) => {}
+            () = outlet::follow(&this.groups, &this.control, current) => {}
             () = budget::watch(&this.groups, &this.control) => {}
         }
     }
@@ -114,4 +115,10 @@ impl Sinks {
         }
         outlet.sink.id
     }
+}
+
+/// The name by which bridges know this cluster.
+pub(crate) fn bridge_name(control: &ControlPlane) -> String {
+    let cluster = control.state(ControlState::cluster);
+    cluster.map(ClusterId::bridge_name).unwrap_or_default()
 }

@@ -30,6 +30,10 @@ const WANT: &str = "magpie-want";
 const WANT_ID: &str = "id";
 /// Requests the authenticated user name of each message's publisher.
 const WANT_SENDER: &str = "sender";
+/// Requests the cluster's name, and that no message is accepted after one that was refused.
+const WANT_BRIDGE: &str = "bridge";
+/// The user property of CONNACK with that name.
+const CLUSTER: &str = "magpie-cluster";
 
 /// Messages of QoS 1 and 2 that may be on their way to a bridge before version 5. Mosquitto drops what is more than its
 /// `max_inflight_messages`, 20 by default, and has no Receive Maximum to say so.
@@ -58,6 +62,8 @@ pub(crate) struct Connecting {
     last_data: Option<Bytes>,
     /// The session was restored from a backup, so CONNACK does not report it.
     pub(crate) is_restored: bool,
+    /// The cluster's name, for a bridge.
+    cluster: Option<Text>,
     /// Subscriptions that the client is to have before CONNACK.
     first: Vec<SubscriptionChange>,
 }
@@ -122,6 +128,7 @@ impl Connecting {
             exchange,
             last_data: None,
             is_restored: false,
+            cluster: None,
             first: Vec::new(),
         };
         if !connecting.can_be_answered(limits) {
@@ -154,6 +161,14 @@ impl Connecting {
         if wants(&self.connect, WANT_SENDER) {
             self.terms.sender = SenderProperty::Verified;
         }
+    }
+
+    /// Returns whether the client is a bridge, which then gets the cluster's name.
+    pub(crate) fn offer_bridge(&mut self, cluster: impl FnOnce() -> String) -> bool {
+        if wants(&self.connect, WANT_BRIDGE) {
+            self.cluster = Text::try_from(cluster()).ok();
+        }
+        self.cluster.is_some()
     }
 
     pub(crate) fn begin_with(&mut self, first: Vec<SubscriptionChange>) {
@@ -356,10 +371,16 @@ impl Connecting {
             user_properties: [
                 (WANT_ID, terms.mark.is_some()),
                 (WANT_SENDER, terms.sender == SenderProperty::Verified),
+                (WANT_BRIDGE, self.cluster.is_some()),
             ]
             .into_iter()
             .filter(|(_, is_granted)| *is_granted)
             .map(|(what, _)| (Text::from_static(WANT), Text::from_static(what)))
+            .chain(
+                self.cluster
+                    .clone()
+                    .map(|it| (Text::from_static(CLUSTER), it)),
+            )
             .collect(),
             ..ConnAckProperties::default()
         }

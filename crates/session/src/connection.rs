@@ -176,6 +176,15 @@ impl Connection {
         }
     }
 
+    /// Names the cluster to a client that asks as a bridge, and returns whether it does. The caller must then accept no message after one that it
+    /// has refused. Call it before answering `Attach`.
+    pub fn offer_bridge(&mut self, cluster: impl FnOnce() -> String) -> bool {
+        match &mut self.state {
+            State::Connecting(connecting) => connecting.offer_bridge(cluster),
+            _ => false,
+        }
+    }
+
     /// Makes CONNACK report Session Present 0 although the session is resumed, because it was restored from a backup. Call it before answering
     /// `Attach`.
     pub fn report_restore(&mut self) {

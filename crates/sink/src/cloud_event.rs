@@ -3,7 +3,8 @@
 //! The envelope is written directly, so that a JSON payload is copied byte for byte. Extension attributes must be scalars, which is why the user
 //! properties are a string that holds JSON.
 
-use std::fmt;
+use std::collections::BTreeMap;
+use std::fmt::{self, Write as _};
 use std::io::{self, Write as _};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -13,7 +14,7 @@ use magpie_codec::{Message, MessageProperties, PayloadFormat};
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 
 use crate::Event;
-use crate::event::{user_properties, user_properties_json};
+use crate::event::{is_disallowed, user_properties, user_properties_json};
 
 /// A guess at the size of an event without its message.
 const ENVELOPE_BYTES: usize = 256;
@@ -43,7 +44,7 @@ impl Encoder {
     }
 
     /// A body of the type `application/cloudevents-batch+json`.
-    pub(crate) fn batch(&self, events: &[Event]) -> Vec<u8> {
+    pub(crate) fn batch(&self, events: &[&Event]) -> Vec<u8> {
         let sizes = events.iter().map(|it| ENVELOPE_BYTES + it.message.bytes());
         let mut out = Vec::with_capacity(sizes.sum());
         out.push(b'[');
@@ -69,10 +70,7 @@ impl Encoder {
             event.qos as u8,
             event.retain,
         )?;
-        write_text("subject", message.topic.as_str(), out)?;
-        if let Some(sender) = &message.sender {
-            write_text("sender", sender.as_str(), out)?;
-        }
+        write_texts(event, out)?;
         if let Some(properties) = &message.properties {
             write_properties(properties, out)?;
         }
@@ -81,14 +79,43 @@ impl Encoder {
     }
 }
 
+/// Writes the attributes that hold a publisher's text. Disallowed characters become U+FFFD, and the attribute `originals` has the exact values.
+fn write_texts(event: &Event, out: &mut Vec<u8>) -> io::Result<()> {
+    let (message, properties) = (&event.message, event.message.properties.as_deref());
+    let texts = [
+        ("subject", Some(message.topic.as_text())),
+        ("sender", message.sender.as_ref()),
+        ("clientid", event.client_id.as_ref()),
+        // The publisher's Content Type is any text, so it cannot be `datacontenttype`, which tells parsers how to read `data`.
+        (
+            "mqttcontenttype",
+            properties.and_then(|it| it.content_type.as_ref()),
+        ),
+        (
+            "responsetopic",
+            properties.and_then(|it| Some(it.response_topic.as_ref()?.as_text())),
+        ),
+    ];
+    let mut originals = BTreeMap::new();
+    for (name, text) in texts
+        .into_iter()
+        .filter_map(|it| Some((it.0, it.1?.as_str())))
+    {
+        if text.contains(is_disallowed) {
+            originals.insert(name, text);
+            write_text(name, &text.replace(is_disallowed, "\u{fffd}"), out)?;
+        } else {
+            write_text(name, text, out)?;
+        }
+    }
+    if !originals.is_empty() {
+        let json = serde_json::to_string(&originals)?;
+        write_text("originals", &escape_disallowed(&json), out)?;
+    }
+    Ok(())
+}
+
 fn write_properties(properties: &MessageProperties, out: &mut Vec<u8>) -> io::Result<()> {
-    // The publisher's Content Type is any text, so it cannot be `datacontenttype`, which tells parsers how to read `data`.
-    if let Some(content_type) = &properties.content_type {
-        write_text("mqttcontenttype", content_type.as_str(), out)?;
-    }
-    if let Some(topic) = &properties.response_topic {
-        write_text("responsetopic", topic.as_str(), out)?;
-    }
     if let Some(data) = &properties.correlation_data {
         write_text("correlationdata", &STANDARD.encode(data), out)?;
     }
@@ -99,9 +126,24 @@ fn write_properties(properties: &MessageProperties, out: &mut Vec<u8>) -> io::Re
     }
     if user_properties(properties).next().is_some() {
         let pairs = user_properties_json(properties);
-        write_text("userproperties", &pairs, out)?;
+        write_text("userproperties", &escape_disallowed(&pairs), out)?;
     }
     Ok(())
+}
+
+/// Rewrites JSON text, so that an attribute can hold it. It parses to the same value.
+fn escape_disallowed(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for char in json.chars() {
+        if !is_disallowed(char) {
+            escaped.push(char);
+            continue;
+        }
+        for unit in char.encode_utf16(&mut [0; 2]) {
+            write!(escaped, "\\u{unit:04x}").expect("writes to memory");
+        }
+    }
+    escaped
 }
 
 fn write_data(message: &Message, out: &mut Vec<u8>) -> io::Result<()> {

@@ -1,13 +1,15 @@
 //! The description of a receiver: how it is stored, validated and shown.
 
+mod choices;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{http, kafka, trust};
+pub use self::choices::{Compression, ContentType, Mechanism, MqttVersion, Sasl};
+use crate::{http, kafka, mqtt, trust};
 
 /// The largest value of [`Destination::batch`].
 pub const BATCH_MAX: u32 = 10_000;
@@ -19,11 +21,11 @@ const STORED_BYTES_MAX: usize = 64 << 10;
 
 /// Where and how a sink delivers. It holds secrets, so `Debug` shows the [redacted](Self::redacted) view.
 ///
-/// Its JSON form is stored by the cluster: a new field needs a default and a new data format.
+/// Its JSON form is stored by the cluster: a new field needs a new data format, and is left out while it has its default.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Destination {
-    /// `http://...`, `https://...` or `kafka://HOST:PORT,.../TOPIC`.
+    /// `http://...`, `https://...`, `kafka://HOST:PORT,.../TOPIC`, `mqtt://HOST:PORT,...` or `mqtts://HOST:PORT,...`.
     pub url: String,
     /// The most messages in one request. Without it, an HTTP request holds one event instead of an array.
     pub batch: Option<u32>,
@@ -39,30 +41,30 @@ pub struct Destination {
     pub sasl: Option<Sasl>,
     /// The time limit of one attempt; 15 s by default.
     pub timeout_ms: Option<u32>,
-}
-
-/// Credentials for Kafka.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Sasl {
-    /// How the password is proven.
-    pub mechanism: Mechanism,
-    /// The Kafka user.
-    pub username: String,
-    /// `Debug` leaves it out.
-    pub password: String,
-}
-
-/// A SASL mechanism.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub enum Mechanism {
-    /// `plain`, which sends the password itself.
-    Plain,
-    /// `scram-sha-256`.
-    ScramSha256,
-    /// `scram-sha-512`.
-    ScramSha512,
+    /// The sink's certificate chain in PEM. It implies TLS. This and the following fields need data format 5.
+    #[serde(skip_serializing_if = "is_default")]
+    pub client_certificate: Option<String>,
+    /// Its private key in PEM.
+    #[serde(skip_serializing_if = "is_default")]
+    pub client_key: Option<String>,
+    /// HTTP: the Content-Type of requests.
+    #[serde(skip_serializing_if = "is_default")]
+    pub content_type: ContentType,
+    /// Kafka: the compression.
+    #[serde(skip_serializing_if = "is_default")]
+    pub compression: Compression,
+    /// MQTT: the levels that precede each topic.
+    #[serde(skip_serializing_if = "is_default")]
+    pub topic_prefix: Option<String>,
+    /// MQTT: the user name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub username: Option<String>,
+    /// MQTT: the password.
+    #[serde(skip_serializing_if = "is_default")]
+    pub password: Option<String>,
+    /// MQTT: the protocol version.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mqtt_version: MqttVersion,
 }
 
 /// A [`Destination`] without its secrets.
@@ -86,6 +88,18 @@ pub struct Redacted {
     pub sasl_username: Option<String>,
     /// The time limit of one attempt.
     pub timeout_ms: u32,
+    /// Whether the sink has a client certificate.
+    pub client_certificate: bool,
+    /// As [`Destination::content_type`], for HTTP.
+    pub content_type: Option<ContentType>,
+    /// As [`Destination::compression`], for Kafka.
+    pub compression: Option<Compression>,
+    /// As [`Destination::topic_prefix`].
+    pub topic_prefix: Option<String>,
+    /// As [`Destination::username`].
+    pub username: Option<String>,
+    /// As [`Destination::mqtt_version`], for MQTT.
+    pub mqtt_version: Option<MqttVersion>,
 }
 
 /// Why a destination is unusable. It quotes no secret.
@@ -102,6 +116,14 @@ pub struct Invalid {
 pub(crate) enum Protocol {
     Http(Box<http::Target>),
     Kafka(kafka::Target),
+    Mqtt(mqtt::Target),
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Http,
+    Kafka,
+    Mqtt,
 }
 
 impl Destination {
@@ -116,6 +138,7 @@ impl Destination {
     /// The view for the API and the log.
     #[must_use]
     pub fn redacted(&self) -> Redacted {
+        let is = |kind| self.kind() == Some(kind);
         Redacted {
             url: redacted_url(&self.url),
             batch: self.batch,
@@ -126,7 +149,28 @@ impl Destination {
             sasl_mechanism: self.sasl.as_ref().map(|sasl| sasl.mechanism),
             sasl_username: self.sasl.as_ref().map(|sasl| sasl.username.clone()),
             timeout_ms: self.effective_timeout_ms(),
+            client_certificate: self.client_certificate.is_some(),
+            content_type: is(Kind::Http).then_some(self.content_type),
+            compression: is(Kind::Kafka).then_some(self.compression),
+            topic_prefix: self.topic_prefix.clone(),
+            username: self.username.clone(),
+            mqtt_version: is(Kind::Mqtt).then_some(self.mqtt_version),
         }
+    }
+
+    /// Whether it is another MQTT broker.
+    #[must_use]
+    pub fn is_bridge(&self) -> bool {
+        self.kind() == Some(Kind::Mqtt)
+    }
+
+    /// Whether release 0.3.0, with data format 4, could not use it. The destination must be valid.
+    #[must_use]
+    pub fn needs_format_5(&self) -> bool {
+        self.is_bridge()
+            || self.client_certificate.is_some()
+            || !is_default(&self.content_type)
+            || !is_default(&self.compression)
     }
 
     /// The stored form, with the secrets.
@@ -149,27 +193,92 @@ impl Destination {
 
     pub(crate) fn parse(&self) -> Result<Protocol, Invalid> {
         self.check_limits()?;
-        let protocol = match self.scheme().as_str() {
-            "http" | "https" => Protocol::Http(Box::new(http::Target::parse(self)?)),
-            "kafka" => Protocol::Kafka(kafka::Target::parse(self)?),
-            _ => {
-                let what = "must begin with http://, https:// or kafka://";
-                return Err(Invalid::new("url", what));
-            }
+        let what = "must begin with http://, https://, kafka://, mqtt:// or mqtts://";
+        let kind = self.kind().ok_or_else(|| Invalid::new("url", what))?;
+        self.check_settings(kind)?;
+        let protocol = match kind {
+            Kind::Http => Protocol::Http(Box::new(http::Target::parse(self)?)),
+            Kind::Kafka => Protocol::Kafka(kafka::Target::parse(self)?),
+            Kind::Mqtt => Protocol::Mqtt(mqtt::Target::parse(self)?),
         };
+        trust::identity(self)?;
         self.ca.as_deref().map(trust::parse).transpose()?;
         Ok(protocol)
     }
 
     pub(crate) fn uses_tls(&self) -> bool {
-        self.tls || self.ca.is_some() || self.scheme() == "https"
+        self.tls_setting().is_some() || matches!(self.scheme().as_str(), "https" | "mqtts")
     }
 
     pub(crate) fn effective_timeout_ms(&self) -> u32 {
         self.timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT)
     }
 
-    fn scheme(&self) -> String {
+    /// A field that asks for TLS.
+    fn tls_setting(&self) -> Option<&'static str> {
+        let fields = [
+            ("tls", self.tls),
+            ("ca", self.ca.is_some()),
+            ("client_certificate", self.client_certificate.is_some()),
+        ];
+        fields.into_iter().find(|it| it.1).map(|it| it.0)
+    }
+
+    fn kind(&self) -> Option<Kind> {
+        match self.scheme().as_str() {
+            "http" | "https" => Some(Kind::Http),
+            "kafka" => Some(Kind::Kafka),
+            "mqtt" | "mqtts" => Some(Kind::Mqtt),
+            _ => None,
+        }
+    }
+
+    /// Refuses settings that would have no effect with this URL.
+    fn check_settings(&self, kind: Kind) -> Result<(), Invalid> {
+        let settings = [
+            ("secrets", !self.secrets.is_empty(), Kind::Http),
+            ("headers", !self.headers.is_empty(), Kind::Http),
+            ("content_type", !is_default(&self.content_type), Kind::Http),
+            ("sasl", self.sasl.is_some(), Kind::Kafka),
+            ("compression", !is_default(&self.compression), Kind::Kafka),
+            ("topic_prefix", self.topic_prefix.is_some(), Kind::Mqtt),
+            ("username", self.username.is_some(), Kind::Mqtt),
+            ("password", self.password.is_some(), Kind::Mqtt),
+            ("mqtt_version", !is_default(&self.mqtt_version), Kind::Mqtt),
+        ];
+        if let Some((field, _, owner)) = settings.into_iter().find(|it| it.1 && it.2 != kind) {
+            let owner = match owner {
+                Kind::Http => "HTTP",
+                Kind::Kafka => "Kafka",
+                Kind::Mqtt => "MQTT",
+            };
+            let advice = match kind {
+                _ if !matches!(
+                    field,
+                    "secrets" | "headers" | "sasl" | "username" | "password"
+                ) =>
+                {
+                    "remove it, or set it to its default"
+                }
+                Kind::Http => "an HTTP receiver takes its login in an Authorization header",
+                Kind::Kafka => "Kafka authenticates with SASL",
+                Kind::Mqtt => "an MQTT broker takes a user name and a password",
+            };
+            return Err(Invalid::new(
+                field,
+                format!("this setting is only for {owner}; {advice}"),
+            ));
+        }
+        match (self.tls_setting(), self.scheme().as_str()) {
+            (Some(field), scheme @ ("http" | "mqtt")) => Err(Invalid::new(
+                field,
+                format!("needs a URL that begins with {scheme}s://"),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn scheme(&self) -> String {
         let (scheme, _) = self.url.split_once("://").unwrap_or_default();
         scheme.to_ascii_lowercase()
     }
@@ -187,11 +296,15 @@ impl Destination {
         }
         if self.to_bytes().len() > STORED_BYTES_MAX {
             let field = if self.ca.is_some() { "ca" } else { "headers" };
-            let what = "the CA, headers and credentials of a sink must fit into 64 KiB";
+            let what = "the certificates, headers and credentials of a sink must fit into 64 KiB";
             return Err(Invalid::new(field, what));
         }
         Ok(())
     }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// Also safe for a URL that validation refuses, such as one with a password.
@@ -216,57 +329,5 @@ impl Invalid {
 impl fmt::Debug for Destination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.redacted().fmt(f)
-    }
-}
-
-impl fmt::Debug for Sasl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sasl")
-            .field("mechanism", &self.mechanism)
-            .field("username", &self.username)
-            .finish_non_exhaustive()
-    }
-}
-
-impl Mechanism {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Plain => "plain",
-            Self::ScramSha256 => "scram-sha-256",
-            Self::ScramSha512 => "scram-sha-512",
-        }
-    }
-}
-
-impl fmt::Display for Mechanism {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl FromStr for Mechanism {
-    type Err = Invalid;
-
-    /// Ignores case, because Kafka's own settings are upper case.
-    fn from_str(text: &str) -> Result<Self, Invalid> {
-        let what = "the mechanism must be plain, scram-sha-256 or scram-sha-512";
-        [Self::Plain, Self::ScramSha256, Self::ScramSha512]
-            .into_iter()
-            .find(|mechanism| mechanism.name().eq_ignore_ascii_case(text))
-            .ok_or_else(|| Invalid::new("sasl", what))
-    }
-}
-
-impl TryFrom<String> for Mechanism {
-    type Error = Invalid;
-
-    fn try_from(text: String) -> Result<Self, Invalid> {
-        text.parse()
-    }
-}
-
-impl From<Mechanism> for String {
-    fn from(mechanism: Mechanism) -> Self {
-        mechanism.name().to_owned()
     }
 }

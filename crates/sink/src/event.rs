@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use magpie_codec::{Message, MessageId, MessageProperties, QoS, SENDER_PROPERTY};
+use magpie_codec::{Message, MessageId, MessageProperties, QoS, SENDER_PROPERTY, Text};
 
 /// A committed message, with what the log knows about it.
 #[derive(Debug, Clone)]
@@ -15,6 +15,8 @@ pub struct Event {
     pub qos: QoS,
     /// The RETAIN flag of the publisher's packet.
     pub retain: bool,
+    /// The publisher's client id. Messages from history, the HTTP API and the broker itself have none.
+    pub client_id: Option<Text>,
     /// The topic, payload, properties and sender. Its stamp is not read.
     pub message: Arc<Message>,
 }
@@ -30,4 +32,12 @@ pub(crate) fn user_properties(properties: &MessageProperties) -> impl Iterator<I
 pub(crate) fn user_properties_json(properties: &MessageProperties) -> String {
     let pairs: Vec<_> = user_properties(properties).collect();
     serde_json::to_string(&pairs).expect("strings are serializable")
+}
+
+/// Whether a character is a control character or a Unicode noncharacter. CloudEvents forbids them in attributes, and an MQTT broker may
+/// close the connection for them.
+pub(crate) fn is_disallowed(char: char) -> bool {
+    char.is_control()
+        || ('\u{fdd0}'..='\u{fdef}').contains(&char)
+        || u32::from(char) & 0xfffe == 0xfffe
 }

@@ -15,18 +15,19 @@ use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use magpie_dial::{Connector, Names};
 use magpie_failpoint::{wall_clock, wall_ms};
-use rustls::RootCertStore;
+
 use tokio::time::{Instant, timeout_at};
 
 use self::answer::Answer;
 pub(crate) use self::target::Target;
 use crate::cloud_event::Encoder;
-use crate::{Destination, Event, Invalid, Outcome, trust};
+use crate::link::Accepted;
+use crate::stream::CONNECT_TIMEOUT;
+use crate::{ContentType, Destination, Event, Failure, FailureKind, Invalid, trust};
 
 const ONE: &str = "application/cloudevents+json; charset=utf-8";
 const BATCH: &str = "application/cloudevents-batch+json; charset=utf-8";
-/// The timeout for connecting, after DNS resolution.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const JSON: &str = "application/json";
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A response body is read only to reuse the connection. One that is larger or slower closes it.
 const DRAIN_BYTES_MAX: usize = 64 << 10;
@@ -39,12 +40,13 @@ pub(crate) struct Webhook {
     target: Box<Target>,
     encoder: Encoder,
     is_batched: bool,
+    content_type: ContentType,
     pooled: Connections,
     /// Opens a new connection for each request.
     fresh: Connections,
 }
 
-enum Failure {
+enum NoAnswer {
     Connection(Error),
     Timeout,
 }
@@ -55,13 +57,9 @@ impl Webhook {
         target: Box<Target>,
         destination: &Destination,
     ) -> Result<Self, Invalid> {
-        let roots = match destination.uses_tls() {
-            true => trust::roots(destination.ca.as_deref())?,
-            false => RootCertStore::empty(),
-        };
         let tcp = Names::default().connector(CONNECT_TIMEOUT);
         let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(trust::client_config(roots))
+            .with_tls_config(trust::client_config(destination)?)
             .https_or_http()
             .enable_http1()
             .wrap_connector(tcp);
@@ -73,30 +71,34 @@ impl Webhook {
             target,
             encoder: Encoder::new(sink_name),
             is_batched: destination.batch.is_some(),
+            content_type: destination.content_type,
             pooled: builder.build(connector.clone()),
             fresh: builder.pool_max_idle_per_host(0).build(connector),
         })
     }
 
-    pub(crate) async fn send(&self, events: &[Event], timeout: Duration) -> Outcome {
+    pub(crate) async fn send(
+        &self,
+        events: &[&Event],
+        accepted: &mut Accepted,
+        timeout: Duration,
+    ) -> Result<(), Failure> {
         let deadline = Instant::now() + timeout;
         let per_request = if self.is_batched { events.len() } else { 1 };
         for events in events.chunks(per_request) {
             let (content_type, body) = match self.is_batched {
                 true => (BATCH, self.encoder.batch(events)),
-                false => (ONE, self.encoder.one(&events[0])),
+                false => (ONE, self.encoder.one(events[0])),
             };
             let request = self.post(&webhook_id(events), content_type, body);
-            let outcome = outcome(self.exchange(request, deadline).await, timeout);
-            if outcome != Outcome::Delivered {
-                return outcome;
-            }
+            judge(self.exchange(request, deadline).await, timeout)?;
+            accepted.extend(events.iter().map(|it| it.id));
         }
-        Outcome::Delivered
+        Ok(())
     }
 
     /// Posts an empty batch, which passes the receiver's routing, authorization and signature check, and holds nothing to store.
-    pub(crate) async fn probe(&self, timeout: Duration) -> Outcome {
+    pub(crate) async fn probe(&self, timeout: Duration) -> Result<(), Failure> {
         let deadline = Instant::now() + timeout;
         let id = format!("probe-{}", wall_ms());
         let request = self.post(&id, BATCH, self.encoder.batch(&[]));
@@ -106,14 +108,14 @@ impl Webhook {
             && match &result {
                 Ok(answer) if answer.status == 500 => self.is_alive(request, deadline).await,
                 Ok(answer) => matches!(answer.status.as_u16(), 400 | 415 | 422),
-                Err(Failure::Connection(error)) if !error.is_connect() => {
+                Err(NoAnswer::Connection(error)) if !error.is_connect() => {
                     self.is_alive(request, deadline).await
                 }
                 Err(_) => false,
             };
         match is_acceptable {
-            true => Outcome::Delivered,
-            false => outcome(result, timeout),
+            true => Ok(()),
+            false => judge(result, timeout),
         }
     }
 
@@ -128,6 +130,10 @@ impl Webhook {
     fn post(&self, id: &str, content_type: &'static str, body: Vec<u8>) -> Request<Full<Bytes>> {
         let ascii = |text: &str| HeaderValue::from_str(text).expect("ids and Base64 are ASCII");
         let timestamp_s = wall_ms() / 1000;
+        let content_type = match self.content_type {
+            ContentType::CloudEvents => content_type,
+            ContentType::Json => JSON,
+        };
         let mut headers = self.target.headers.clone();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert("webhook-id", ascii(id));
@@ -146,7 +152,7 @@ impl Webhook {
         &self,
         request: Request<Full<Bytes>>,
         deadline: Instant,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Answer, NoAnswer> {
         let response = async {
             match self.pooled.request(request.clone()).await {
                 // A server may close an idle connection just as it is reused.
@@ -155,8 +161,8 @@ impl Webhook {
             }
         };
         let response = timeout_at(deadline, response).await;
-        let response = response.map_err(|_| Failure::Timeout)?;
-        let (head, body) = response.map_err(Failure::Connection)?.into_parts();
+        let response = response.map_err(|_| NoAnswer::Timeout)?;
+        let (head, body) = response.map_err(NoAnswer::Connection)?.into_parts();
         let drain = Limited::new(body, DRAIN_BYTES_MAX).collect();
         // The status is the answer, whatever becomes of the body.
         let _ = timeout_at(deadline.min(Instant::now() + DRAIN_TIMEOUT), drain).await;
@@ -165,7 +171,7 @@ impl Webhook {
 }
 
 /// Equal for a retry and different for other content, as Standard Webhooks requires.
-fn webhook_id(events: &[Event]) -> String {
+fn webhook_id(events: &[&Event]) -> String {
     match events {
         [] => String::new(),
         [event] => event.id.to_string(),
@@ -173,19 +179,19 @@ fn webhook_id(events: &[Event]) -> String {
     }
 }
 
-fn outcome(result: Result<Answer, Failure>, timeout: Duration) -> Outcome {
-    match result {
-        Ok(answer) => answer.outcome(),
-        Err(Failure::Timeout) => Outcome::timed_out(timeout),
-        Err(Failure::Connection(error)) => {
-            let mut reason = match error.is_connect() {
-                true => "cannot connect to the receiver".to_owned(),
-                false => "the receiver sent no HTTP response".to_owned(),
-            };
-            for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
-                reason = format!("{reason}: {cause}");
-            }
-            Outcome::retry(&trust::with_advice(&reason))
-        }
-    }
+fn judge(result: Result<Answer, NoAnswer>, timeout: Duration) -> Result<(), Failure> {
+    let error = match result {
+        Ok(answer) => return answer.judge(),
+        Err(NoAnswer::Timeout) => return Err(Failure::timed_out(timeout)),
+        Err(NoAnswer::Connection(error)) => error,
+    };
+    let what = match error.is_connect() {
+        true => "cannot connect to the receiver",
+        false => "the receiver sent no HTTP response",
+    };
+    let why = trust::explain(&error).unwrap_or_else(|| {
+        let causes = std::iter::successors(error.source(), |&cause| cause.source());
+        Vec::from_iter(causes.map(ToString::to_string)).join(": ")
+    });
+    Err(FailureKind::Temporary.because(format!("{what}: {why}")))
 }

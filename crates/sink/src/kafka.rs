@@ -1,216 +1,188 @@
 //! Produces records to a Kafka topic with `acks=all`.
 //!
-//! The library speaks the protocol, TLS and SASL. This module adds the partitioner and the timeouts, and turns off the library's retries: after a
-//! failure it discards all connections and metadata, and the caller's next attempt starts from the bootstrap servers.
+//! | module | job |
+//! |---|---|
+//! | `target` | validates the destination |
+//! | `record`, `partitioner` | turn messages into record batches, and choose their partitions |
+//! | `brokers` | finds each partition's leader, and keeps one connection to each broker |
+//! | `connection`, `response`, `sasl` | speak the protocol |
+//! | `failure` | classifies Kafka's error codes |
 
+mod brokers;
+mod connection;
 mod failure;
 mod partitioner;
 mod record;
+mod response;
+mod sasl;
 mod target;
 
-use std::collections::BTreeMap;
-use std::mem;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use futures::future::{join_all, select_ok};
-use rskafka::BackoffConfig;
-use rskafka::client::error::Error;
-use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
-use rskafka::client::{Client, ClientBuilder, Credentials, SaslConfig};
-use rskafka::record::Record;
-use rustls::ClientConfig;
-use tokio::sync::{Mutex, OnceCell};
-use tokio::time::{Instant, timeout_at};
+use futures::future::join_all;
+use kafka_protocol::ResponseError;
+use kafka_protocol::records::Record;
 
+use self::brokers::Brokers;
 pub(crate) use self::record::record;
 pub(crate) use self::target::Target;
-use crate::{Destination, Event, Invalid, Mechanism, Outcome, Sasl, trust};
+use crate::link::Accepted;
+use crate::outcome::within;
+use crate::{Compression, Destination, Event, Failure, Invalid};
 
-/// Connections are replaced at this age, which finds new partitions and precedes Kafka's idle timeout of ten minutes.
-const CONNECTIONS_AGE_MAX: Duration = Duration::from_secs(300);
-/// Kafka limits a whole record batch, by default to 1 MiB. Only a single record makes a larger batch than this.
-const RECORD_BATCH_BYTES: usize = 512 << 10;
-/// A guess at the framing of a record and its headers.
-const RECORD_OVERHEAD_BYTES: usize = 32;
-/// The largest response, which is the metadata of all topics.
-const RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// Kafka limits a record batch to 1 MiB by default, and Event Hubs a whole request. Only a single record makes a larger request than this.
+const REQUEST_BYTES: usize = 512 << 10;
+/// Event Hubs closes the connection on a request above 1,046,528 bytes. This leaves 1 KiB for the framing.
+const SUSPECT_BYTES: usize = 1_045_504;
+/// Escaping its user properties makes a record at most seven times as large as its message.
+const SUSPECT_MESSAGE_BYTES_MIN: usize = SUSPECT_BYTES / 8;
 
 /// A Kafka topic as a receiver.
 pub(crate) struct Producer {
-    target: Target,
-    tls: Option<Arc<ClientConfig>>,
-    sasl: Option<Sasl>,
-    /// The lock is held while connecting, so that concurrent sends share one attempt.
-    connections: Mutex<Option<Arc<Connections>>>,
+    brokers: Brokers,
+    compression: Compression,
 }
 
-/// One connection for metadata, and one for each partition that was written to.
-struct Connections {
-    client: Client,
-    topic: String,
-    partitions: Vec<(i32, OnceCell<PartitionClient>)>,
-    opened: Instant,
-    has_failed: AtomicBool,
+/// The records of one attempt for one Kafka partition.
+struct Queue {
+    partition: i32,
+    /// Those that Kafka has not accepted yet, each with the index of its event.
+    records: VecDeque<(usize, Record)>,
+    /// Why it has not accepted the first. No later one is sent.
+    failure: Option<Failure>,
 }
 
 impl Producer {
     pub(crate) fn new(target: Target, destination: &Destination) -> Result<Self, Invalid> {
-        let roots = destination
-            .uses_tls()
-            .then(|| trust::roots(destination.ca.as_deref()));
         Ok(Self {
-            target,
-            tls: roots.transpose()?.map(trust::client_config).map(Arc::new),
-            sasl: destination.sasl.clone(),
-            connections: Mutex::new(None),
+            brokers: Brokers::new(target, destination)?,
+            compression: destination.compression,
         })
     }
 
-    pub(crate) async fn send(&self, events: &[Event], timeout: Duration) -> Outcome {
-        self.attempt(Some(events), timeout).await
-    }
-
-    /// Finds the topic and connects to the leader of its first partition, whose advertised address may be unreachable.
-    pub(crate) async fn probe(&self, timeout: Duration) -> Outcome {
-        self.attempt(None, timeout).await
-    }
-
-    async fn attempt(&self, events: Option<&[Event]>, timeout: Duration) -> Outcome {
-        let deadline = Instant::now() + timeout;
-        let connections = match timeout_at(deadline, self.connections()).await {
-            Ok(Ok(connections)) => connections,
-            Ok(Err(outcome)) => return outcome,
-            Err(_) => return Outcome::timed_out(timeout),
-        };
-        let work = async {
-            match events {
-                Some(events) => connections.produce(events).await,
-                None => connections.leader(0).await.map(drop),
-            }
-        };
-        let outcome = match timeout_at(deadline, work).await {
-            Ok(Ok(())) => Outcome::Delivered,
-            Ok(Err(error)) => failure::outcome(&error),
-            Err(_) => Outcome::timed_out(timeout),
-        };
-        if matches!(outcome, Outcome::Retry { .. } | Outcome::Pause { .. }) {
-            connections.has_failed.store(true, Ordering::Relaxed);
-        }
-        outcome
-    }
-
-    async fn connections(&self) -> Result<Arc<Connections>, Outcome> {
-        let mut current = self.connections.lock().await;
-        let connections = match current.take().filter(|it| it.is_usable()) {
-            Some(connections) => connections,
-            None => {
-                // The library would try the servers in turn, and wait for ever for one that stalls.
-                let servers = self.target.servers.iter();
-                let attempts = servers.map(|server| Box::pin(self.connect(server)));
-                Arc::new(select_ok(attempts).await?.0)
-            }
-        };
-        Ok(Arc::clone(current.insert(connections)))
-    }
-
-    async fn connect(&self, server: &str) -> Result<Connections, Outcome> {
-        let no_retries = BackoffConfig {
-            deadline: Some(Duration::ZERO),
-            ..BackoffConfig::default()
-        };
-        let mut builder = ClientBuilder::new(vec![server.to_owned()])
-            .client_id("magpie")
-            .max_message_size(RESPONSE_BYTES_MAX)
-            .backoff_config(no_retries);
-        if let Some(tls) = &self.tls {
-            builder = builder.tls_config(Arc::clone(tls));
-        }
-        if let Some(sasl) = &self.sasl {
-            builder = builder.sasl_config(sasl_config(sasl));
-        }
-        let failed = |error| failure::outcome(&error);
-        let client = builder.build().await.map_err(failed)?;
-        let topics = client.list_topics().await.map_err(failed)?;
-        let name = &self.target.topic;
-        let topic = topics.into_iter().find(|topic| topic.name == *name);
-        // A server that has just started may not know the topic yet, so this does not pause the sink.
-        let Some(topic) = topic.filter(|topic| !topic.partitions.is_empty()) else {
-            return Err(Outcome::retry(&format!(
-                "Kafka has no topic {name}; create it, or allow the sink's user to write it"
-            )));
-        };
-        let partitions = topic.partitions.into_iter();
-        Ok(Connections {
-            client,
-            topic: topic.name,
-            partitions: partitions.map(|id| (id, OnceCell::new())).collect(),
-            opened: Instant::now(),
-            has_failed: AtomicBool::new(false),
-        })
-    }
-}
-
-impl Connections {
-    fn is_usable(&self) -> bool {
-        !self.has_failed.load(Ordering::Relaxed) && self.opened.elapsed() < CONNECTIONS_AGE_MAX
-    }
-
-    /// Writes to all partitions at once. All events of an MQTT topic go to one partition, in their order.
-    async fn produce(&self, events: &[Event]) -> Result<(), Error> {
-        let mut by_partition = BTreeMap::<usize, Vec<&Event>>::new();
-        for event in events {
+    /// Writes to all brokers at once. All events of an MQTT topic go to one partition, in their order.
+    pub(crate) async fn send(
+        &self,
+        events: &[&Event],
+        accepted: &mut Accepted,
+        timeout: Duration,
+    ) -> Result<(), Failure> {
+        let leaders = self.brokers.leaders(timeout).await?;
+        let mut by_partition = BTreeMap::<usize, VecDeque<_>>::new();
+        for (at, event) in events.iter().enumerate() {
             let key = event.message.topic.as_str().as_bytes();
-            let at = partitioner::partition(key, self.partitions.len());
-            by_partition.entry(at).or_default().push(event);
+            let partition = partitioner::partition(key, leaders.addresses.len());
+            by_partition
+                .entry(partition)
+                .or_default()
+                .push_back((at, record(event)));
         }
-        let mut writes = Vec::with_capacity(by_partition.len());
-        for (at, events) in by_partition {
-            writes.push(self.produce_to(at, events));
+        let mut by_leader = BTreeMap::<_, Vec<Queue>>::new();
+        for (partition, records) in by_partition {
+            let leader = leaders.addresses[partition].as_deref();
+            by_leader.entry(leader).or_default().push(Queue {
+                partition: i32::try_from(partition).expect("Kafka has counted them in 32 bits"),
+                records,
+                failure: None,
+            });
         }
-        join_all(writes).await.into_iter().collect()
+        let writes = by_leader.iter_mut().map(|(leader, queues)| async move {
+            if let Err(failure) = self.write(*leader, queues, timeout).await {
+                for queue in queues.iter_mut().filter(|it| it.is_open()) {
+                    queue.failure = Some(failure.clone());
+                }
+            }
+        });
+        join_all(writes).await;
+
+        let queues: Vec<_> = by_leader.into_values().flatten().collect();
+        accepted.extend(events.iter().map(|it| it.id));
+        for (at, _) in queues.iter().flat_map(|it| &it.records) {
+            accepted.remove(&events[*at].id);
+        }
+        let failures = queues
+            .into_iter()
+            .filter_map(|it| Some((it.records.front()?.0, it.failure?)));
+        let Some((_, failure)) = failures.min_by_key(|it| it.0) else {
+            return Ok(());
+        };
+        leaders.invalidate();
+        Err(failure)
     }
 
-    async fn produce_to(&self, at: usize, events: Vec<&Event>) -> Result<(), Error> {
-        let leader = self.leader(at).await?;
-        for batch in record_batches(&events) {
-            leader.produce(batch, Compression::NoCompression).await?;
+    /// Finds the topic, and connects to the leader of its first partition, whose advertised address may be unreachable.
+    pub(crate) async fn probe(&self, timeout: Duration) -> Result<(), Failure> {
+        let leaders = self.brokers.leaders(timeout).await?;
+        let leader = leaders.addresses[0].as_deref().ok_or_else(no_leader)?;
+        self.brokers.lease(leader, timeout).await.map(drop)
+    }
+
+    /// Sends requests to one broker until each of its queues is empty or has failed.
+    async fn write(
+        &self,
+        leader: Option<&str>,
+        queues: &mut [Queue],
+        timeout: Duration,
+    ) -> Result<(), Failure> {
+        let leader = leader.ok_or_else(no_leader)?;
+        while queues.iter().any(Queue::is_open) {
+            let counts = next_request(queues);
+            let mut parts: Vec<_> = queues
+                .iter_mut()
+                .zip(counts)
+                .filter(|it| it.1 > 0)
+                .collect();
+            let batches = parts.iter_mut().map(|(queue, count)| {
+                let records = queue.records.iter_mut().take(*count).map(|it| &mut it.1);
+                (queue.partition, record::batch(records, self.compression))
+            });
+            let batches = batches.collect();
+            // The timeout begins after the wait for the connection. A request that is given up may have been written, and is repeated.
+            let mut lease = self.brokers.lease(leader, timeout).await?;
+            let request = lease
+                .connection
+                .produce(self.brokers.topic(), batches, timeout);
+            let produced = within(timeout, request).await?;
+            lease.release(produced.throttle);
+            for (queue, count) in &mut parts {
+                match produced.error_of(queue.partition) {
+                    None => drop(queue.records.drain(..*count)),
+                    Some(error) => queue.failure = Some(failure::of_records(error, *count)),
+                }
+            }
         }
         Ok(())
     }
+}
 
-    async fn leader(&self, at: usize) -> Result<&PartitionClient, Error> {
-        let (id, leader) = &self.partitions[at];
-        let topic = self.topic.clone();
-        let connect = self
-            .client
-            .partition_client(topic, *id, UnknownTopicHandling::Error);
-        leader.get_or_try_init(|| Box::pin(connect)).await
+impl Queue {
+    fn is_open(&self) -> bool {
+        self.failure.is_none() && !self.records.is_empty()
     }
 }
 
-fn record_batches(events: &[&Event]) -> Vec<Vec<Record>> {
-    let (mut batches, mut batch, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
-    for event in events {
-        let record = record(event);
-        let bytes = record.approximate_size() + RECORD_OVERHEAD_BYTES;
-        if !batch.is_empty() && batch_bytes + bytes > RECORD_BATCH_BYTES {
-            batches.push(mem::take(&mut batch));
-            batch_bytes = 0;
-        }
-        batch.push(record);
-        batch_bytes += bytes;
-    }
-    batches.push(batch);
-    batches
+/// The number of records that the next request takes from each queue.
+fn next_request(queues: &[Queue]) -> Vec<usize> {
+    let mut bytes = 0;
+    let mut fits = |(_, record): &&(usize, Record)| {
+        let is_first = bytes == 0;
+        bytes += record::bytes(record);
+        is_first || bytes <= REQUEST_BYTES
+    };
+    let count = |queue: &Queue| match queue.is_open() {
+        true => queue.records.iter().take_while(&mut fits).count(),
+        false => 0,
+    };
+    queues.iter().map(count).collect()
 }
 
-fn sasl_config(sasl: &Sasl) -> SaslConfig {
-    let credentials = Credentials::new(sasl.username.clone(), sasl.password.clone());
-    match sasl.mechanism {
-        Mechanism::Plain => SaslConfig::Plain(credentials),
-        Mechanism::ScramSha256 => SaslConfig::ScramSha256(credentials),
-        Mechanism::ScramSha512 => SaslConfig::ScramSha512(credentials),
-    }
+fn no_leader() -> Failure {
+    failure::of(ResponseError::LeaderNotAvailable)
+}
+
+pub(crate) fn suspicion(event: &Event) -> Option<&'static str> {
+    let is_large = event.message.bytes() > SUSPECT_MESSAGE_BYTES_MIN
+        && record::bytes(&record(event)) > SUSPECT_BYTES;
+    is_large.then_some("is larger than the 1,046,528 bytes that Azure Event Hubs allows")
 }

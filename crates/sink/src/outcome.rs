@@ -5,60 +5,78 @@ use std::time::Duration;
 /// The longest reason. Reasons are logged, replicated and shown by the API.
 const REASON_BYTES_MAX: usize = 400;
 
-/// The result of [`Sender::send`](crate::Sender::send). After any failure, the receiver may have some or all of the events.
-///
-/// A reason is one short line. It quotes no secret, no message and no response body.
+/// The result of [`Link::send`](crate::Link::send).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
-pub enum Outcome {
-    /// The receiver has accepted all events.
-    Delivered,
-    /// The failure may be temporary; the caller sends the same events again.
-    Retry {
-        /// The failure.
-        reason: String,
-        /// The delay that the receiver asked for, at most an hour.
-        after: Option<Duration>,
-    },
-    /// The receiver will never accept this batch. The caller finds the event by halving the batch.
-    Rejected {
-        /// The receiver's answer.
-        reason: String,
-    },
-    /// The receiver will accept nothing until an operator acts.
-    Pause {
-        /// The receiver's answer, and what to check.
-        reason: String,
-    },
+pub struct Outcome {
+    /// The number of events, from the first on, that the receiver has accepted. Without a failure, it is at least one.
+    pub accepted: usize,
+    /// Why the receiver has not accepted the next event. It may have that one, and later ones, nonetheless.
+    pub failure: Option<Failure>,
 }
 
-impl Outcome {
-    pub(crate) fn retry(reason: &str) -> Self {
-        Self::Retry {
-            reason: one_line(reason),
-            after: None,
+/// A failed attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    /// It decides how the sink continues.
+    pub kind: FailureKind,
+    /// One short line. It quotes no secret, no message and no text of the receiver.
+    pub reason: String,
+    /// The time for which the receiver has asked all senders to wait, at most an hour.
+    pub retry_after: Option<Duration>,
+}
+
+/// The meaning of a [`Failure`] for the sink.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureKind {
+    /// An outage or an overload. The caller retries.
+    Temporary,
+    /// The receiver has closed a working connection in place of an answer. The caller retries.
+    Closed,
+    /// The receiver refuses the sink's address, login or permissions. That may pass, so the caller retries, but it raises an alarm.
+    Refused,
+    /// The receiver will never accept one of the events. The caller finds it by halving the batch.
+    RejectedBatch,
+    /// The receiver will never accept the next event.
+    RejectedEvent,
+    /// The receiver has asked never to be called again.
+    Gone,
+}
+
+impl FailureKind {
+    pub(crate) fn because(self, reason: impl AsRef<str>) -> Failure {
+        Failure {
+            kind: self,
+            reason: one_line(reason.as_ref()),
+            retry_after: None,
         }
     }
+}
 
+impl Failure {
     pub(crate) fn timed_out(timeout: Duration) -> Self {
         let timeout = humantime::format_duration(timeout);
-        Self::retry(&format!("the receiver did not answer within {timeout}"))
+        FailureKind::Temporary.because(format!("the receiver did not answer within {timeout}"))
     }
 
-    pub(crate) fn pause(reason: &str) -> Self {
-        Self::Pause {
-            reason: one_line(reason),
-        }
+    /// For a failure that occurred before any message was sent, so that no message can be its cause.
+    pub(crate) fn before_sending(mut self) -> Self {
+        self.kind = match self.kind {
+            FailureKind::Closed => FailureKind::Temporary,
+            FailureKind::RejectedBatch | FailureKind::RejectedEvent => FailureKind::Refused,
+            other => other,
+        };
+        self
     }
+}
 
-    pub(crate) fn into_result(self) -> Result<(), String> {
-        match self {
-            Self::Delivered => Ok(()),
-            Self::Retry { reason, .. } | Self::Rejected { reason } | Self::Pause { reason } => {
-                Err(reason)
-            }
-        }
-    }
+/// Runs one step of an exchange with the receiver.
+pub(crate) async fn within<T>(
+    timeout: Duration,
+    step: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let result = tokio::time::timeout(timeout, step).await;
+    result.unwrap_or_else(|_| Err(Failure::timed_out(timeout)))
 }
 
 /// Errors of libraries can quote a peer's text, such as the names in its certificate.

@@ -1,4 +1,4 @@
-//! Sends batches to one destination, each within a timeout.
+//! One destination on one node.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,80 +7,84 @@ use std::time::Duration;
 use crate::destination::Protocol;
 use crate::http::Webhook;
 use crate::kafka::Producer;
-use crate::{Destination, Event, Invalid, Outcome};
+use crate::mqtt::Bridge;
+use crate::{Destination, Invalid, Link};
 
 /// A caller ends a batch when its messages reach this size.
 pub const BATCH_BYTES: usize = 1 << 20;
 /// An operator waits for the probe.
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(10);
-const KAFKA_BATCH_DEFAULT: u32 = 1000;
+/// For Kafka and MQTT, whose receivers do not see where a batch ends.
+const BATCH_DEFAULT: u32 = 1000;
 
-/// The connections of one node to one destination. Clones share them.
+/// The settings and the shared connections of one node for one destination. Cheap to clone.
 #[derive(Clone)]
 pub struct Sender {
-    client: Arc<Client>,
+    client: Client,
     batch_max: usize,
     timeout: Duration,
 }
 
-enum Client {
-    Http(Box<Webhook>),
-    Kafka(Box<Producer>),
+#[derive(Clone)]
+pub(crate) enum Client {
+    Http(Arc<Webhook>),
+    Kafka(Arc<Producer>),
+    Mqtt(Arc<Bridge>),
 }
 
 impl Sender {
     /// Validates the destination, and connects at the first use. With TLS and no CA of its own, it reads the system's CA certificates from disk.
+    /// `cluster` is the name by which bridges know this cluster.
     ///
     /// # Errors
     /// As [`Destination::validate`], or the system has no CA certificates.
-    pub fn new(sink_name: &str, destination: &Destination) -> Result<Self, Invalid> {
+    pub fn new(sink_name: &str, cluster: &str, destination: &Destination) -> Result<Self, Invalid> {
         let (client, batch_default) = match destination.parse()? {
             Protocol::Http(target) => {
                 let webhook = Webhook::new(sink_name, target, destination)?;
-                (Client::Http(Box::new(webhook)), 1)
+                (Client::Http(Arc::new(webhook)), 1)
             }
             Protocol::Kafka(target) => {
                 let producer = Producer::new(target, destination)?;
-                (Client::Kafka(Box::new(producer)), KAFKA_BATCH_DEFAULT)
+                (Client::Kafka(Arc::new(producer)), BATCH_DEFAULT)
+            }
+            Protocol::Mqtt(target) => {
+                let bridge = Bridge::new(sink_name, cluster, target, destination)?;
+                (Client::Mqtt(Arc::new(bridge)), BATCH_DEFAULT)
             }
         };
         Ok(Self {
-            client: Arc::new(client),
+            client,
             batch_max: destination.batch.unwrap_or(batch_default) as usize,
             timeout: Duration::from_millis(destination.effective_timeout_ms().into()),
         })
     }
 
-    /// The most events that one [`send`](Self::send) should carry.
+    /// The most events that one [`send`](Link::send) should carry.
     #[must_use]
     pub const fn batch_max(&self) -> usize {
         self.batch_max
     }
 
-    /// Makes one attempt to deliver the events in their order, within the destination's timeout. The future may be dropped at any time.
-    ///
-    /// Concurrent calls are not ordered, so the caller sends the next events of a topic only after this batch was delivered.
-    pub async fn send(&self, events: &[Event]) -> Outcome {
-        if events.is_empty() {
-            return Outcome::Delivered;
-        }
-        match &*self.client {
-            Client::Http(webhook) => Box::pin(webhook.send(events, self.timeout)).await,
-            Client::Kafka(producer) => Box::pin(producer.send(events, self.timeout)).await,
-        }
+    /// The link for the messages of one of the cluster's partitions.
+    #[must_use]
+    pub fn link(&self, partition: u16) -> Link {
+        Link::new(self.client.clone(), partition, self.timeout)
     }
 
-    /// Checks the destination without delivering a message. An HTTP receiver gets an empty batch; Kafka is asked for the topic and a leader.
+    /// Checks the destination without delivering a message. An HTTP receiver gets an empty batch, Kafka is asked for the topic and a leader, and
+    /// an MQTT broker gets a CONNECT.
     ///
     /// # Errors
     /// A description of the problem, for the operator.
     pub async fn probe(&self) -> Result<(), String> {
         let timeout = self.timeout.min(PROBE_TIMEOUT_MAX);
-        let outcome = match &*self.client {
+        let result = match &self.client {
             Client::Http(webhook) => Box::pin(webhook.probe(timeout)).await,
             Client::Kafka(producer) => Box::pin(producer.probe(timeout)).await,
+            Client::Mqtt(bridge) => Box::pin(bridge.probe(timeout)).await,
         };
-        outcome.into_result()
+        result.map_err(|failure| failure.reason)
     }
 }
 

@@ -7,17 +7,21 @@ mod events;
 mod http;
 mod kafka;
 mod kafka_server;
+mod mqtt;
+mod mqtt_server;
+mod tls;
 mod web_server;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use magpie_codec::{ClusterMark, Message, MessageId, MessageProperties, QoS, Text};
-use tokio::io::{AsyncRead, AsyncWrite};
+
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-use crate::{Destination, Event, Outcome, Sender};
+use crate::stream::Stream;
+use crate::{Destination, Event, Failure, FailureKind, Link, Sender};
 
 const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 
@@ -27,6 +31,7 @@ fn event(position: u64, topic: &str, payload: impl AsRef<[u8]>) -> Event {
         published_ms: 1_800_000_000_123,
         qos: QoS::AtLeastOnce,
         retain: false,
+        client_id: None,
         message: Arc::new(Message {
             topic: topic.try_into().unwrap(),
             payload: Bytes::copy_from_slice(payload.as_ref()),
@@ -43,6 +48,7 @@ fn full_event() -> Event {
     let pairs = [("a", "1"), ("a", "\"2\""), ("magpie-sender", "forged")];
     let mut event = event(7, "chat/\"ä\"\\", "hi");
     (event.qos, event.retain) = (QoS::ExactlyOnce, true);
+    event.client_id = Some(text("phone-1"));
     let message = Arc::make_mut(&mut event.message);
     message.sender = Some(text("ann\r\nx-forged: 1"));
     message.properties = Some(Box::new(MessageProperties {
@@ -66,23 +72,33 @@ fn destination(url: &str) -> Destination {
 }
 
 fn sender(destination: &Destination) -> Sender {
-    Sender::new("orders", destination).unwrap()
+    Sender::new("orders", "ours", destination).unwrap()
+}
+
+/// Sends `events` until all are accepted or an attempt fails. The accepted ones are removed.
+async fn deliver(link: &mut Link, events: &mut &[Event]) -> Result<(), Failure> {
+    while !events.is_empty() {
+        let outcome = link.send(events).await;
+        *events = &events[outcome.accepted..];
+        outcome.failure.map_or(Ok(()), Err)?;
+        assert!(outcome.accepted > 0);
+    }
+    Ok(())
+}
+
+impl Sender {
+    /// Delivers over a new link.
+    async fn send(&self, mut events: &[Event]) -> Result<(), Failure> {
+        deliver(&mut self.link(0), &mut events).await
+    }
 }
 
 /// Checks the kind of a failure and a part of its reason.
 #[track_caller]
-fn assert_failure(outcome: &Outcome, kind: &str, part: &str) {
-    let (found, reason) = match outcome {
-        Outcome::Delivered => ("delivered", ""),
-        Outcome::Retry { reason, .. } => ("retry", reason.as_str()),
-        Outcome::Rejected { reason } => ("rejected", reason.as_str()),
-        Outcome::Pause { reason } => ("pause", reason.as_str()),
-    };
-    assert!(found == kind && reason.contains(part), "{outcome:?}");
+fn assert_failure(result: &Result<(), Failure>, kind: FailureKind, part: &str) {
+    let is_expected = |it: &Failure| it.kind == kind && it.reason.contains(part);
+    assert!(result.as_ref().is_err_and(is_expected), "{result:?}");
 }
-
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// A server's certificate for 127.0.0.1, and its CA in PEM.
 fn certificate() -> (TlsAcceptor, String) {
@@ -97,7 +113,14 @@ fn certificate() -> (TlsAcceptor, String) {
 
 async fn secure(socket: TcpStream, tls: Option<TlsAcceptor>) -> Option<Box<dyn Stream>> {
     match tls {
-        Some(tls) => Some(Box::new(tls.accept(socket).await.ok()?)),
+        Some(tls) => match tls.accept(socket).into_fallible().await {
+            Ok(stream) => Some(Box::new(stream)),
+            Err((_, mut socket)) => {
+                // Closing with unread bytes would reset the connection, and could discard the alert.
+                let _ = tokio::io::copy(&mut socket, &mut tokio::io::sink()).await;
+                None
+            }
+        },
         None => Some(Box::new(socket)),
     }
 }

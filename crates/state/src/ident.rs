@@ -23,6 +23,14 @@ impl fmt::Display for NodeId {
 )]
 pub struct ClusterId(pub u128);
 
+impl ClusterId {
+    /// The name by which bridges know the cluster: the first half of its id. Any client can ask for it, so it is not the whole id.
+    #[must_use]
+    pub fn bridge_name(self) -> String {
+        format!("{:016x}", self.0 >> 64)
+    }
+}
+
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)

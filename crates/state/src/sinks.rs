@@ -76,7 +76,7 @@ pub enum SinkPause {
     Operator,
     /// The cluster was restored. It may be a copy that must not write to the receiver.
     Restored,
-    /// The receiver refuses it, for this reason.
+    /// It cannot go on without an operator, for this reason.
     Failed(String),
 }
 
@@ -100,7 +100,7 @@ pub enum SinkChange {
     Resume(u64),
     /// Removes the sink with this id, and its backlog.
     Remove(u64),
-    /// Pauses a sink that its receiver refuses.
+    /// Pauses a sink that cannot go on without an operator.
     Fail {
         /// The [revision](Sink::revision) of the sink that failed. The command has no effect if an operator has changed it since.
         revision: u64,

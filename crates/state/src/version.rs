@@ -42,7 +42,8 @@ impl Version {
     /// `docs/guides/upgrade.md`, "Data formats", also lists the defects that it fixes.
     pub const FOURTH: Self = Self(4);
 
-    /// Release 0.4.0: ACL rules for prefixes, gaps in history, the terms of replays, conditional attaches, and shortened keys in the store.
+    /// Release 0.4.0: ACL rules for prefixes, gaps in history, the terms of replays, conditional attaches, shortened keys in the store,
+    /// bridges, and client ids in the backlogs of sinks.
     pub const FIFTH: Self = Self(5);
 
     /// The newest format that this release reads and writes.

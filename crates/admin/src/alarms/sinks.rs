@@ -44,7 +44,16 @@ fn of_sink(sink: &Sink, report: Option<&SinkStatus>) -> Vec<Alarm> {
         raise(Severity::Critical, text);
     }
     let lag_ms = report.map_or(0, |it| it.lag_ms);
+    let refusal = report
+        .filter(|it| it.is_refused)
+        .and_then(|it| it.last_error.as_ref());
     match &sink.pause {
+        None if let Some((_, why)) = refusal => raise(
+            Severity::Critical,
+            format!(
+                "is refused by its receiver ({why}): it keeps retrying, and continues when the cause is gone"
+            ),
+        ),
         Some(SinkPause::Failed(why)) => raise(
             Severity::Critical,
             format!("is paused ({why}): remove the cause, then {resume}"),
@@ -105,6 +114,7 @@ mod tests {
             dead_letters: 0,
             missed: 7,
             is_failing: false,
+            is_refused: false,
             last_error: None,
         };
         change(&mut status);
@@ -119,6 +129,8 @@ mod tests {
         assert!(
             texts(|it| it.sink.pause = Some(SinkPause::Restored))[0].contains("after a restore")
         );
+        let refused = texts(|it| (it.is_refused, it.last_error) = (true, Some((0, "404".into()))));
+        assert!(refused[0].starts_with("Sink db is refused by its receiver (404)"));
         let both = texts(|it| {
             (it.sink.pause, it.sink.is_suspended) = (Some(SinkPause::Failed("401".into())), true)
         });

@@ -1,4 +1,4 @@
-//! `/sinks`: the webhooks and Kafka topics that receive messages. No response and no audit entry has a sink's secrets.
+//! `/sinks`: the webhooks, Kafka topics and MQTT brokers that receive messages. No response and no audit entry has a sink's secrets.
 
 mod settings;
 
@@ -38,7 +38,7 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("addSink", "Add a sink. It needs `filters` and `url`. The node tries the destination first.")
             .parameter("name", NAME)
             .response(201, "The sink gets the matching QoS 1 and 2 messages from now on, except those in `direct_filters`.")
-            .response(409, "The name is taken, the cluster has 16 sinks, or its data format is below 4.")
+            .response(409, "The name is taken, the cluster has 16 sinks, or its data format is too old for the sink.")
             .response(422, PROBE_FAILED),
         Route::put("/sinks/{name}", set)
             .scopes(&[Admin])
@@ -48,6 +48,7 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("name", NAME)
             .response(200, "The sink continues with its backlog.")
             .response(404, ABSENT)
+            .response(409, "The cluster's data format is too old for the new destination.")
             .response(422, PROBE_FAILED),
         Route::post("/sinks/{name}/pause", pause)
             .scopes(&[Admin])
@@ -91,7 +92,7 @@ pub struct Sink {
     pub filters: Vec<String>,
     /// The destination, with `...` in place of its query.
     pub url: String,
-    /// The most messages in one request; null: one event per HTTP request, or 1,000 records for Kafka.
+    /// The most messages in one request; null: one event per HTTP request, or 1,000 messages for Kafka and MQTT.
     pub batch: Option<u32>,
     /// The number of secrets that each request is signed with.
     pub secret_count: usize,
@@ -105,6 +106,19 @@ pub struct Sink {
     pub sasl_mechanism: Option<String>,
     /// The SASL user; null likewise.
     pub sasl_username: Option<String>,
+    /// Whether it presents a certificate of its own.
+    #[serde(default)]
+    pub has_client_certificate: bool,
+    /// `cloudevents` or `json` for HTTP; otherwise null.
+    pub content_type: Option<String>,
+    /// `none`, `gzip` or `lz4` for Kafka; otherwise null.
+    pub compression: Option<String>,
+    /// The levels that a bridge puts before each topic; null without any.
+    pub topic_prefix: Option<String>,
+    /// The user name of a bridge; null without one.
+    pub username: Option<String>,
+    /// `auto`, `5` or `3.1.1` for MQTT; otherwise null.
+    pub mqtt_version: Option<String>,
     /// The timeout of one attempt, in milliseconds.
     pub timeout_ms: u32,
     /// The budget of one copy of its backlog.
@@ -117,6 +131,9 @@ pub struct Sink {
     pub state: String,
     /// Why it is paused; null if it is not.
     pub pause_reason: Option<String>,
+    /// Whether it is retrying because the receiver refuses its address, login or permissions.
+    #[serde(default)]
+    pub refused: bool,
     /// Whether it has used up its budget, and misses new messages until it is resumed.
     pub suspended: bool,
     /// Whether it is still sending history, which the lag does not count.
@@ -135,6 +152,9 @@ pub struct Sink {
     pub dead_letters: u64,
     /// The messages that it has missed while it was suspended.
     pub missed: u64,
+    /// The matching QoS 0 and direct messages, which no sink sends. Each node counts them from its start.
+    #[serde(default)]
+    pub skipped: u64,
     /// The last failure, which may be over; null if none is known.
     pub last_error: Option<String>,
     /// When that happened, as Unix time in milliseconds.
@@ -145,8 +165,7 @@ pub struct Sink {
 
 async fn list(State(state): State<SharedState>) -> Result<Json<SinkList>, ApiError> {
     let cluster = state.current_cluster().await?;
-    let statuses = cluster.sink_status().await.into_iter();
-    let mut sinks: Vec<_> = statuses.map(|it| describe(cluster, it)).collect();
+    let mut sinks = describe_all(cluster).await;
     sinks.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(Json(SinkList { sinks }))
 }
@@ -168,7 +187,7 @@ async fn add(
     let refusal = |error| refusal(&name, error);
     cluster.check_sink(&new).map_err(refusal)?;
     if settings.probe != Some(false) {
-        probe(&name, &new.destination).await?;
+        probe(cluster, &name, &new.destination).await?;
     }
     cluster.add_sink(new).await.map_err(refusal)?;
     let (details, mut sink) = changed(cluster, &name, &settings).await?;
@@ -190,10 +209,11 @@ async fn set(
     let known = cluster.sink_destination(&name);
     let known = known.ok_or_else(|| refusal(SinkError::NotFound))?;
     let destination = Some(settings.applied_to(known.clone())?).filter(|it| *it != known);
-    if let Some(destination) = &destination
-        && settings.probe != Some(false)
-    {
-        probe(&name, destination).await?;
+    if let Some(destination) = &destination {
+        cluster.check_destination(destination).map_err(refusal)?;
+        if settings.probe != Some(false) {
+            probe(cluster, &name, destination).await?;
+        }
     }
     let update = SinkUpdate {
         destination,
@@ -228,10 +248,12 @@ async fn remove(
 }
 
 /// Tries the destination from this node.
-async fn probe(name: &str, destination: &Destination) -> Result<(), ApiError> {
-    let (name, destination) = (name.to_owned(), destination.clone());
+async fn probe(cluster: &Cluster, name: &str, destination: &Destination) -> Result<(), ApiError> {
+    let (name, cluster, destination) =
+        (name.to_owned(), cluster.bridge_name(), destination.clone());
     // This may read the system's CA files.
-    let sender = tokio::task::spawn_blocking(move || Sender::new(&name, &destination)).await;
+    let sender =
+        tokio::task::spawn_blocking(move || Sender::new(&name, &cluster, &destination)).await;
     let sender = sender.map_err(|error| ApiError::unavailable(&error))??;
     sender.probe().await.map_err(|why| {
         let what = format!(
@@ -247,10 +269,9 @@ async fn changed(
     name: &str,
     settings: &SinkSettings,
 ) -> Result<(Extension<Details>, Json<Sink>), ApiError> {
-    let mut statuses = cluster.sink_status().await.into_iter();
-    let status = statuses.find(|it| it.sink.name == name);
-    let status = status.ok_or_else(|| refusal(name, SinkError::NotFound))?;
-    let sink = describe(cluster, status);
+    let mut sinks = describe_all(cluster).await.into_iter();
+    let sink = sinks.find(|it| it.name == name);
+    let sink = sink.ok_or_else(|| refusal(name, SinkError::NotFound))?;
     let details = json!({
         "filters": sink.filters, "url": sink.url, "bytes_max": sink.bytes_max, "from": settings.from, "credentials_set": settings.credentials(),
     });
@@ -274,7 +295,21 @@ fn refusal(name: &str, error: SinkError) -> ApiError {
     }
 }
 
-fn describe(cluster: &Cluster, status: SinkStatus) -> Sink {
+async fn describe_all(cluster: &Cluster) -> Vec<Sink> {
+    let (statuses, skips) = tokio::join!(cluster.sink_status(), cluster.sink_skips());
+    let with_skips = |status: SinkStatus| {
+        let skipped = skips.get(&status.sink.id).copied();
+        describe(cluster, status, skipped.unwrap_or(0))
+    };
+    statuses.into_iter().map(with_skips).collect()
+}
+
+/// The name of a choice, as requests have it.
+fn name_of(choice: impl Serialize) -> Option<String> {
+    json!(choice).as_str().map(str::to_owned)
+}
+
+fn describe(cluster: &Cluster, status: SinkStatus, skipped: u64) -> Sink {
     let sink = status.sink;
     let destination = Destination::from_bytes(&sink.destination.0);
     let destination = destination.unwrap_or_default().redacted();
@@ -285,6 +320,12 @@ fn describe(cluster: &Cluster, status: SinkStatus) -> Sink {
     warnings.sort();
     warnings.dedup();
     warnings.extend(disk_warning(cluster));
+    let is_unprefixed = destination.mqtt_version.is_some() && destination.topic_prefix.is_none();
+    if is_unprefixed && sink.filters.iter().any(|it| it.starts_with('$')) {
+        let what =
+            "most brokers refuse or drop messages to topics that begin with $: set a topic prefix";
+        warnings.push(what.to_owned());
+    }
     let state = match (&sink.pause, sink.is_suspended, status.is_failing) {
         (Some(_), ..) => "paused",
         (_, true, _) => "suspended",
@@ -308,12 +349,19 @@ fn describe(cluster: &Cluster, status: SinkStatus) -> Sink {
         tls: destination.tls,
         sasl_mechanism: destination.sasl_mechanism.map(String::from),
         sasl_username: destination.sasl_username,
+        has_client_certificate: destination.client_certificate,
+        content_type: name_of(destination.content_type),
+        compression: name_of(destination.compression),
+        topic_prefix: destination.topic_prefix,
+        username: destination.username,
+        mqtt_version: name_of(destination.mqtt_version),
         timeout_ms: destination.timeout_ms,
         bytes_max: sink.bytes_max,
         dead_letter_topic: sink.dead_letter_topic,
         created_ms: sink.created_ms,
         state: state.to_owned(),
         pause_reason,
+        refused: status.is_refused,
         suspended: sink.is_suspended,
         reading_history: status.is_reading_history,
         complete: status.is_complete,
@@ -323,6 +371,7 @@ fn describe(cluster: &Cluster, status: SinkStatus) -> Sink {
         delivered: status.delivered,
         dead_letters: status.dead_letters,
         missed: status.missed,
+        skipped,
         last_error,
         last_error_ms,
         warnings,

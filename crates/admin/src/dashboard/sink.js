@@ -9,6 +9,9 @@ import { some } from './words.js';
 const NEW_SINK = { url: '', bytes_max: 2 ** 30, timeout_ms: 15_000, secret_count: 0, header_names: [] };
 const STARTS = [['now', 'now'], ['all', 'all of history'], ['time', 'a time in history']];
 const MECHANISMS = [['', 'none'], ...['plain', 'scram-sha-256', 'scram-sha-512'].map((name) => [name, name])];
+const CONTENT_TYPES = [['cloudevents', 'CloudEvents'], ['json', 'application/json']];
+const COMPRESSIONS = ['none', 'gzip', 'lz4'].map((name) => [name, name]);
+const VERSIONS = [['auto', '5, or else 3.1.1'], ['5', '5'], ['3.1.1', '3.1.1']];
 
 /**
  * Adds a sink, or changes one.
@@ -19,13 +22,22 @@ export function edit(sink = NEW_SINK) {
   const stored = (what) => (isNew ? '' : ` Leave it empty to keep ${what}.`);
   const http = make('fieldset', {},
     field('Signing secrets', { name: 'secrets', lines: 2, class: 'mono', hint: `One per line; two during a rotation.${stored(some(sink.secret_count, 'secret'))}` }),
-    field('Headers', { name: 'headers', lines: 2, class: 'mono', hint: `One "Name: value" per line.${stored(sink.header_names.join(', ') || 'none')}` }));
+    field('Headers', { name: 'headers', lines: 2, class: 'mono', hint: `One "Name: value" per line.${stored(sink.header_names.join(', ') || 'none')}` }),
+    field('Content type', { name: 'content_type', value: sink.content_type ?? 'cloudevents', hint: 'Many web frameworks parse only application/json.' }, CONTENT_TYPES));
   const kafka = make('fieldset', {},
     tick('Use TLS', { name: 'tls', checked: sink.tls }),
     field('SASL mechanism', { name: 'sasl_mechanism', value: sink.sasl_mechanism }, MECHANISMS),
     field('SASL user', { name: 'sasl_username', value: sink.sasl_username }),
-    field('SASL password', { name: 'sasl_password', type: 'password', autocomplete: 'new-password', hint: stored('it') }));
-  const showFieldsFor = (url) => { [http.hidden, kafka.hidden] = [isKafka(url), !isKafka(url)]; };
+    field('SASL password', { name: 'sasl_password', type: 'password', autocomplete: 'new-password', hint: stored('it') }),
+    field('Compression', { name: 'compression', value: sink.compression ?? 'none' }, COMPRESSIONS));
+  const mqtt = make('fieldset', {},
+    field('Topic prefix', { name: 'topic_prefix', value: sink.topic_prefix }),
+    field('MQTT user', { name: 'username', value: sink.username }),
+    field('MQTT password', { name: 'password', type: 'password', autocomplete: 'new-password', hint: stored('it') }),
+    field('MQTT version', { name: 'mqtt_version', value: sink.mqtt_version ?? 'auto' }, VERSIONS));
+  const showFieldsFor = (url) => {
+    for (const [protocol, fields] of Object.entries({ http, kafka, mqtt })) fields.hidden = protocol !== protocolOf(url);
+  };
   showFieldsFor(sink.url);
   const time = field('Start time', { name: 'time', type: 'datetime-local' });
   time.hidden = true;
@@ -34,9 +46,10 @@ export function edit(sink = NEW_SINK) {
     fields: [
       isNew && field('Name', { name: 'name', required: true, maxlength: 64, autofocus: true }),
       isNew && field('Topic filters', { name: 'filters', required: true, lines: 2, placeholder: 'chat/#', hint: 'One per line.' }),
-      field('URL', { name: 'url', required: true, value: sink.url, hint: 'http://, https://, or kafka://HOST:PORT,…/TOPIC', input: (event) => showFieldsFor(event.target.value) }),
+      field('URL', { name: 'url', required: true, value: sink.url, hint: 'http://, https://, kafka://HOST:PORT,…/TOPIC, mqtt:// or mqtts://', input: (event) => showFieldsFor(event.target.value) }),
       http,
       kafka,
+      mqtt,
       isNew && field('Start with', { name: 'from', change: (event) => { time.hidden = event.target.value !== 'time'; } }, STARTS),
       time,
       make('details', {}, make('summary', {}, 'More options'),
@@ -45,6 +58,8 @@ export function edit(sink = NEW_SINK) {
         field('Timeout in seconds', { name: 'timeout', type: 'number', step: 'any', value: sink.timeout_ms / 1000 }),
         isNew && field('Dead-letter topic', { name: 'dead_letter_topic', placeholder: '$events/dead-letters/NAME' }),
         field('CA certificates', { name: 'ca', lines: 2, class: 'mono', hint: `PEM, to trust instead of the system's.${stored(sink.has_ca ? 'the stored ones' : 'those')}` }),
+        field('Client certificate', { name: 'client_certificate', lines: 2, class: 'mono', hint: `PEM, if the receiver asks for one.${sink.has_client_certificate ? stored('it') : ''}` }),
+        field('Client key', { name: 'client_key', lines: 2, class: 'mono', hint: 'PEM, without a passphrase.' }),
         tick('Do not test the destination', { name: 'no_probe' })),
     ],
     yes: isNew ? 'Add' : 'Save',
@@ -60,8 +75,8 @@ export function edit(sink = NEW_SINK) {
 }
 
 /** @param {string} url */
-function isKafka(url) {
-  return /^\s*kafka:/i.test(url);
+function protocolOf(url) {
+  return /^\s*(kafka|mqtt)s?:/i.exec(url)?.[1].toLowerCase() ?? 'http';
 }
 
 /** @param {string} text */
@@ -84,6 +99,11 @@ function fixedSettings({ filters, from, time, dead_letter_topic: topic }) {
 function settings(given, sink) {
   const sasl = given.sasl_mechanism && { sasl_username: given.sasl_username, sasl_password: given.sasl_password || undefined };
   const [secrets, headers] = [lines(given.secrets), lines(given.headers)];
+  const ofProtocol = {
+    http: () => ({ secrets: secrets.length ? secrets : undefined, headers: headers.length ? Object.fromEntries(headers.map(header)) : undefined, content_type: given.content_type }),
+    kafka: () => ({ tls: given.tls, sasl_mechanism: given.sasl_mechanism, ...sasl, compression: given.compression }),
+    mqtt: () => ({ topic_prefix: given.topic_prefix, username: given.username, password: given.password || undefined, mqtt_version: given.mqtt_version }),
+  };
   return {
     // The URL that is shown lacks its query.
     url: given.url === sink.url ? undefined : given.url.trim(),
@@ -91,10 +111,10 @@ function settings(given, sink) {
     bytes_max: amountOf(given, 'budget'),
     timeout_ms: given.timeout ? Math.round(given.timeout * 1000) : undefined,
     ca: given.ca.trim() || undefined,
+    client_certificate: given.client_certificate.trim() || undefined,
+    client_key: given.client_key.trim() || undefined,
     probe: !given.no_probe,
-    ...(isKafka(given.url)
-      ? { tls: given.tls, sasl_mechanism: given.sasl_mechanism, ...sasl }
-      : { secrets: secrets.length ? secrets : undefined, headers: headers.length ? Object.fromEntries(headers.map(header)) : undefined }),
+    ...ofProtocol[protocolOf(given.url)](),
   };
 }
 

@@ -41,7 +41,7 @@ export function show(main, { query, signal }) {
     empty: 'There are no sinks.',
     load: async () => ({ rows: (await ask('sinks', { signal })).sinks }),
   });
-  main.append(make('h1', {}, 'Sinks'), make('p', { class: 'soft' }, 'A sink sends the QoS 1 and 2 messages of its topic filters to a webhook or to Kafka.'), sinks.element);
+  main.append(make('h1', {}, 'Sinks'), make('p', { class: 'soft' }, 'A sink sends the QoS 1 and 2 messages of its topic filters to a webhook, to Kafka or to another MQTT broker.'), sinks.element);
   // A refresh under a dialog would replace the button that the focus returns to.
   setTimeout(() => every(REFRESH_MS, signal, () => document.querySelector('dialog[open]') || sinks.show()), REFRESH_MS);
 }
@@ -59,6 +59,8 @@ function state(sink) {
   const notes = [
     sink.pause_reason !== null && `Reason: ${sink.pause_reason}`,
     sink.suspended && 'Its budget is used up: it misses new messages until it is resumed.',
+    sink.refused && 'The receiver refuses it. It keeps retrying.',
+    sink.skipped > 0 && `It has skipped ${some(sink.skipped, 'message')} with QoS 0 or a direct topic.`,
     sink.missed > 0 && `It has missed ${some(sink.missed, 'message')}.`,
     sink.reading_history && 'It is sending history, which the lag does not count.',
     sink.last_error !== null && `Last error, ${ago(sink.last_error_ms)} ago: ${sink.last_error}`,

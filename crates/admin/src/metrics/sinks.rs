@@ -15,6 +15,10 @@ pub(super) fn describe() {
         "magpie_sink_failures_total",
         "Attempts of this node to deliver to a sink that ended in a retry or a pause."
     );
+    describe_counter!(
+        "magpie_sink_skipped_total",
+        "QoS 0 and direct messages that this node has accepted, which match a sink's filters but are not sent."
+    );
     describe_gauge!(
         "magpie_sink_lag_messages",
         "Messages in a sink's backlog. Only the control group's leader reports the gauges of sinks; other nodes report 0 or nothing."
@@ -37,7 +41,7 @@ pub(super) fn describe() {
     );
     describe_gauge!(
         "magpie_sink_paused",
-        "1 while a sink is paused: by an operator, by a restore, or because its receiver refuses it."
+        "1 while a sink is paused, or retries because its receiver refuses its address, login or permissions."
     );
     describe_gauge!(
         "magpie_sink_suspended",

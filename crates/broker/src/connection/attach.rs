@@ -144,7 +144,14 @@ impl Driver {
             .persistent
             .as_ref()
             .map(|persistent| persistent.incarnation);
-        self.publisher = Some(Box::new(self.new_publisher(client, epoch, incarnation)));
+        let mut publisher = Box::new(self.new_publisher(client, epoch, incarnation));
+        if self
+            .session
+            .offer_bridge(|| self.node.cluster.bridge_name())
+        {
+            publisher.strict_order = Some(Arc::default());
+        }
+        self.publisher = Some(publisher);
         self.append = Some(self.handle.mailbox.begin_append());
         if self.node.cluster.allows(Version::SECOND) {
             self.session.offer_ids(self.node.cluster.mark());

@@ -265,8 +265,22 @@ impl Driver {
         let Some(permissions) = &mut self.permissions else {
             return false;
         };
+        let order = self
+            .publisher
+            .as_ref()
+            .and_then(|it| it.strict_order.as_deref());
         if permissions.may_publish(&self.node.access, topic, outgoing.qos, outgoing.retain) {
-            return true;
+            let refused = outgoing
+                .ticket
+                .filter(|_| order.is_some_and(|it| it.is_refusing()));
+            if let Some(ticket) = refused {
+                let answer = Answer::Published(Err(ReasonCode::ImplementationSpecificError));
+                self.session.handle_answer(ticket, answer, now);
+            }
+            return refused.is_none();
+        }
+        if let Some(order) = order {
+            order.deny();
         }
         let access = &self.node.access;
         access.refused(

@@ -1,4 +1,4 @@
-//! `ctl sink`: the webhooks and Kafka topics that receive messages.
+//! `ctl sink`: the webhooks, Kafka topics and MQTT brokers that receive messages.
 
 mod options;
 
@@ -30,7 +30,7 @@ pub(super) struct SinkArgs {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Send the QoS 1 and 2 messages of topic filters to a webhook or to Kafka; the node tries the destination first
+    /// Send the QoS 1 and 2 messages of topic filters to a webhook, to Kafka or to another MQTT broker; the node tries the destination first
     #[command(group(ArgGroup::new("destination").args(["url", "url_file"]).required(true)))]
     Add {
         /// The name of the sink in lists, metrics and the audit log
@@ -142,7 +142,7 @@ fn print(response: Value, json: bool) -> anyhow::Result<()> {
         _ => ", signed with two secrets",
     };
     println!(
-        "the sink {} sends the QoS 1 and 2 messages of {} to {}{signed}; its backlog may take {}",
+        "the sink {} sends the QoS 1 and 2 messages of {} to {}{signed}; its backlog may take {}\nit skips QoS 0 messages and the topics in direct_filters; `magpie ctl sink list` counts them",
         sink.name,
         escape(&sink.filters.join(", ")),
         escape(&sink.url),
@@ -169,6 +169,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         "DELIVERED",
         "DEAD LETTERS",
         "MISSED",
+        "SKIPPED",
         "LAST ERROR",
     ]);
     for sink in &sinks {
@@ -187,6 +188,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
             &sink.delivered,
             &sink.dead_letters,
             &sink.missed,
+            &sink.skipped,
             &error.as_deref().unwrap_or("-"),
         ]);
     }
@@ -201,6 +203,15 @@ fn print_notes(sink: &Sink) {
     if let Some(reason) = &sink.pause_reason {
         let reason = escape(reason);
         println!("{name} is paused until `magpie ctl sink resume {name}`: {reason}");
+    }
+    if sink.refused && sink.pause_reason.is_none() {
+        println!("{name} is refused by its receiver, and keeps retrying");
+    }
+    if sink.skipped > 0 {
+        println!(
+            "{name} has skipped {} matching messages, because they had QoS 0 or a topic in direct_filters",
+            sink.skipped
+        );
     }
     if sink.suspended {
         println!(

@@ -1,5 +1,7 @@
 //! The [`Cluster`] methods for sinks. A change returns when it is in force in every partition.
 
+use std::collections::BTreeMap;
+
 use futures::future::{BoxFuture, join_all};
 use magpie_codec::{TopicFilter, TopicName};
 use magpie_failpoint::wall_ms;
@@ -12,7 +14,7 @@ use magpie_state::{
 
 use super::Cluster;
 use crate::partitions::query::RetryPause;
-use crate::sinks::status;
+use crate::sinks::{self, status};
 use crate::{Error, SinkStatus};
 
 const NAME_BYTES_MAX: usize = 64;
@@ -89,6 +91,31 @@ impl Cluster {
         Box::pin(status::collect(&self.inner.control))
     }
 
+    /// The QoS 0 and direct messages that each sink has skipped, by its id. Each node counts them from its start.
+    #[must_use]
+    pub fn sink_skips(&self) -> BoxFuture<'_, BTreeMap<u64, u64>> {
+        Box::pin(status::skipped(&self.inner.control))
+    }
+
+    /// The name by which bridges know this cluster.
+    #[must_use]
+    pub fn bridge_name(&self) -> String {
+        sinks::bridge_name(&self.inner.control)
+    }
+
+    /// Checks that a destination is valid, and that all nodes can use it.
+    ///
+    /// # Errors
+    /// See [`SinkError`].
+    pub fn check_destination(&self, destination: &Destination) -> Result<(), SinkError> {
+        let checked = destination.validate();
+        checked.map_err(|error| invalid(error.field, error.to_string()))?;
+        match destination.needs_format_5() && !self.allows(Requirement::BRIDGES.version) {
+            true => Err(Error::TooNew(Requirement::BRIDGES).into()),
+            false => Ok(()),
+        }
+    }
+
     /// Checks a sink as [`add_sink`](Self::add_sink) does, without any request.
     ///
     /// # Errors
@@ -100,7 +127,8 @@ impl Cluster {
         }
         check_name(&new.name)?;
         let filters = parse_filters(&new.filters)?;
-        check_values(Some(&new.destination), new.bytes_max)?;
+        check_budget(new.bytes_max)?;
+        self.check_destination(&new.destination)?;
         if let Some(topic) = &new.dead_letter_topic {
             self.check_dead_letter_topic(topic, &new.name)?;
         }
@@ -150,7 +178,10 @@ impl Cluster {
     /// See [`SinkError`].
     pub fn update_sink<'a>(&'a self, name: &'a str, update: SinkUpdate) -> Changed<'a> {
         Box::pin(async move {
-            check_values(update.destination.as_ref(), update.bytes_max)?;
+            check_budget(update.bytes_max)?;
+            if let Some(destination) = &update.destination {
+                self.check_destination(destination)?;
+            }
             let change = |id| SinkChange::Update {
                 id,
                 destination: update.destination.map(|it| SinkDestination(it.to_bytes())),
@@ -295,18 +326,14 @@ fn parse_filters(filters: &[String]) -> Result<Vec<TopicFilter>, SinkError> {
     filters.iter().map(parse).collect()
 }
 
-fn check_values(
-    destination: Option<&Destination>,
-    bytes_max: Option<u64>,
-) -> Result<(), SinkError> {
+fn check_budget(bytes_max: Option<u64>) -> Result<(), SinkError> {
     if bytes_max.is_some_and(|bytes| bytes < SINK_BYTES_MIN) {
         return Err(invalid(
             "bytes",
             format!("a sink's budget is at least {} KiB", SINK_BYTES_MIN >> 10),
         ));
     }
-    let checked = destination.map_or(Ok(()), Destination::validate);
-    checked.map_err(|error| invalid(error.field, error.to_string()))
+    Ok(())
 }
 
 fn invalid(field: &'static str, why: impl Into<String>) -> SinkError {

@@ -268,13 +268,22 @@ fn append(rules: &[AnySeries], entries: &[Applied], upto: Position) {
             let position = Position::at(*index, message.ordinal);
             for (AnySeries { spec, .. }, matched) in rules.iter().zip(&mut matched) {
                 if spec.takes(*index, &message.topic) {
-                    matched.extend(Archived::of_record(record).map(|it| entry_of(it, position)));
+                    matched.push((record, position));
                 }
             }
         }
     }
-    for (AnySeries { series, .. }, matched) in rules.iter().zip(matched) {
-        series.append(matched, upto.0);
+    for (AnySeries { spec, series }, matched) in rules.iter().zip(matched) {
+        let mut bodies = vec![Vec::new(); if spec.has_clients { matched.len() } else { 0 }];
+        let mut bodies = bodies.iter_mut();
+        let entries = matched.into_iter().filter_map(|(record, position)| {
+            let archived = match bodies.next() {
+                Some(body) => Archived::with_client(record, body),
+                None => Archived::of_record(record),
+            };
+            Some(entry_of(archived?, position))
+        });
+        series.append(Vec::from_iter(entries), upto.0);
     }
 }
 

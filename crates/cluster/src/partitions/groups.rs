@@ -21,6 +21,7 @@ use crate::partitions::archive::Archive;
 use crate::partitions::index::PartitionIndex;
 use crate::partitions::leaders::Leaders;
 use crate::partitions::replica_task::{self, Partition};
+use crate::partitions::sink_skips::SinkSkips;
 
 /// The longest interval between checks for replicas without a task. The task of a replica's predecessor may take a while to end.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -39,6 +40,7 @@ struct LocalReplicas {
     control: OnceLock<RaftGroup<ControlState>>,
     partitions: RwLock<HashMap<PartitionId, Replica>>,
     generation: watch::Sender<u64>,
+    sink_skips: SinkSkips,
 }
 
 /// A replica of a partition on this node.
@@ -60,6 +62,11 @@ impl Groups {
     /// The control group, once this node belongs to a cluster.
     pub(crate) fn control(&self) -> Option<&RaftGroup<ControlState>> {
         self.inner.control.get()
+    }
+
+    /// The messages that this node has kept out of the partitions' logs, and so out of sinks.
+    pub(crate) fn sink_skips(&self) -> &SinkSkips {
+        &self.inner.sink_skips
     }
 
     /// The local replica of a partition, even if it has not caught up.

@@ -6,6 +6,8 @@ use magpie_state::partition::SinkCursor;
 pub(crate) struct SinkNotes {
     /// Whether the delivery is retrying.
     pub(crate) is_failing: bool,
+    /// Whether one of these failures was a refusal of the sink itself.
+    pub(crate) is_refused: bool,
     /// Its time in Unix milliseconds, and its text.
     pub(crate) last_error: Option<(u64, String)>,
     /// The last result, with the cursor and the size of the series for which it holds.

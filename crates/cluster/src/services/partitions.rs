@@ -134,6 +134,13 @@ impl proto::partitions_server::Partitions for PartitionService {
         self.answer(request).await
     }
 
+    async fn sink_skips(
+        &self,
+        request: Request<proto::SinkSkipsRequest>,
+    ) -> Result<Response<proto::SinkSkipsReply>, Status> {
+        self.answer(request).await
+    }
+
     async fn sink_status(
         &self,
         request: Request<proto::SinkStatusRequest>,

@@ -38,6 +38,7 @@ questions! {
     HistoryExportRequest -> HistoryExportReply: history_export, crate::history::export::serve;
     HistoryStatusRequest -> HistoryStatusReply: history_status, crate::history::serve_status;
     SinkStatusRequest -> SinkStatusReply: sink_status, crate::sinks::status::serve;
+    SinkSkipsRequest -> SinkSkipsReply: sink_skips, crate::sinks::status::serve_skips;
     ErasureStatusRequest -> ErasureStatusReply: erasure_status, crate::erasure::lead::serve_status;
     NeededRequest -> NeededReply: needed, crate::queued::undelivered::serve;
     FetchRequest -> FetchReply: fetch, crate::queued::fetch::serve;

@@ -331,10 +331,7 @@ impl Outbox {
                 confirmed.has_messages |= !messages.is_empty();
                 confirmed.has_will |= messages.iter().any(|it| it.epoch != Epoch::default());
                 if let AppendAnswer::Accepted(_) = answer {
-                    let OutboxParts {
-                        forwarder, events, ..
-                    } = &*self.parts;
-                    at_most_once::hand_to_groups(forwarder, events, &messages).await;
+                    at_most_once::hand_over(&self.parts, &messages).await;
                 }
                 Ok(())
             }

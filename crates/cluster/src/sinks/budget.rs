@@ -78,7 +78,7 @@ fn gauges_of(status: &SinkStatus) -> [u64; 7] {
         status.backlog_bytes,
         status.sink.bytes_max,
         status.missed,
-        status.sink.pause.is_some().into(),
+        (status.sink.pause.is_some() || status.is_refused).into(),
         status.sink.is_suspended.into(),
     ]
 }

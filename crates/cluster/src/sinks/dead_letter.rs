@@ -88,6 +88,7 @@ mod tests {
                 published_ms: 0,
                 qos: QoS::AtLeastOnce,
                 retain: false,
+                client_id: None,
                 message: Arc::new(message),
             };
             of(&all[0], &all, &event, "rejected", usize::MAX)

@@ -1,4 +1,4 @@
-//! Sends one partition's messages to one sink, one request at a time.
+//! Sends one partition's messages to one sink, one batch at a time.
 //!
 //! A message is sent only after all earlier ones of its topic were accepted, or committed as dead letters. That holds for a deposed leader
 //! too, so first deliveries are in order without fencing. A deposed leader sends duplicates until its next commit fails.
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use magpie_codec::Message;
 use magpie_failpoint::wall_ms;
-use magpie_sink::{Event, Outcome};
+use magpie_sink::{Event, Failure, FailureKind, Link, Outcome};
 use magpie_state::control::ControlCommand;
 use magpie_state::partition::{
     PartitionCommand, PartitionState, SinkCommand, SinkCursor, SinkStep,
@@ -23,6 +23,7 @@ use super::{RETRY_AFTER, Sinks, dead_letter, status};
 use crate::history::blocking;
 use crate::partitions::archive::Archive;
 use crate::partitions::replica_task::{Partition, propose};
+use crate::partitions::sink_notes::SinkNotes;
 
 /// The least interval between commits of the cursor. A new leader repeats the messages of about this time.
 const COMMIT_EVERY: Duration = Duration::from_millis(200);
@@ -47,6 +48,8 @@ pub(super) struct Delivery<'a> {
     outlet: &'a Arc<Outlet>,
     committed: SinkCursor,
     cursor: SinkCursor,
+    /// See [`PageReader::window_end`].
+    window_end: u64,
     /// The number of messages accepted between the two cursors.
     delivered: u64,
     /// Whether any message lies between them.
@@ -64,7 +67,11 @@ enum Next {
     Continue,
     /// No message is left. The next read follows after at least this time.
     Wait(Duration),
-    Retry(String, Option<Duration>),
+    /// The receiver has asked this node to wait.
+    Hold(Duration),
+    Retry(String),
+    /// Like `Retry`, with an alarm.
+    Refused(String),
     Pause(String),
 }
 
@@ -85,6 +92,7 @@ impl<'a> Delivery<'a> {
             outlet,
             committed: cursor.clone(),
             cursor,
+            window_end: 0,
             delivered: 0,
             has_passed_messages: false,
             committed_at: Instant::now(),
@@ -99,10 +107,18 @@ impl<'a> Delivery<'a> {
 
     /// Delivers until the outlet is closed. A request that is under way is completed, so that a pause causes no duplicates.
     pub(super) async fn run(mut self) -> Option<()> {
+        let sender = match &self.outlet.sender {
+            Ok(sender) => sender,
+            Err(reason) => return self.pause(reason.clone()).await,
+        };
+        let mut link = sender.link(self.partition.0);
         let mut applied = self.archive.group.watch_applied();
         while !self.outlet.is_closed() {
             let (began, upto) = (Instant::now(), *applied.borrow_and_update());
-            match self.deliver_page(upto).await? {
+            match self
+                .deliver_page(&mut link, sender.batch_max(), upto)
+                .await?
+            {
                 Next::Continue => self.commit_if_due().await?,
                 Next::Wait(pause) => {
                     self.recover();
@@ -110,73 +126,89 @@ impl<'a> Delivery<'a> {
                     tokio::time::sleep_until(began + pause).await;
                     let due = self.commit_due();
                     tokio::select! {
+                        biased;
+                        () = link.keep_alive() => {}
                         changed = applied.changed() => changed.ok()?,
                         () = tokio::time::sleep_until(due.unwrap_or(began)), if due.is_some() => {}
                         () = self.outlet.closed.cancelled() => {}
                     }
                 }
-                Next::Retry(reason, after) => self.back_off(reason, after).await?,
+                Next::Hold(rest) => self.wait(rest).await?,
+                Next::Retry(reason) => self.back_off(reason).await?,
+                Next::Refused(reason) => {
+                    self.note(|notes| notes.is_refused = true);
+                    self.back_off(reason).await?;
+                }
                 Next::Pause(reason) => self.pause(reason).await?,
             }
         }
         self.commit_messages().await
     }
 
-    async fn deliver_page(&mut self, upto: u64) -> Option<Next> {
+    async fn deliver_page(&mut self, link: &mut Link, batch_max: usize, upto: u64) -> Option<Next> {
         let outlet = self.outlet;
-        let sender = match &outlet.sender {
-            Ok(sender) => sender,
-            Err(reason) => return Some(Next::Pause(reason.clone())),
-        };
         let _permit = outlet.senders.acquire().await.ok()?;
-        let page = match self.read(upto, sender.batch_max()).await {
+        let page = match self.read(upto, batch_max).await {
             Ok(page) => page,
-            Err(error) => {
-                return Some(Next::Retry(
-                    format!("cannot read the backlog: {error}"),
-                    None,
-                ));
-            }
+            Err(error) => return Some(Next::Retry(format!("cannot read the backlog: {error}"))),
         };
+        self.window_end = page.window_end();
         let (read_at, mut done) = (Instant::now(), 0);
         while done < page.len() {
+            if let Some(rest) = outlet.held_for() {
+                return Some(Next::Hold(rest));
+            }
             if outlet.is_closed() || (done > 0 && read_at.elapsed() > PAGE_LIFETIME) {
                 return Some(Next::Continue);
             }
-            let count = self.batch.min(sender.batch_max()).min(page.len() - done);
+            let count = self.batch.min(batch_max).min(page.len() - done);
             let Some(events) = page.events(&self.archive, done..done + count) else {
                 return Some(Next::Continue);
             };
-            match sender.send(events).await {
-                Outcome::Delivered => {
-                    done += count;
-                    self.accept(count as u64, page.cursor_after(done - 1));
-                    self.commit_if_due().await?;
+            let Outcome { accepted, failure } = link.send(events).await;
+            if accepted > 0 {
+                done += accepted;
+                self.accept(accepted as u64, page.cursor_after(done - 1));
+            }
+            let Some(Failure {
+                kind,
+                reason,
+                retry_after,
+            }) = failure
+            else {
+                self.commit_if_due().await?;
+                continue;
+            };
+            if let Some(duration) = retry_after {
+                outlet.hold(duration);
+            }
+            match kind {
+                FailureKind::Temporary | FailureKind::Closed => return Some(Next::Retry(reason)),
+                FailureKind::Refused => return Some(Next::Refused(reason)),
+                FailureKind::Gone => return Some(Next::Pause(reason)),
+                FailureKind::RejectedBatch if count - accepted > 1 => {
+                    (self.batch, self.accepted) = ((count - accepted) / 2, 0);
                 }
-                Outcome::Rejected { .. } if count > 1 => {
-                    (self.batch, self.accepted) = (count / 2, 0)
-                }
-                Outcome::Rejected { reason } => {
+                FailureKind::RejectedBatch | FailureKind::RejectedEvent => {
                     if outlet.rejections.fetch_add(1, Ordering::Relaxed) >= REJECTIONS_MAX {
                         let reason = format!(
                             "the receiver has rejected {REJECTIONS_MAX} messages in a row: {reason}"
                         );
                         return Some(Next::Pause(reason));
                     }
-                    self.reject(&events[0], reason, page.cursor_after(done))
+                    self.reject(&events[accepted], reason, page.cursor_after(done))
                         .await?;
                     done += 1;
                 }
-                Outcome::Retry { reason, after } => return Some(Next::Retry(reason, after)),
-                Outcome::Pause { reason } => return Some(Next::Pause(reason)),
             }
         }
+        link.forget();
         // The backlog keeps a window's messages until a cursor behind it is committed.
         self.has_passed_messages |= page.has_skipped || self.committed.window.is_some();
         self.cursor = page.end;
         Some(match self.cursor.done >= upto {
             false => Next::Continue,
-            true if done > 0 && sender.batch_max() > 1 => Next::Wait(BATCH_PAUSE),
+            true if done > 0 && batch_max > 1 => Next::Wait(BATCH_PAUSE),
             true => Next::Wait(READ_PAUSE),
         })
     }
@@ -189,6 +221,7 @@ impl<'a> Delivery<'a> {
             partition: self.partition,
             mark: self.sinks.control.mark(),
             cursor: self.cursor.clone(),
+            window_end: self.window_end,
             batch_max,
         };
         blocking(move || reader.read()).await
@@ -228,7 +261,7 @@ impl<'a> Delivery<'a> {
         Some(())
     }
 
-    async fn back_off(&mut self, reason: String, after: Option<Duration>) -> Option<()> {
+    async fn back_off(&mut self, reason: String) -> Option<()> {
         // Only the third failure in a row is logged, so that an unreliable receiver does not fill the log.
         if self.backoff == BACKOFF_MIN * 2 {
             tracing::warn!(sink = self.outlet.sink.name, partition = %self.partition, reason, "a sink cannot deliver, and retries");
@@ -236,13 +269,14 @@ impl<'a> Delivery<'a> {
         self.backoff = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         self.count("magpie_sink_failures_total", 1);
         self.note_error(reason);
-        self.commit_messages().await?;
         // The partitions fail together, and should not all retry at one moment.
         let jitter = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
-        let pause = self.backoff.mul_f64(1.0 - jitter / 2.0);
-        self.outlet
-            .sleep(pause.max(after.unwrap_or_default()))
-            .await;
+        self.wait(self.backoff.mul_f64(1.0 - jitter / 2.0)).await
+    }
+
+    async fn wait(&mut self, duration: Duration) -> Option<()> {
+        self.commit_messages().await?;
+        self.outlet.sleep(duration).await;
         // A partitioned leader does not learn of its successor, and must not retry for ever.
         self.archive.group.read_index().await.ok().map(drop)
     }
@@ -307,17 +341,19 @@ impl<'a> Delivery<'a> {
     /// Ends a series of failures.
     fn recover(&mut self) {
         if !std::mem::take(&mut self.backoff).is_zero() {
-            status::note(&self.archive, self.outlet.sink.id, |notes| {
-                notes.is_failing = false
-            });
+            self.note(|notes| (notes.is_failing, notes.is_refused) = (false, false));
         }
     }
 
     fn note_error(&self, reason: String) {
-        status::note(&self.archive, self.outlet.sink.id, |notes| {
+        self.note(|notes| {
             notes.last_error = Some((wall_ms(), reason));
             notes.is_failing = !self.backoff.is_zero();
         });
+    }
+
+    fn note(&self, change: impl FnOnce(&mut SinkNotes)) {
+        status::note(&self.archive, self.outlet.sink.id, change);
     }
 
     fn count(&self, name: &'static str, count: u64) {

@@ -9,9 +9,12 @@ use magpie_sink::{Destination, Sender};
 use magpie_state::Sink;
 use magpie_state::partition::SinkRules;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::bridge_name;
 use crate::control::ControlPlane;
+use crate::partitions::groups::Groups;
 
 /// The most partitions of a node that send to one sink at the same time. It bounds the connections, and the pages in memory.
 const SENDERS_MAX: usize = 16;
@@ -36,15 +39,17 @@ pub(super) struct Outlet {
     /// The number of messages that were rejected since the last one was accepted.
     pub(super) rejections: AtomicU32,
     pub(super) closed: CancellationToken,
+    /// The receiver has asked for no request before this time.
+    held_until: parking_lot::Mutex<Option<Instant>>,
 }
 
 impl Outlet {
-    async fn open(sink: Sink) -> Self {
+    async fn open(sink: Sink, cluster: String) -> Self {
         let (name, destination) = (sink.name.clone(), sink.destination.clone());
         // This may read the system's CA files.
         let sender = magpie_task::spawn_blocking(move || {
-            let sender =
-                Destination::from_bytes(&destination.0).and_then(|it| Sender::new(&name, &it));
+            let sender = Destination::from_bytes(&destination.0)
+                .and_then(|it| Sender::new(&name, &cluster, &it));
             sender.map_err(|invalid| invalid.to_string())
         });
         // The task fails only when the runtime is shutting down, which must not pause the sink.
@@ -58,11 +63,24 @@ impl Outlet {
             senders: Semaphore::new(SENDERS_MAX),
             rejections: AtomicU32::new(0),
             closed: CancellationToken::new(),
+            held_until: parking_lot::Mutex::default(),
         }
     }
 
     pub(super) fn is_closed(&self) -> bool {
         self.closed.is_cancelled()
+    }
+
+    /// Keeps all partitions of this node from sending for a while.
+    pub(super) fn hold(&self, duration: Duration) {
+        let mut until = self.held_until.lock();
+        *until = (*until).max(Some(Instant::now() + duration));
+    }
+
+    /// The rest of a [`hold`](Self::hold).
+    pub(super) fn held_for(&self) -> Option<Duration> {
+        let rest = (*self.held_until.lock())?.saturating_duration_since(Instant::now());
+        (!rest.is_zero()).then_some(rest)
     }
 
     /// Ends early when the outlet is closed.
@@ -72,7 +90,11 @@ impl Outlet {
 }
 
 /// Keeps `current` equal to the control group's sinks.
-pub(super) async fn follow(control: &ControlPlane, current: watch::Sender<Arc<Outlets>>) {
+pub(super) async fn follow(
+    groups: &Groups,
+    control: &ControlPlane,
+    current: watch::Sender<Arc<Outlets>>,
+) {
     let mut applied = control.applied();
     loop {
         let known = Arc::clone(&current.borrow());
@@ -80,7 +102,8 @@ pub(super) async fn follow(control: &ControlPlane, current: watch::Sender<Arc<Ou
             (state.sinks().revision > known.rules.revision).then(|| state.sinks().clone())
         });
         if let Some(sinks) = changed {
-            let rules = sinks.rules();
+            groups.sink_skips().follow(&sinks.sinks);
+            let (rules, cluster) = (sinks.rules(), bridge_name(control));
             let mut running = Vec::new();
             for sink in sinks.sinks.into_iter().filter(|it| it.pause.is_none()) {
                 let same = known
@@ -89,7 +112,7 @@ pub(super) async fn follow(control: &ControlPlane, current: watch::Sender<Arc<Ou
                     .find(|it| it.sink.revision == sink.revision);
                 running.push(match same {
                     Some(same) => Arc::clone(same),
-                    None => Arc::new(Outlet::open(sink).await),
+                    None => Arc::new(Outlet::open(sink, cluster.clone()).await),
                 });
             }
             for old in &known.running {

@@ -41,6 +41,8 @@ pub(super) struct PageReader {
     pub(super) partition: PartitionId,
     pub(super) mark: ClusterMark,
     pub(super) cursor: SinkCursor,
+    /// The end of the previous page's window. A window does not grow between retries, so that each retry sends the same messages.
+    pub(super) window_end: u64,
     pub(super) batch_max: usize,
 }
 
@@ -55,6 +57,11 @@ impl Page {
 
     pub(super) const fn len(&self) -> usize {
         self.events.len()
+    }
+
+    /// The last log index of its window.
+    pub(super) const fn window_end(&self) -> u64 {
+        self.window.1
     }
 
     /// Some events; `None` if one of them was erased after the page was read.
@@ -95,6 +102,7 @@ impl PageReader {
         let view = series.view();
         let upto = match &cursor.window {
             Some(window) => window.upto,
+            None if self.window_end > cursor.done => self.window_end,
             None => window_end(&view, cursor.done),
         };
         self.scan(&[view], upto, Selection::of(Span::ALL), |_| true)
@@ -197,6 +205,7 @@ impl PageReader {
             published_ms: decoded.published_ms,
             qos: decoded.qos,
             retain: decoded.retain,
+            client_id: Some(decoded.publisher.0).filter(|it| !it.is_empty()),
             message: decoded.message,
         })
     }

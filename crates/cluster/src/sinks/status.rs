@@ -1,5 +1,7 @@
 //! Each partition's leader measures the backlogs of its sinks, and any node adds them up.
 
+use std::collections::BTreeMap;
+use std::future::{Ready, ready};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -48,6 +50,8 @@ pub struct SinkStatus {
     pub missed: u64,
     /// Whether a partition is retrying.
     pub is_failing: bool,
+    /// Whether it retries because the receiver refuses the sink's address, login or permissions.
+    pub is_refused: bool,
     /// The latest error that a present leader has met, with its time in Unix milliseconds.
     pub last_error: Option<(u64, String)>,
 }
@@ -95,11 +99,43 @@ pub(crate) async fn collect(control: &ControlPlane) -> Vec<SinkStatus> {
             dead_letters: sum(|it| it.dead_letters),
             missed: sum(|it| it.missed),
             is_failing: parts.iter().any(|it| it.is_failing),
+            is_refused: parts.iter().any(|it| it.is_refused),
             last_error: errors.max(),
             sink,
         }
     };
     sinks.into_iter().map(status_of).collect()
+}
+
+/// The QoS 0 and direct messages that each sink has skipped, by its id. Each node that responds has counted them since it started.
+pub(crate) async fn skipped(control: &ControlPlane) -> BTreeMap<u64, u64> {
+    let asking = control.asking();
+    let nodes = control
+        .reachable_others()
+        .into_iter()
+        .chain([control.node()]);
+    let requests = nodes.map(|node| asking.node(node, proto::SinkSkipsRequest {}, REPORT_WITHIN));
+    let mut sums = BTreeMap::new();
+    for count in join_all(requests)
+        .await
+        .into_iter()
+        .flatten()
+        .flat_map(|it| it.counts)
+    {
+        *sums.entry(count.sink).or_default() += count.messages;
+    }
+    sums
+}
+
+pub(crate) fn serve_skips(
+    groups: &Groups,
+    _: proto::SinkSkipsRequest,
+) -> Ready<Result<proto::SinkSkipsReply, Status>> {
+    let counts = groups.sink_skips().counts().into_iter();
+    let counts = counts.map(|(sink, messages)| proto::SinkSkipCount { sink, messages });
+    ready(Ok(proto::SinkSkipsReply {
+        counts: counts.collect(),
+    }))
 }
 
 /// Reports the sinks of the local replica, if it leads.
@@ -160,6 +196,7 @@ fn report_on(archive: &Archive, sink: &SinkProgress) -> proto::SinkReport {
         dead_letters: sink.dead_letters,
         missed: sink.missed,
         is_failing: notes.is_failing,
+        is_refused: notes.is_refused,
         error,
         error_ms: error_ms.unwrap_or(0),
     }

@@ -336,7 +336,50 @@ async fn a_rejected_message_becomes_one_dead_letter_which_causes_no_other() {
 }
 
 #[tokio::test]
-async fn a_refusal_or_many_rejections_pause_a_sink_without_a_loss() {
+async fn a_refused_sink_continues_by_itself() {
+    let nodes = nodes(1, 1).await;
+    let (node, receiver) = (&nodes[0], Receiver::start().await);
+    node.cluster
+        .add_sink(sink("db", &["#"], &receiver, None))
+        .await
+        .unwrap();
+    receiver.answer(Some(404));
+    publish(node, "a", 0..10).await;
+    let refused = status(node, "the refusal", |it| it.is_refused).await;
+    assert!(
+        refused.sink.pause.is_none() && refused.is_failing,
+        "{refused:?}"
+    );
+    receiver.answer(None);
+    assert!(!drained(node).await.is_refused);
+    assert_eq!(receiver.payloads(), numbered("a", 0..10));
+}
+
+#[tokio::test]
+async fn retry_after_holds_back_all_partitions() {
+    let nodes = nodes(1, 4).await;
+    let (node, receiver, other) = (&nodes[0], Receiver::start().await, Receiver::start().await);
+    for (name, receiver) in [("db", &receiver), ("other", &other)] {
+        node.cluster
+            .add_sink(sink(name, &["#"], receiver, None))
+            .await
+            .unwrap();
+    }
+    receiver.answer(Some(429));
+    publish(node, "a", 0..1).await;
+    status(node, "the failure", |it| it.is_failing).await;
+    for topic in 0..20 {
+        publish(node, &format!("t/{topic}"), 0..1).await;
+    }
+    until("the other sink has sent all", async || {
+        other.requests() == 21
+    })
+    .await;
+    assert_eq!(receiver.requests(), 1);
+}
+
+#[tokio::test]
+async fn gone_or_many_rejections_pause_a_sink_without_a_loss() {
     let nodes = nodes(1, 1).await;
     let node = &nodes[0];
     let (old, new) = (Receiver::start().await, Receiver::start().await);
@@ -344,7 +387,7 @@ async fn a_refusal_or_many_rejections_pause_a_sink_without_a_loss() {
         .add_sink(sink("db", &["a"], &old, Some(10)))
         .await
         .unwrap();
-    for (answer, reason, dead_letters) in [(401, "401", 0), (400, "100 messages in a row", 100)] {
+    for (answer, reason, dead_letters) in [(410, "410", 0), (400, "100 messages in a row", 100)] {
         node.cluster.pause_sink("db").await.unwrap();
         old.answer(Some(answer));
         publish(node, "a", dead_letters..dead_letters + 100).await;

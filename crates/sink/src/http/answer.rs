@@ -5,7 +5,8 @@ use std::time::{Duration, SystemTime};
 use hyper::header::RETRY_AFTER;
 use hyper::{HeaderMap, StatusCode};
 
-use crate::Outcome;
+use crate::Failure;
+use crate::FailureKind::{Gone, Refused, RejectedBatch, Temporary};
 
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 
@@ -24,26 +25,32 @@ impl Answer {
         }
     }
 
-    pub(super) fn outcome(self) -> Outcome {
+    pub(super) fn judge(self) -> Result<(), Failure> {
         let code = self.status.as_u16();
-        let reason = match self.status.canonical_reason() {
-            Some(name) => format!("the receiver answered {code} {name}"),
-            None => format!("the receiver answered {code}"),
-        };
-        let pause = |advice: &str| Outcome::pause(&format!("{reason}; {advice}"));
-        match code {
-            200..=299 => Outcome::Delivered,
-            400 | 413 | 422 => Outcome::Rejected { reason },
+        let (kind, advice) = match code {
+            200..=299 => return Ok(()),
+            400 | 413 | 422 => (RejectedBatch, ""),
             // 409, 423 and 425 mean that the receiver is busy with an earlier request.
-            408 | 409 | 423 | 425 | 429 | 500.. => Outcome::Retry {
-                reason,
-                after: self.retry_after,
-            },
-            300..=399 => pause("redirects are not followed, so use the final URL"),
-            401 | 403 | 407 => pause("check the sink's secret and headers"),
-            415 => pause("it must accept the content types of CloudEvents"),
-            _ => pause("check the sink's URL"),
-        }
+            408 | 409 | 423 | 425 | 429 | 500.. => (Temporary, ""),
+            410 => (Gone, "; it wants no more requests"),
+            // An ingress or a gateway also gives the following answers for a while, during a deployment.
+            300..=399 => (
+                Refused,
+                "; redirects are not followed, so use the final URL",
+            ),
+            401 | 403 | 407 => (Refused, "; check the sink's secret and headers"),
+            415 => (
+                Refused,
+                "; if it takes only application/json, set --content-type json",
+            ),
+            _ => (Refused, "; check the sink's URL"),
+        };
+        let name = self.status.canonical_reason();
+        let name = name.map(|it| format!(" {it}")).unwrap_or_default();
+        Err(Failure {
+            retry_after: self.retry_after,
+            ..kind.because(format!("the receiver answered {code}{name}{advice}"))
+        })
     }
 }
 

@@ -31,17 +31,8 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) fn parse(destination: &Destination) -> Result<Self, Invalid> {
-        let uri = uri(&destination.url)?;
-        if destination.sasl.is_some() {
-            let what = "is for Kafka; an HTTP receiver takes an Authorization header";
-            return Err(Invalid::new("sasl", what));
-        }
-        if destination.uses_tls() && uri.scheme_str() != Some("https") {
-            let field = if destination.tls { "tls" } else { "ca" };
-            return Err(Invalid::new(field, "needs a URL that begins with https://"));
-        }
         Ok(Self {
-            uri,
+            uri: uri(&destination.url)?,
             headers: headers(destination)?,
             signer: Signer::new(&destination.secrets)?,
         })

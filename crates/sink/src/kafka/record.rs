@@ -1,15 +1,24 @@
-//! Turns a message into a Kafka record: the topic is the key, the payload is the value, and everything else is in headers.
+//! Turns messages into Kafka records: the topic is the key, the payload is the value, and everything else is in headers.
 
 use std::collections::BTreeMap;
+use std::io::{self, Write as _};
 
+use bytes::{BufMut as _, Bytes, BytesMut};
+use flate2::write::GzEncoder;
+use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::records::{
+    self, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
+};
+use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 use magpie_codec::{ID_PROPERTY, MessageProperties, SENDER_PROPERTY, TIME_PROPERTY};
-use rskafka::chrono::DateTime;
-use rskafka::record::Record;
 
-use crate::Event;
 use crate::event::{user_properties, user_properties_json};
+use crate::{Compression, Event};
 
 const CONTENT_TYPE: &str = "content-type";
+/// Upper bounds of the framing of a record, and of a header.
+const RECORD_FRAMING_BYTES: usize = 32;
+const HEADER_FRAMING_BYTES: usize = 8;
 
 pub(crate) fn record(event: &Event) -> Record {
     let message = &*event.message;
@@ -23,17 +32,87 @@ pub(crate) fn record(event: &Event) -> Record {
     if let Some(sender) = &message.sender {
         headers.set(SENDER_PROPERTY, sender.as_str());
     }
+    if let Some(client_id) = &event.client_id {
+        headers.set("magpie-client-id", client_id.as_str());
+    }
     if let Some(properties) = &message.properties {
         headers.set_properties(properties);
     }
-    let time = i64::try_from(event.published_ms).ok();
-    let time = time.and_then(DateTime::from_timestamp_millis);
+    let headers = headers.0.into_iter();
     Record {
-        key: Some(message.topic.as_str().into()),
+        key: Some(Bytes::copy_from_slice(message.topic.as_str().as_bytes())),
         // A null value would be a tombstone.
-        value: Some(message.payload.to_vec()),
-        headers: headers.0,
-        timestamp: time.unwrap_or_default(),
+        value: Some(message.payload.clone()),
+        headers: headers
+            .map(|(name, value)| (StrBytes::from_string(name), Some(value.into())))
+            .collect(),
+        timestamp: event.published_ms.try_into().unwrap_or_default(),
+        timestamp_type: TimestampType::Creation,
+        offset: 0,
+        sequence: records::NO_SEQUENCE,
+        producer_id: records::NO_PRODUCER_ID,
+        producer_epoch: records::NO_PRODUCER_EPOCH,
+        partition_leader_epoch: records::NO_PARTITION_LEADER_EPOCH,
+        transactional: false,
+        control: false,
+        delete_horizon: false,
+    }
+}
+
+/// The size of a record before compression, rounded up.
+pub(super) fn bytes(record: &Record) -> usize {
+    let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+    let headers = record.headers.iter();
+    let headers = headers.map(|(name, value)| HEADER_FRAMING_BYTES + name.len() + length(value));
+    RECORD_FRAMING_BYTES + length(&record.key) + length(&record.value) + headers.sum::<usize>()
+}
+
+/// Encodes one record batch.
+pub(super) fn batch<'a>(
+    records: impl Iterator<Item = &'a mut Record>,
+    compression: Compression,
+) -> Bytes {
+    // The encoder begins another batch wherever offsets and sequence numbers do not rise together.
+    let number = |(at, record): (i32, &'a mut Record)| {
+        (record.offset, record.sequence) = (at.into(), records::NO_SEQUENCE + at);
+        &*record
+    };
+    let records: Vec<_> = (0..).zip(records).map(number).collect();
+    let options = RecordEncodeOptions {
+        version: 2,
+        compression: match compression {
+            Compression::None => records::Compression::None,
+            Compression::Gzip => records::Compression::Gzip,
+            Compression::Lz4 => records::Compression::Lz4,
+        },
+    };
+    let compressor =
+        |plain: &mut BytesMut, out: &mut BytesMut, _| Ok(compress(plain, compression, out)?);
+    let mut out = BytesMut::new();
+    RecordBatchEncoder::encode_with_custom_compression(
+        &mut out,
+        records.iter().copied(),
+        &options,
+        Some(compressor),
+    )
+    .expect("MQTT's limits are within Kafka's");
+    out.freeze()
+}
+
+fn compress(plain: &[u8], compression: Compression, out: &mut BytesMut) -> io::Result<()> {
+    match compression {
+        Compression::None => out.writer().write_all(plain),
+        Compression::Gzip => {
+            let mut encoder = GzEncoder::new(out.writer(), flate2::Compression::fast());
+            encoder.write_all(plain)?;
+            encoder.try_finish()
+        }
+        Compression::Lz4 => {
+            let info = FrameInfo::new().block_size(BlockSize::Max64KB);
+            let mut encoder = FrameEncoder::with_frame_info(info, out.writer());
+            encoder.write_all(plain)?;
+            Ok(encoder.try_finish()?)
+        }
     }
 }
 

@@ -1,10 +1,8 @@
 //! Validates a Kafka destination.
 
-use hyper::http::uri::Authority;
+use crate::{Destination, Invalid, stream};
 
-use crate::{Destination, Invalid};
-
-const SERVERS_MAX: usize = 16;
+const FORM: &str = "kafka://HOST:PORT,.../TOPIC";
 /// Kafka's own limit.
 const TOPIC_BYTES_MAX: usize = 249;
 
@@ -17,39 +15,30 @@ pub(crate) struct Target {
 impl Target {
     pub(crate) fn parse(destination: &Destination) -> Result<Self, Invalid> {
         let (_, rest) = destination.url.split_once("://").unwrap_or_default();
+        if rest.contains('@') {
+            return Err(Invalid::new(
+                "url",
+                "must not contain a user name or password; use SASL",
+            ));
+        }
         let (servers, topic) = rest.split_once('/').unwrap_or((rest, ""));
-        let servers: Vec<_> = servers.split(',').map(str::to_owned).collect();
-        let sasl = destination.sasl.as_ref();
-        let (field, what) = if rest.contains('@') {
-            ("url", "must not contain a user name or password; use SASL")
-        } else if !servers.iter().all(|server| is_server(server)) || topic.is_empty() {
-            ("url", "must have the form kafka://HOST:PORT,.../TOPIC")
-        } else if servers.len() > SERVERS_MAX {
-            ("url", "has more than 16 servers; a few are enough")
-        } else if !is_topic(topic) {
+        let servers = stream::servers(servers, None, FORM)?;
+        if topic.is_empty() {
+            return Err(Invalid::new("url", format!("must have the form {FORM}")));
+        }
+        if !is_topic(topic) {
             let what =
                 "a Kafka topic has at most 249 letters, digits, dots, dashes and underscores";
-            ("url", what)
-        } else if !destination.secrets.is_empty() {
-            ("secrets", "are for HTTP; Kafka authenticates with SASL")
-        } else if !destination.headers.is_empty() {
-            ("headers", "are for HTTP; Kafka authenticates with SASL")
-        } else if sasl
-            .is_some_and(|it| !is_credential(&it.username) || !is_credential(&it.password))
-        {
+            return Err(Invalid::new("url", what));
+        }
+        let sasl = destination.sasl.as_ref();
+        if sasl.is_some_and(|it| !is_credential(&it.username) || !is_credential(&it.password)) {
             let what = "needs a user name and a password, without control characters";
-            ("sasl", what)
-        } else {
-            let topic = topic.to_owned();
-            return Ok(Self { servers, topic });
-        };
-        Err(Invalid::new(field, what))
+            return Err(Invalid::new("sasl", what));
+        }
+        let topic = topic.to_owned();
+        Ok(Self { servers, topic })
     }
-}
-
-fn is_server(text: &str) -> bool {
-    let server = text.parse::<Authority>();
-    server.is_ok_and(|it| !it.host().is_empty() && it.port_u16().is_some_and(|port| port > 0))
 }
 
 fn is_topic(text: &str) -> bool {

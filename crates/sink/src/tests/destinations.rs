@@ -6,6 +6,7 @@ use super::SECRET;
 use crate::Destination;
 
 const HTTP: &str = "http://example.test/hook";
+const MQTT: &str = "mqtt://a.test,b.test:1884";
 const KAFKA: &str = "kafka://a.test:9092,[::1]:9093/my.topic-1";
 
 fn parse(json: Value) -> Destination {
@@ -42,6 +43,19 @@ fn an_invalid_destination_names_its_field_and_quotes_no_secret() {
         ("tls", json!({"url": HTTP, "tls": true})),
         ("sasl", json!({"url": HTTP, "sasl": sasl("hunter2")})),
         ("sasl", json!({"url": KAFKA, "sasl": sasl("")})),
+        ("sasl", json!({"url": MQTT, "sasl": sasl("hunter2")})),
+        ("url", json!({"url": "mqtt://u:hunter2@a.test"})),
+        ("url", json!({"url": "mqtt://a.test/topic"})),
+        ("url", json!({"url": "mqtts://a.test:99999"})),
+        ("tls", json!({"url": MQTT, "tls": true})),
+        ("username", json!({"url": MQTT, "password": "hunter2"})),
+        ("username", json!({"url": MQTT, "username": "a\n"})),
+        ("username", json!({"url": HTTP, "username": "u"})),
+        ("topic_prefix", json!({"url": MQTT, "topic_prefix": "a/#"})),
+        ("topic_prefix", json!({"url": KAFKA, "topic_prefix": "a"})),
+        ("compression", json!({"url": HTTP, "compression": "gzip"})),
+        ("content_type", json!({"url": MQTT, "content_type": "json"})),
+        ("client_key", json!({"url": KAFKA, "client_key": "hunter2"})),
         ("sasl", json!({"url": KAFKA, "sasl": sasl("hunter2\0")})),
     ];
     let headers = [
@@ -63,7 +77,14 @@ fn an_invalid_destination_names_its_field_and_quotes_no_secret() {
 
 #[test]
 fn usual_urls_are_valid() {
-    for url in [HTTP, KAFKA, "HTTPS://example.test", "http://[::1]:80?a=b"] {
+    for url in [
+        HTTP,
+        KAFKA,
+        MQTT,
+        "mqtts://[::1]/",
+        "HTTPS://example.test",
+        "http://[::1]:80?a=b",
+    ] {
         assert_eq!(parse(json!({"url": url})).validate(), Ok(()), "{url}");
     }
 }
@@ -77,9 +98,26 @@ fn the_stored_form_never_changes_and_only_it_has_the_secrets() {
     let redacted = json!({
         "url": "https://h/p?...", "batch": 5, "secrets": 1, "headers": ["a"], "ca": true, "tls": true,
         "sasl_mechanism": "scram-sha-512", "sasl_username": "u", "timeout_ms": 500,
+        "client_certificate": false, "content_type": "cloudevents", "compression": null, "topic_prefix": null, "username": null, "mqtt_version": null,
     });
+    assert!(!destination.needs_format_5());
     assert_eq!(json!(destination.redacted()), redacted);
     let unreadable = Destination::from_bytes(br#"{"batch":"hunter2"}"#).unwrap_err();
     let shown = format!("{destination:?} {:?} {unreadable}", destination.sasl);
     assert!(!shown.contains("hunter2"), "{shown}");
+}
+
+#[test]
+fn the_fields_of_format_5_keep_their_stored_form() {
+    let stored = r#"{"url":"mqtts://h","batch":null,"secrets":[],"headers":{},"ca":null,"tls":false,"sasl":null,"timeout_ms":null,"client_certificate":"pem","client_key":"hunter2","content_type":"json","compression":"lz4","topic_prefix":"p","username":"u","password":"hunter2","mqtt_version":"3.1.1"}"#;
+    let destination = Destination::from_bytes(stored.as_bytes()).unwrap();
+    assert_eq!(destination.to_bytes(), stored.as_bytes());
+    assert!(!format!("{destination:?}").contains("hunter2"));
+    for newer in [
+        json!({"url": MQTT}),
+        json!({"url": HTTP, "content_type": "json"}),
+        json!({"url": KAFKA, "compression": "gzip"}),
+    ] {
+        assert!(parse(newer).needs_format_5());
+    }
 }

@@ -26,7 +26,9 @@ fn an_event_has_everything_of_its_message() {
         "subject": "chat/\"ä\"\\",
         "qos": 2,
         "retain": true,
-        "sender": "ann\r\nx-forged: 1",
+        "sender": "ann\u{fffd}\u{fffd}x-forged: 1",
+        "originals": r#"{"sender":"ann\r\nx-forged: 1"}"#,
+        "clientid": "phone-1",
         "mqttcontenttype": "text/x-chat",
         "responsetopic": "replies",
         "correlationdata": "/wA=",
@@ -90,4 +92,41 @@ fn a_time_beyond_rfc_3339_is_clamped() {
     let mut event = event(1, "a", "");
     event.published_ms = u64::MAX;
     assert_eq!(parse(&event)["time"], "9999-12-31T23:59:59.999Z");
+}
+
+#[test]
+fn no_attribute_has_a_disallowed_character_and_nothing_is_lost() {
+    let odd = "a\u{1}\u{7f}\u{85}\u{fdd0}\u{ffff}\u{1fffe}\\ä";
+    let (mut event, text) = (
+        event(1, odd, ""),
+        magpie_codec::Text::try_from(odd).unwrap(),
+    );
+    event.client_id = Some(text.clone());
+    let message = std::sync::Arc::make_mut(&mut event.message);
+    message.sender = Some(text.clone());
+    let properties = message.properties.get_or_insert_default();
+    properties.content_type = Some(text.clone());
+    properties.response_topic = Some(message.topic.clone());
+    properties.user_properties.push((text.clone(), text));
+
+    let event = parse(&event);
+    let inner = |name: &str| {
+        let text = event[name].as_str().unwrap();
+        assert!(
+            text.chars().all(|it| it == 'ä' || it.is_ascii_graphic()),
+            "{text:?}"
+        );
+        serde_json::from_str::<Value>(text).unwrap()
+    };
+    assert_eq!(inner("userproperties"), json!([[odd, odd]]));
+    for name in [
+        "subject",
+        "sender",
+        "clientid",
+        "mqttcontenttype",
+        "responsetopic",
+    ] {
+        assert_eq!(event[name], format!("a{}\\ä", "\u{fffd}".repeat(6)));
+        assert_eq!(inner("originals")[name], odd);
+    }
 }

@@ -8,8 +8,9 @@ use super::web_server::{Reply, WebServer};
 use super::{
     SECRET, assert_failure, certificate, closed_port, destination, event, full_event, sender,
 };
+use crate::FailureKind::{Gone, Refused, RejectedBatch, Temporary};
 use crate::signature::Signer;
-use crate::{Destination, Outcome};
+use crate::{ContentType, Destination};
 
 fn batched(url: &str) -> Destination {
     Destination {
@@ -27,7 +28,7 @@ async fn each_request_holds_one_signed_event_and_reuses_the_connection() {
     let sender = sender(&destination);
     assert_eq!(sender.batch_max(), 1);
     let events = [full_event(), event(8, "b", "2")];
-    assert_eq!(sender.send(&events).await, Outcome::Delivered);
+    assert_eq!(sender.send(&events).await, Ok(()));
 
     let requests = server.requests();
     assert_eq!(requests.len(), 2);
@@ -55,7 +56,7 @@ async fn a_batch_is_an_array_whose_id_depends_on_its_content() {
     let events = [event(1, "a", "1"), event(2, "a", "2"), event(3, "a", "3")];
     let batches = [&events[..], &events[..], &events[..2], &events[..1]];
     for batch in batches {
-        assert_eq!(sender.send(batch).await, Outcome::Delivered);
+        assert_eq!(sender.send(batch).await, Ok(()));
     }
     let requests = server.requests();
     for (request, batch) in requests.iter().zip(batches) {
@@ -75,26 +76,43 @@ async fn the_status_decides_and_no_reason_quotes_the_receiver() {
     let sender = sender(&destination(&server.url));
     let events = [event(1, "a", "")];
     for (kind, codes) in [
-        ("delivered", &[200, 201, 202][..]),
-        ("retry", &[408, 409, 429, 500, 503, 599][..]),
-        ("rejected", &[400, 413, 422][..]),
-        ("pause", &[301, 307, 401, 403, 404, 405, 410, 415][..]),
+        (Gone, &[410][..]),
+        (Temporary, &[408, 409, 429, 500, 503, 599][..]),
+        (RejectedBatch, &[400, 413, 422][..]),
+        (Refused, &[301, 307, 401, 403, 404, 405, 415][..]),
     ] {
         for &code in codes {
             let before = server.requests().len();
             server.reply([Reply::Status(code, "location: /elsewhere\r\n")]);
             let outcome = sender.send(&events).await;
-            let part = (code >= 300).then(|| code.to_string());
-            assert_failure(&outcome, kind, &part.unwrap_or_default());
+            assert_failure(&outcome, kind, &code.to_string());
             assert!(!format!("{outcome:?}").contains("hunter2"));
             assert_eq!(server.requests().len(), before + 1);
         }
     }
     server.reply([Reply::Status(429, "retry-after: 7\r\n")]);
-    let Outcome::Retry { after, .. } = sender.send(&events).await else {
-        panic!("429 is retried");
-    };
-    assert_eq!(after, Some(Duration::from_secs(7)));
+    let failure = sender.send(&events).await.unwrap_err();
+    assert_eq!(failure.retry_after, Some(Duration::from_secs(7)));
+    server.reply([Reply::Status(202, "")]);
+    assert_eq!(sender.send(&events).await, Ok(()));
+}
+
+#[tokio::test]
+async fn plain_json_changes_only_the_content_type() {
+    let server = WebServer::start(None).await;
+    for content_type in [ContentType::CloudEvents, ContentType::Json] {
+        let sender = sender(&Destination {
+            content_type,
+            ..batched(&server.url)
+        });
+        assert_eq!(sender.send(&[full_event()]).await, Ok(()));
+        assert_eq!(sender.probe().await, Ok(()));
+    }
+    let requests = server.requests();
+    assert_eq!(requests[0].body, requests[2].body);
+    for request in &requests[2..] {
+        assert_eq!(request.headers["content-type"], "application/json");
+    }
 }
 
 #[tokio::test]
@@ -103,7 +121,7 @@ async fn events_after_a_failure_are_not_sent() {
     server.reply([Reply::Status(503, "")]);
     let events = [event(1, "a", ""), event(2, "a", "")];
     let outcome = sender(&destination(&server.url)).send(&events).await;
-    assert_failure(&outcome, "retry", "503");
+    assert_failure(&outcome, Temporary, "503");
     assert_eq!(server.requests().len(), 1);
 }
 
@@ -113,18 +131,18 @@ async fn a_receiver_that_misbehaves_holds_no_send_for_ever() {
     let events = [event(1, "a", "")];
     let patient = sender(&destination(&server.url));
     server.reply([Reply::Endless]);
-    assert_eq!(patient.send(&events).await, Outcome::Delivered);
+    assert_eq!(patient.send(&events).await, Ok(()));
     server.reply([Reply::Close]);
-    assert_eq!(patient.send(&events).await, Outcome::Delivered);
+    assert_eq!(patient.send(&events).await, Ok(()));
     server.reply([Reply::Close, Reply::Close]);
-    assert_failure(&patient.send(&events).await, "retry", "no HTTP response");
+    assert_failure(&patient.send(&events).await, Temporary, "no HTTP response");
 
     server.reply([Reply::Stall]);
     let impatient = sender(&Destination {
         timeout_ms: Some(100),
         ..destination(&server.url)
     });
-    assert_failure(&impatient.send(&events).await, "retry", "within 100ms");
+    assert_failure(&impatient.send(&events).await, Temporary, "within 100ms");
 }
 
 #[tokio::test]
@@ -139,10 +157,10 @@ async fn https_trusts_only_the_given_ca() {
     };
     let events = [event(1, "a", "")];
     let outcome = with_ca(certificate().1).send(&events).await;
-    assert_failure(&outcome, "retry", "certificate");
+    assert_failure(&outcome, Temporary, "certificate");
     assert!(server.requests().is_empty());
     let windows = format!("\u{feff}{}", ca.replace('\n', "\r\n"));
-    assert_eq!(with_ca(windows).send(&events).await, Outcome::Delivered);
+    assert_eq!(with_ca(windows).send(&events).await, Ok(()));
 }
 
 #[tokio::test]

@@ -1,12 +1,14 @@
-//! A Kafka server with one topic that fails on request. It speaks only the oldest versions that the library accepts.
+//! A Kafka server with one topic that fails on request. It has one version of each request.
 //!
 //! The outer suite `sinks` checks the records themselves with librdkafka.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
 use super::{Stream, listener, secure};
@@ -23,8 +25,14 @@ const BATCH_BYTES_MAX: usize = 1_048_588;
 pub(super) struct State {
     /// The topic `events` exists if this is not 0.
     pub(super) partitions: i32,
-    /// The error code for produce requests.
+    /// The error code for produce requests, and the only partition that has it.
     pub(super) error: i16,
+    pub(super) failing: Option<i32>,
+    pub(super) throttle_ms: u16,
+    /// The number of requests that came before the throttle time had passed.
+    pub(super) early: usize,
+    /// A larger request closes the connection.
+    pub(super) request_bytes_max: Option<usize>,
     pub(super) stalls: bool,
     /// The partition and the record count of each accepted batch.
     pub(super) batches: Vec<(i32, i32)>,
@@ -52,8 +60,17 @@ pub(super) async fn start(tls: Option<TlsAcceptor>) -> (u16, Arc<Mutex<State>>) 
 
 async fn serve(mut stream: Box<dyn Stream>, port: u16, state: &Mutex<State>) -> Option<()> {
     let mut is_authenticated = state.lock().credentials.is_none();
+    let mut muted_until = Instant::now();
     loop {
         let mut frame = vec![0; stream.read_u32().await.ok()? as usize];
+        state.lock().early += usize::from(Instant::now() < muted_until);
+        if state
+            .lock()
+            .request_bytes_max
+            .is_some_and(|max| frame.len() > max)
+        {
+            return None;
+        }
         stream.read_exact(&mut frame).await.ok()?;
         let mut request = &frame[..];
         let (key, _version) = (request.get_i16(), request.get_i16());
@@ -77,7 +94,11 @@ async fn serve(mut stream: Box<dyn Stream>, port: u16, state: &Mutex<State>) -> 
             _ if !is_authenticated => return None,
             METADATA => metadata(port, state.lock().partitions, &mut out),
             PRODUCE if state.lock().stalls => continue,
-            PRODUCE => produce(request, &mut state.lock(), &mut out),
+            PRODUCE => {
+                produce(request, &mut state.lock(), &mut out);
+                muted_until =
+                    Instant::now() + Duration::from_millis(state.lock().throttle_ms.into());
+            }
             _ => return None,
         }
         let length = out.len() as u32 - 4;
@@ -87,24 +108,20 @@ async fn serve(mut stream: Box<dyn Stream>, port: u16, state: &Mutex<State>) -> 
     }
 }
 
-/// Version 3, with compact arrays and tagged fields.
 fn api_versions(out: &mut Vec<u8>) {
     let versions = [
-        (PRODUCE, 3),
+        (PRODUCE, 7),
         (METADATA, 1),
         (SASL_HANDSHAKE, 1),
         (SASL_AUTHENTICATE, 0),
     ];
     out.put_i16(0);
-    out.put_u8(versions.len() as u8 + 1);
+    out.put_i32(versions.len() as i32);
     for (key, version) in versions {
         for field in [key, version, version] {
             out.put_i16(field);
         }
-        out.put_u8(0);
     }
-    out.put_i32(0);
-    out.put_u8(0);
 }
 
 fn metadata(port: u16, partitions: i32, out: &mut Vec<u8>) {
@@ -133,27 +150,34 @@ fn metadata(port: u16, partitions: i32, out: &mut Vec<u8>) {
 fn produce(mut request: &[u8], state: &mut State, out: &mut Vec<u8>) {
     skip_string(&mut request);
     let acks = request.get_i16();
-    // The timeout, the number of topics, the topic and the number of partitions.
+    // The timeout, the number of topics, and the topic.
     request.advance(8);
     skip_string(&mut request);
-    request.advance(4);
-    let (partition, _length) = (request.get_i32(), request.get_i32());
-    let error = match state.error {
-        _ if acks != -1 => 21,
-        _ if request.len() > BATCH_BYTES_MAX => 10,
-        error => error,
-    };
-    if error == 0 {
-        // The record count ends the batch's header.
-        state.batches.push((partition, (&request[57..]).get_i32()));
-    }
+    let partitions = request.get_i32();
     out.put_i32(1);
     put_string("events", out);
-    out.put_i32(1);
-    out.put_i32(partition);
-    out.put_i16(error);
-    // The offset, the append time and the throttle time.
-    out.put_bytes(0, 20);
+    out.put_i32(partitions);
+    for _ in 0..partitions {
+        let (partition, length) = (request.get_i32(), request.get_i32() as usize);
+        let batch = request.split_off(..length).unwrap();
+        let error = match state.error {
+            _ if acks != -1 => 21,
+            _ if length > BATCH_BYTES_MAX => 10,
+            // Kafka takes one record batch for each partition.
+            _ if (&batch[8..]).get_i32() as usize != length - 12 => 87,
+            _ if state.failing.is_some_and(|it| it != partition) => 0,
+            error => error,
+        };
+        if error == 0 {
+            // The record count ends the batch's header.
+            state.batches.push((partition, (&batch[57..]).get_i32()));
+        }
+        out.put_i32(partition);
+        out.put_i16(error);
+        // The offset, the append time and the start of the log.
+        out.put_bytes(0, 24);
+    }
+    out.put_i32(state.throttle_ms.into());
 }
 
 fn skip_string(request: &mut &[u8]) {

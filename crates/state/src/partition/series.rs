@@ -17,6 +17,8 @@ pub struct SeriesSpec {
     pub filters: Vec<TopicFilter>,
     /// The ranges of log indexes that the series leaves out.
     pub gaps: Vec<Range<u64>>,
+    /// Whether its messages keep the client ids of their publishers.
+    pub has_clients: bool,
 }
 
 impl SeriesSpec {
@@ -37,8 +39,9 @@ impl PartitionState {
             floor: extent.floor.index,
             filters: vec![rule.filter.clone()],
             gaps: Vec::new(),
+            has_clients: false,
         });
-        let of_sinks = self.sinks().iter().map(super::SinkProgress::series);
+        let of_sinks = self.sinks().iter().map(|it| it.series(self.version()));
         of_rules.chain(of_sinks).collect()
     }
 

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use magpie_codec::{Message, TopicFilter, TopicName};
 
 use super::{Append, PartitionState, SeriesSpec, queueable, table};
-use crate::{Position, Publish, Record};
+use crate::{Position, Publish, Record, Version};
 
 /// The most gaps of one backlog. A replica archives a gap within moments, so forgetting an old one changes nothing.
 const GAPS_MAX: usize = 16;
@@ -230,12 +230,13 @@ impl SinkProgress {
         self.cursor.done < self.start
     }
 
-    pub(super) fn series(&self) -> SeriesSpec {
+    pub(super) fn series(&self, format: Version) -> SeriesSpec {
         SeriesSpec {
             id: self.series_id(),
             floor: self.cursor.done.max(self.start),
             filters: self.filters.clone(),
             gaps: self.gaps.clone(),
+            has_clients: format >= Version::FIFTH,
         }
     }
 

@@ -9,8 +9,13 @@ use super::publish::{
     DEDUP, KEY, MORE, OWNER, PROPERTIES, PUBLISHED_MS_AT, QOS_MASK, RETAIN, SENDER,
     decode_properties, published_ms,
 };
-use crate::wire::{finish, read_bytes};
+use crate::wire::{finish, read_bytes, read_client};
 use crate::{ClientId, DecodeError, LogMessage, PartitionId, Position};
+
+/// A flag that only archived messages have: the body ends with the publisher's client id. Since data format 5.
+const CLIENT: u8 = 0b0001_0000;
+/// The offset of the client id in a record.
+const CLIENT_AT: usize = PUBLISHED_MS_AT + 8;
 
 /// The parts of a publish record. `flags` and `body` are part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +37,7 @@ impl<'a> Archived<'a> {
     #[must_use]
     pub fn of_record(record: &'a [u8]) -> Option<Self> {
         let published_ms = published_ms(record)?;
-        let (flags, rest) = (record[1], &mut &record[PUBLISHED_MS_AT + 8..]);
+        let (flags, rest) = (record[1], &mut &record[CLIENT_AT..]);
         let text = |rest: &mut &'a [u8]| {
             let length = u16::from_le_bytes(rest.split_off(..2)?.try_into().ok()?);
             rest.split_off(..usize::from(length))
@@ -60,6 +65,20 @@ impl<'a> Archived<'a> {
         })
     }
 
+    /// Like [`of_record`](Self::of_record), but it keeps the publisher's client id. The body is written to `buffer`.
+    #[must_use]
+    pub fn with_client(record: &'a [u8], buffer: &'a mut Vec<u8>) -> Option<Self> {
+        let archived = Self::of_record(record)?;
+        let client = &record[CLIENT_AT..];
+        let length = u16::from_le_bytes([client[0], client[1]]);
+        *buffer = [archived.body, &client[..2 + usize::from(length)]].concat();
+        Some(Self {
+            flags: archived.flags | CLIENT,
+            body: buffer,
+            ..archived
+        })
+    }
+
     /// Whether its Message Expiry Interval has passed [MQTT-3.3.2-5].
     #[must_use]
     pub fn has_expired(&self, now_ms: u64) -> bool {
@@ -72,7 +91,7 @@ impl<'a> Archived<'a> {
         }
     }
 
-    /// The message, in allocations of its own. History does not store the publisher's client id, so that is empty.
+    /// The message, in allocations of its own. The publisher's client id is empty, unless it was [kept](Self::with_client).
     ///
     /// # Errors
     /// Bytes that no version up to this one writes.
@@ -92,10 +111,14 @@ impl<'a> Archived<'a> {
             stamp: Stamp::new(partition.0, position.0, self.published_ms),
             sender: Some(text(self.sender)?).filter(|sender| !sender.is_empty()),
         };
+        let publisher = match self.flags & CLIENT {
+            0 => ClientId(Text::default()),
+            _ => read_client(body)?,
+        };
         finish(body, "message in history")?;
         Ok(LogMessage {
             position,
-            publisher: ClientId(Text::default()),
+            publisher,
             qos: QoS::from_u8(self.flags & QOS_MASK).ok_or_else(invalid)?,
             retain: self.flags & RETAIN != 0,
             published_ms: self.published_ms,

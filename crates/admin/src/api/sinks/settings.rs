@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use magpie_broker::history::parse_time_ms;
 use magpie_failpoint::wall_ms;
-use magpie_sink::{Destination, Invalid, Sasl};
+use magpie_sink::{Compression, ContentType, Destination, Invalid, MqttVersion, Sasl};
 use magpie_state::SinkStart;
 use serde::Deserialize;
 
@@ -22,7 +22,7 @@ pub(super) struct SinkSettings {
     pub(super) from: Option<String>,
     /// The topic for messages that the receiver rejects; by default `$events/dead-letters/NAME`. It cannot be changed later.
     pub(super) dead_letter_topic: Option<String>,
-    /// `http://...`, `https://...` or `kafka://HOST:PORT,.../TOPIC`.
+    /// `http://...`, `https://...`, `kafka://HOST:PORT,.../TOPIC`, `mqtt://HOST:PORT,...` or `mqtts://HOST:PORT,...`.
     url: Option<String>,
     /// The most messages in one request, up to 10,000. By default, and with 0, an HTTP request holds one event instead of an array.
     batch: Option<u32>,
@@ -30,6 +30,13 @@ pub(super) struct SinkSettings {
     secrets: Option<Vec<String>>,
     /// HTTP: extra request headers by name. Their values are never shown.
     headers: Option<BTreeMap<String, String>>,
+    /// HTTP: `cloudevents` (the default), or `json` for the Content-Type `application/json`.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    content_type: Option<ContentType>,
+    /// The sink's own certificate chain as PEM text. An empty string removes it, and its key.
+    client_certificate: Option<String>,
+    /// Its private key as PEM text. It is never shown.
+    client_key: Option<String>,
     /// CA certificates as PEM text, to trust instead of the system's. An empty string removes them.
     ca: Option<String>,
     /// Kafka: whether to connect with TLS. `ca` implies it.
@@ -40,6 +47,18 @@ pub(super) struct SinkSettings {
     sasl_username: Option<String>,
     /// Kafka: the SASL password.
     sasl_password: Option<String>,
+    /// Kafka: `none` (the default), `gzip` or `lz4`.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    compression: Option<Compression>,
+    /// MQTT: the levels that precede each topic. An empty string removes them.
+    topic_prefix: Option<String>,
+    /// MQTT: the user name. An empty string removes it, and the password.
+    username: Option<String>,
+    /// MQTT: the password. It is never shown.
+    password: Option<String>,
+    /// MQTT: `5`, `3.1.1`, or `auto` (the default), which uses 3.1.1 if the broker refuses 5.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    mqtt_version: Option<MqttVersion>,
     /// The timeout of one attempt: 100 to 120,000 milliseconds, by default 15,000.
     timeout_ms: Option<u32>,
     /// The budget of one copy of the backlog: at least 64 KiB, by default 1 GiB.
@@ -92,6 +111,8 @@ impl SinkSettings {
             ("secrets", self.secrets.is_some()),
             ("headers", self.headers.is_some()),
             ("sasl_password", self.sasl_password.is_some()),
+            ("client_key", self.client_key.is_some()),
+            ("password", self.password.is_some()),
         ])
     }
 
@@ -101,15 +122,36 @@ impl SinkSettings {
             let what = "this is the URL as it is listed, without its query: give the whole URL";
             return Err(ApiError::bad_request(&what).field("url"));
         }
+        // A secret goes with the setting that it belongs to.
+        let unless_removed = |secret: Option<String>, owner: &Option<String>| {
+            secret.filter(|_| owner.as_deref() != Some(""))
+        };
         let destination = Destination {
             url: self.url.clone().unwrap_or(known.url),
             batch: self.batch.or(known.batch).filter(|batch| *batch > 0),
             secrets: self.secrets.clone().unwrap_or(known.secrets),
             headers: self.headers.clone().unwrap_or(known.headers),
-            ca: self.ca.clone().or(known.ca).filter(|ca| !ca.is_empty()),
+            ca: replaced(known.ca, self.ca.as_ref()),
             tls: self.tls.unwrap_or(known.tls),
             sasl: self.sasl(known.sasl)?,
             timeout_ms: self.timeout_ms.or(known.timeout_ms),
+            client_certificate: replaced(
+                known.client_certificate,
+                self.client_certificate.as_ref(),
+            ),
+            client_key: replaced(
+                unless_removed(known.client_key, &self.client_certificate),
+                self.client_key.as_ref(),
+            ),
+            content_type: self.content_type.unwrap_or(known.content_type),
+            compression: self.compression.unwrap_or(known.compression),
+            topic_prefix: replaced(known.topic_prefix, self.topic_prefix.as_ref()),
+            username: replaced(known.username, self.username.as_ref()),
+            password: replaced(
+                unless_removed(known.password, &self.username),
+                self.password.as_ref(),
+            ),
+            mqtt_version: self.mqtt_version.unwrap_or(known.mqtt_version),
         };
         destination.validate()?;
         Ok(destination)
@@ -140,7 +182,12 @@ impl SinkSettings {
     }
 }
 
-fn given(fields: [(&'static str, bool); 3]) -> Vec<&'static str> {
+/// An empty string removes a setting.
+fn replaced(known: Option<String>, given: Option<&String>) -> Option<String> {
+    given.cloned().or(known).filter(|it| !it.is_empty())
+}
+
+fn given<const N: usize>(fields: [(&'static str, bool); N]) -> Vec<&'static str> {
     let given = fields.into_iter().filter(|(_, is_given)| *is_given);
     given.map(|(name, _)| name).collect()
 }

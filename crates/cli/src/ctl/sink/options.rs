@@ -13,7 +13,7 @@ use crate::ctl::history::parse_size;
 /// The destination of a sink, and its budget.
 #[derive(Args, Debug)]
 pub(super) struct Options {
-    /// The destination: `http://...`, `https://...` or `kafka://HOST:PORT,.../TOPIC`
+    /// The destination: `http://...`, `https://...`, `kafka://HOST:PORT,.../TOPIC`, `mqtt://HOST:PORT,...` or `mqtts://HOST:PORT,...`
     #[arg(long)]
     url: Option<String>,
     /// File with the destination, for a URL with a token in its query
@@ -25,6 +25,9 @@ pub(super) struct Options {
     /// HTTP: file with extra request headers, one `Name: value` per line
     #[arg(long, value_name = "FILE")]
     header_file: Option<PathBuf>,
+    /// HTTP: the Content-Type of requests; use json for a receiver that parses only application/json; by default cloudevents
+    #[arg(long, value_name = "TYPE", value_parser = ["cloudevents", "json"])]
+    content_type: Option<String>,
     /// The most messages in one request; without it, an HTTP request holds one event instead of an array
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     batch: Option<u32>,
@@ -37,6 +40,12 @@ pub(super) struct Options {
     /// Use TLS, and trust the CA certificates in this PEM file for the destination instead of the system's
     #[arg(long, value_name = "FILE")]
     receiver_ca: Option<PathBuf>,
+    /// Use TLS, and present the certificate chain in this PEM file to the destination
+    #[arg(long, value_name = "FILE", requires = "client_key")]
+    client_cert: Option<PathBuf>,
+    /// PEM file with the private key of --client-cert
+    #[arg(long, value_name = "FILE", requires = "client_cert")]
+    client_key: Option<PathBuf>,
     /// Kafka: use TLS
     #[arg(long)]
     tls: bool,
@@ -49,6 +58,21 @@ pub(super) struct Options {
     /// Kafka: file with the SASL password
     #[arg(long, value_name = "FILE")]
     sasl_password_file: Option<PathBuf>,
+    /// Kafka: the compression; by default none
+    #[arg(long, value_name = "CODEC", value_parser = ["none", "gzip", "lz4"])]
+    compression: Option<String>,
+    /// MQTT: the levels to put before each topic, such as sites/berlin
+    #[arg(long, value_name = "PREFIX")]
+    topic_prefix: Option<String>,
+    /// MQTT: the user name
+    #[arg(long, value_name = "NAME")]
+    username: Option<String>,
+    /// MQTT: file with the password
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// MQTT: the protocol version; by default auto, which uses 3.1.1 if the broker refuses 5
+    #[arg(long, value_name = "VERSION", value_parser = ["auto", "5", "3.1.1"])]
+    mqtt_version: Option<String>,
     /// Do not try the destination first
     #[arg(long)]
     no_probe: bool,
@@ -63,25 +87,17 @@ pub(super) enum Setting {
     Tls,
     Sasl,
     Batch,
+    ClientCert,
+    TopicPrefix,
+    Login,
 }
 
 impl Options {
-    /// The body of the request. A null leaves a setting as it is.
+    /// The body of the request. It has only the settings that are given, so that a node of an earlier release understands it.
     pub(super) fn body(&self, clear: &[Setting]) -> anyhow::Result<Value> {
         let url = self.url_file.as_deref().map(read_secret).transpose()?;
         let secrets = self.secret_file.as_deref().map(read_secret).transpose()?;
         let secrets = secrets.as_deref().map(lines);
-        let sasl_password = self
-            .sasl_password_file
-            .as_deref()
-            .map(read_secret)
-            .transpose()?;
-        if let Some(what) = sasl_password
-            .as_deref()
-            .and_then(magpie_config::padded_secret)
-        {
-            eprintln!("magpie: warning: the SASL password {what}");
-        }
         let mut body = json!({
             "url": url.as_deref().map(str::trim).or(self.url.as_deref()),
             "secrets": secrets.map(|lines| lines.map(|(_, line)| line).collect::<Vec<_>>()),
@@ -93,15 +109,19 @@ impl Options {
             "tls": self.tls.then_some(true),
             "sasl_mechanism": self.sasl,
             "sasl_username": self.sasl_user,
-            "sasl_password": sasl_password,
+            "sasl_password": self.sasl_password_file.as_deref().map(|it| read_password(it, "SASL password")).transpose()?,
+            "client_certificate": self.client_cert.as_deref().map(read_chain).transpose()?,
+            "client_key": self.client_key.as_deref().map(read_text).transpose()?,
+            "content_type": self.content_type,
+            "compression": self.compression,
+            "topic_prefix": self.topic_prefix,
+            "username": self.username,
+            "password": self.password_file.as_deref().map(|it| read_password(it, "password")).transpose()?,
+            "mqtt_version": self.mqtt_version,
         });
-        let is_empty = |body: &Value| {
-            body.as_object()
-                .into_iter()
-                .flatten()
-                .all(|(_, it)| it.is_null())
-        };
-        if clear.is_empty() && is_empty(&body) {
+        let fields = body.as_object_mut().expect("an object");
+        fields.retain(|_, value| !value.is_null());
+        if clear.is_empty() && fields.is_empty() {
             bail!("give at least one setting to change; --help lists them");
         }
         for setting in clear {
@@ -112,6 +132,9 @@ impl Options {
                 Setting::Tls => ("tls", json!(false)),
                 Setting::Sasl => ("sasl_mechanism", json!("")),
                 Setting::Batch => ("batch", json!(0)),
+                Setting::ClientCert => ("client_certificate", json!("")),
+                Setting::TopicPrefix => ("topic_prefix", json!("")),
+                Setting::Login => ("username", json!("")),
             };
             if !body[field].is_null() && body[field] != nothing {
                 bail!("{field} is both set and cleared");
@@ -130,6 +153,14 @@ fn read_secret(path: &Path) -> anyhow::Result<String> {
         bail!("{} is empty", path.display());
     }
     Ok(secret)
+}
+
+fn read_password(path: &Path, name: &str) -> anyhow::Result<String> {
+    let password = read_secret(path)?;
+    if let Some(what) = magpie_config::padded_secret(&password) {
+        eprintln!("magpie: warning: the {name} {what}");
+    }
+    Ok(password)
 }
 
 /// The lines that are not blank, trimmed and with their numbers.
@@ -157,10 +188,23 @@ fn read_headers(path: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     Ok(headers)
 }
 
-fn read_pem(path: &Path) -> anyhow::Result<String> {
+fn read_text(path: &Path) -> anyhow::Result<String> {
     let bytes = magpie_config::read_file(path);
     let bytes = bytes.with_context(|| format!("{} cannot be read", path.display()))?;
-    let text = String::from_utf8_lossy(&magpie_config::unmarked(bytes)).into_owned();
+    Ok(String::from_utf8_lossy(&magpie_config::unmarked(bytes)).into_owned())
+}
+
+/// The file may have the key too. An empty text would remove the certificate.
+fn read_chain(path: &Path) -> anyhow::Result<String> {
+    let text = read_text(path)?;
+    if !text.contains("-----BEGIN CERTIFICATE") {
+        bail!("{} must have PEM certificates", path.display());
+    }
+    Ok(text)
+}
+
+fn read_pem(path: &Path) -> anyhow::Result<String> {
+    let text = read_text(path)?;
     // Every node and every backup would store the key.
     if text.contains("PRIVATE KEY-----") || !text.contains("-----BEGIN CERTIFICATE") {
         bail!(

@@ -1,4 +1,4 @@
-//! Delivers the QoS 0 messages of an outbox (wills) to share groups.
+//! Delivers the QoS 0 messages of an outbox (wills) to share groups, and counts them as skipped by sinks.
 //!
 //! Partition leaders do not assign QoS 0 messages from the log to members. As for any other QoS 0 message, the publishing node chooses the
 //! member.
@@ -7,19 +7,23 @@ use std::sync::Arc;
 
 use magpie_codec::QoS;
 use magpie_state::Publish;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
-use crate::direct::forwarder::Forwarder;
+use super::OutboxParts;
 use crate::{Direct, Event, ShareTarget};
 
 /// Sends each QoS 0 message among `messages`, which the target has just committed, to one member of each matching share group.
-pub(super) async fn hand_to_groups(
-    forwarder: &Forwarder,
-    events: &mpsc::Sender<Event>,
-    messages: &[Publish],
-) {
+pub(super) async fn hand_over(parts: &OutboxParts, messages: &[Publish]) {
+    let OutboxParts {
+        forwarder,
+        events,
+        groups,
+        ..
+    } = parts;
+    let at_most_once = messages.iter().filter(|it| it.qos == QoS::AtMostOnce);
+    (groups.sink_skips()).count(&at_most_once.clone().map(|it| &it.message.topic));
     let (mut here, mut elsewhere) = (Vec::new(), Vec::new());
-    for publish in messages.iter().filter(|it| it.qos == QoS::AtMostOnce) {
+    for publish in at_most_once {
         let shares = forwarder.choose_shares(&publish.message.topic);
         let is_here = |share: &ShareTarget| share.node == forwarder.node;
         let (ours, others): (Vec<_>, Vec<_>) = shares.into_iter().partition(is_here);

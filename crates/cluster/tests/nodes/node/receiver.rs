@@ -21,6 +21,7 @@ pub(crate) struct Receiver {
 struct State {
     status: Option<u16>,
     accepted: Vec<Value>,
+    requests: usize,
 }
 
 impl Receiver {
@@ -48,7 +49,7 @@ impl Receiver {
         }
     }
 
-    /// Sets the status of all later responses; `None` accepts again.
+    /// Sets the status of all later responses; `None` accepts again. 429 asks for a pause of an hour.
     pub(crate) fn answer(&self, status: Option<u16>) {
         self.state.lock().status = status;
     }
@@ -56,6 +57,10 @@ impl Receiver {
     /// The accepted events in the order of their arrival, with duplicates.
     pub(crate) fn events(&self) -> Vec<Value> {
         self.state.lock().accepted.clone()
+    }
+
+    pub(crate) fn requests(&self) -> usize {
+        self.state.lock().requests
     }
 
     /// Their payloads.
@@ -83,7 +88,12 @@ impl Receiver {
             stream.read_exact(&mut body).await.ok()?;
             let status = self.take(&body);
             drop(self.responses.lock().await);
-            let response = format!("HTTP/1.1 {status} Test\r\ncontent-length: 0\r\n\r\n");
+            let wait = if status == 429 {
+                "retry-after: 3600\r\n"
+            } else {
+                ""
+            };
+            let response = format!("HTTP/1.1 {status} Test\r\n{wait}content-length: 0\r\n\r\n");
             stream.write_all(response.as_bytes()).await.ok()?;
         }
     }
@@ -95,6 +105,7 @@ impl Receiver {
         };
         let is_poison = |event: &Value| event["data"].as_str().unwrap().contains("poison");
         let mut state = self.state.lock();
+        state.requests += 1;
         let status = state.status.unwrap_or_else(|| {
             if events.iter().any(is_poison) {
                 422

@@ -1,0 +1,80 @@
+//! For a bridge from another cluster, no message is accepted after one that was refused and will be sent again.
+//!
+//! The bridge can then keep many messages of a topic in flight, and none overtakes another. It reconnects after a refusal.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use magpie_cluster::{Cluster, Submission, Submitted};
+use magpie_state::PartitionId;
+use tokio::sync::oneshot;
+
+/// The refusals on one connection.
+#[derive(Debug, Default)]
+pub(crate) struct StrictOrder {
+    /// The ACL has denied a message. Those before it are still submitted.
+    is_denied: AtomicBool,
+    /// A submission was not committed.
+    has_failed: AtomicBool,
+}
+
+impl StrictOrder {
+    pub(crate) fn deny(&self) {
+        self.is_denied.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether new messages must be refused.
+    pub(crate) fn is_refusing(&self) -> bool {
+        self.is_denied.load(Ordering::Relaxed) || self.has_failed.load(Ordering::Relaxed)
+    }
+
+    /// Submits to each partition only when its previous submission is committed. Resolves when all have their results.
+    pub(super) async fn submit(
+        self: Arc<Self>,
+        cluster: &Cluster,
+        submissions: Vec<(PartitionId, Submission)>,
+    ) {
+        let mut open: Vec<(PartitionId, oneshot::Receiver<()>)> = Vec::new();
+        for (partition, submission) in submissions {
+            if let Some(at) = open.iter().position(|it| it.0 == partition) {
+                let _ = open.swap_remove(at).1.await;
+            }
+            let Submission {
+                records,
+                client,
+                done,
+            } = submission;
+            if self.has_failed.load(Ordering::Relaxed) {
+                done(Submitted::NotProposed);
+                continue;
+            }
+            let (this, (ending, ended)) = (Arc::clone(&self), oneshot::channel());
+            let done = Box::new(move |submitted| {
+                if !matches!(submitted, Submitted::Committed(_)) {
+                    this.has_failed.store(true, Ordering::Relaxed);
+                }
+                done(submitted);
+                drop(ending);
+            });
+            open.push((partition, ended));
+            // It fails only when the node is stopping. The dropped submissions answer their tickets with an unknown outcome.
+            if cluster
+                .submit(
+                    partition,
+                    Submission {
+                        records,
+                        client,
+                        done,
+                    },
+                )
+                .await
+                .is_err()
+            {
+                return;
+            }
+        }
+        for (_, ended) in open {
+            let _ = ended.await;
+        }
+    }
+}
