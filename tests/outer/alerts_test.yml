@@ -212,7 +212,7 @@ tests:
         alertname: MagpieSinkPaused
         exp_alerts:
           - exp_labels: {job: m, sink: strict, severity: warning}
-            exp_annotations: {summary: "Sink strict is paused. magpie ctl sink list shows why"}
+            exp_annotations: {summary: "Sink strict is paused, or its receiver refuses it. magpie ctl sink list shows why"}
       - eval_time: 12m
         alertname: MagpieSinkDeadLetters
         exp_alerts:

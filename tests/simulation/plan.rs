@@ -45,6 +45,8 @@ pub(crate) struct Plan {
     /// The history rule at the start.
     pub(crate) rule: Option<Rule>,
     pub(crate) sink: Option<Sink>,
+    /// If set, the sink is a bridge and not a webhook.
+    pub(crate) bridge: Option<Bridge>,
     pub(crate) share_group: ShareGroup,
     pub(crate) devices: Vec<Profile>,
     /// If set, all is deleted at the end, and after this many seconds nothing may be left.
@@ -68,6 +70,17 @@ pub(crate) enum Sink {
     Rejecting,
 }
 
+/// The broker that a bridge publishes to.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Bridge {
+    /// It refuses MQTT 5, and cannot reject a message.
+    V3,
+    /// It may refuse a message and accept the next.
+    V5,
+    /// It accepts nothing after a refusal, like a MagpieMQ cluster.
+    Cluster,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ShareGroup {
     AtLeastOnce,
@@ -80,6 +93,9 @@ pub(crate) enum ShareGroup {
 pub(crate) struct Profile {
     pub(crate) role: Role,
     pub(crate) is_v5: bool,
+    /// Whether it connects as the bridge of another cluster does, and reconnects after a refusal.
+    #[serde(default)]
+    pub(crate) is_bridge: bool,
     /// The Session Expiry Interval. In MQTT 3, it is either 0 or [`Profile::LASTING_S`].
     pub(crate) expiry_s: u32,
     /// The Will Delay Interval, if it has a will. It then also publishes to [`WILLS`] after each CONNACK.
@@ -105,6 +121,7 @@ impl Profile {
     pub(crate) const OBSERVER: Self = Self {
         role: Role::Observer,
         is_v5: true,
+        is_bridge: false,
         expiry_s: Self::LASTING_S,
         will_delay_s: None,
         receive_maximum: 100,

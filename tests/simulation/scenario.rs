@@ -12,7 +12,7 @@ use crate::record::{Record, Violation};
 use crate::story::{count, tell};
 use crate::workload::api::Request;
 use crate::workload::device::Device;
-use crate::workload::{backend, changes, faults, receiver, teardown};
+use crate::workload::{backend, changes, faults, other_broker, receiver, teardown};
 use crate::world::World;
 
 /// How long the run goes on after all that must happen has happened, to see what must not.
@@ -43,6 +43,7 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Violation> {
 /// Returns the plan's devices, and the auditor.
 async fn set_up(world: &Rc<World>) -> Result<Vec<Device>, Violation> {
     spawn_local(receiver::serve(Rc::clone(world)));
+    spawn_local(other_broker::serve(Rc::clone(world)));
     world.all_ready().await?;
     world.within("the set-up", changes::set_up(world)).await?;
     let auditor = world.plan.auditor();

@@ -6,6 +6,7 @@ pub(crate) mod changes;
 pub(crate) mod device;
 pub(crate) mod faults;
 pub(crate) mod operator;
+pub(crate) mod other_broker;
 pub(crate) mod receiver;
 mod session;
 pub(crate) mod teardown;

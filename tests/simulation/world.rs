@@ -107,6 +107,10 @@ impl World {
         self.choose_node(&mut self.rng.borrow_mut())
     }
 
+    pub(crate) fn below(&self, end: usize) -> usize {
+        self.rng.borrow_mut().usize(..end)
+    }
+
     pub(crate) fn choose_node(&self, rng: &mut Rng) -> usize {
         let chosen = rng.usize(..self.nodes().count());
         self.nodes().nth(chosen).expect("counted").index

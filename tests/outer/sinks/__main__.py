@@ -1,4 +1,4 @@
-"""Sinks: signed CloudEvents, PostgreSQL through the manual's receiver, and Kafka, while nodes and receivers fail.
+"""Sinks: signed CloudEvents, PostgreSQL through the manual's receiver, Kafka and MQTT brokers, while nodes and receivers fail.
 
     python tests/outer/sinks --magpie target/release/magpie [--long] [--only TEXT]
 
@@ -12,7 +12,9 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
+import bridges
 import formats
+import receivers
 import under_faults
 from report import Suite
 
@@ -21,13 +23,15 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--magpie", type=Path, required=True)
     parser.add_argument("--seed", type=int)
-    parser.add_argument("--long", action="store_true", help="every fault of the durability suite")
+    parser.add_argument("--long", action="store_true", help="every fault of the durability suite, more messages, and tansu")
     parser.add_argument("--only", metavar="TEXT", default="", help="cases whose name contains this")
     arguments = parser.parse_args()
     # Ends the nodes and servers in order.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     suite = Suite("sinks", arguments.seed)
-    formats.run(suite, arguments.magpie.resolve(), arguments.only)
+    cases = formats.CASES | receivers.CASES | (receivers.LONG_CASES if arguments.long else {})
+    formats.run(suite, arguments.magpie.resolve(), {name: case for name, case in cases.items() if arguments.only in name})
+    bridges.run(suite, arguments.magpie.resolve(), arguments.only, arguments.long)
     under_faults.run(suite, arguments.magpie.resolve(), arguments.only, arguments.long)
     return suite.end()
 

@@ -22,8 +22,7 @@ WITHIN_S = 30
 LOGIN = ("ann", "ann's password")
 
 
-def run(suite, magpie, only):
-    cases = {name: case for name, case in CASES.items() if only in name}
+def run(suite, magpie, cases):
     if cases:
         with Cluster(magpie, count=1) as cluster, contextlib.closing(Site(magpie, cluster)) as site:
             for name, case in cases.items():
@@ -41,7 +40,7 @@ class Site(Operator):
         # Only a superuser reads dead letters without an ACL rule.
         added = self.run("user", "add", "ann", "--superuser", "--password-file", self.file("password", LOGIN[1]))
         check(added.returncode == 0, added.stderr)
-        self.client = Paho(self.node.mqtt, 5, user=LOGIN, connect_properties=properties("CONNECT", UserProperty=("magpie-want", "id")))
+        self.client = Paho(self.node.mqtt, 5, "phone", user=LOGIN, connect_properties=properties("CONNECT", UserProperty=("magpie-want", "id")))
 
     def close(self):
         self.client.close()
@@ -110,6 +109,7 @@ def cloud_events(site):
             event = from_http_event(HTTPMessage(headers, body))
             found = event.get_id(), event.get_subject(), event.get_data(), event.get_extension("sender"), event.get_extension("mqttcontenttype")
             check(found == (message_id, topic, data, "ann", "x/y"), f"wrong event: {body}")
+            check(event.get_extension("clientid") == "phone", f"wrong client id: {body}")
             check(json.loads(event.get_extension("userproperties")) == [list(pair) for pair in pairs], f"wrong user properties: {body}")
             check(began - 1 <= event.get_time().timestamp() <= time.time(), f"wrong time: {body}")
         site.check_hidden(secret.removeprefix("whsec_"), "hunter2")
@@ -177,7 +177,8 @@ def kafka_records(site):
         wait_until("all records arrive", WITHIN_S, lambda: len(kafka.records) >= 2 * len(topics))
         ours, theirs = ({record["key"]: record for record in kafka.records if record["payload"] == payload} for payload in ("ours", "theirs"))
         for topic, record in ours.items():
-            expected = {"magpie-id": ids[topic], "magpie-time": str(record["ts"]), "magpie-sender": "ann", "magpie-qos": "1", "content-type": "x/y", "k": "v"}
+            expected = {"magpie-id": ids[topic], "magpie-time": str(record["ts"]), "magpie-sender": "ann", "magpie-client-id": "phone",
+                        "magpie-qos": "1", "content-type": "x/y", "k": "v"}
             check(record["headers"] == expected, f"wrong headers: {record}")
             check(record["partition"] == theirs[topic]["partition"], f"librdkafka's murmur2 chooses another partition for {topic}")
         check(len(ours) == len(topics) and len({record["partition"] for record in ours.values()}) > 1, f"wrong keys or partitions: {ours}")

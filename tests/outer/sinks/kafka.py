@@ -1,10 +1,11 @@
-"""librdkafka's mock cluster, read by `kcat`, and a gate in front of it that adds TLS and SASL, which the mock lacks."""
+"""librdkafka's mock cluster, read by `kcat`, and gates in front of it that add what the mock lacks: TLS, SASL, quotas and limits."""
 
 import json
 import re
 import struct
 import subprocess
 import threading
+import time
 
 import scramp
 from gate import LOSES_ANSWERS, Gate, spawn
@@ -13,7 +14,7 @@ from report import check
 TOPIC = "events"
 USER, PASSWORD = "magpie", "pass,word=1"
 PRODUCE, METADATA, SASL_HANDSHAKE, API_VERSIONS, SASL_AUTHENTICATE = 0, 3, 17, 18, 36
-UNSUPPORTED_SASL_MECHANISM, SASL_AUTHENTICATION_FAILED = 33, 58
+NOT_LEADER, UNSUPPORTED_SASL_MECHANISM, SASL_AUTHENTICATION_FAILED = 6, 33, 58
 
 
 class MockCluster:
@@ -67,6 +68,10 @@ class KafkaGate(Gate):
         with self.tls.wrap_socket(client.dup(), server_side=True) if self.tls else client.dup() as stream:
             self._relay_frames(stream.makefile("rwb"), upstream.makefile("rwb"))
 
+    def produce(self, upstream, request):
+        """Returns the response, or nothing to close the connection."""
+        return exchange(upstream, request)
+
     def _relay_frames(self, client, upstream):
         login = Login(self.mechanism)
         while request := read_frame(client):
@@ -78,8 +83,7 @@ class KafkaGate(Gate):
             if key != API_VERSIONS and not login.is_done:
                 return
             self.hold_request()
-            write_frame(upstream, request)
-            response = read_frame(upstream)
+            response = (self.produce if key == PRODUCE else exchange)(upstream, request)
             if not response or key == PRODUCE and self.mode == LOSES_ANSWERS:
                 return
             if key == METADATA:
@@ -88,6 +92,34 @@ class KafkaGate(Gate):
                 count = int.from_bytes(response[6:10]) + 2
                 response = response[:6] + struct.pack(">i6h", count, SASL_HANDSHAKE, 0, 1, SASL_AUTHENTICATE, 0, 0) + response[10:]
             write_frame(client, response)
+
+
+class StrictGate(KafkaGate):
+    """Has a quota of records a second, a partition without a leader, or a limit on requests, for Produce version 7."""
+
+    def __init__(self, host, upstream_port):
+        super().__init__(host, upstream_port)
+        self.quota = self.leaderless = self.request_bytes_max = None
+        self.muted_until = self.early = self.refusals = 0
+
+    def produce(self, upstream, request):
+        if self.request_bytes_max and len(request) > self.request_bytes_max:
+            return b""
+        self.early += time.monotonic() < self.muted_until
+        at = request.index(string(TOPIC)) + len(string(TOPIC))
+        head, rest, batches = request[:at], request[at + 4:], {}
+        while rest:
+            partition, length = struct.unpack_from(">ii", rest)
+            batches[partition], rest = rest[:8 + length], rest[8 + length:]
+        leaderless = self.leaderless
+        refused = [struct.pack(">ih24x", leaderless, NOT_LEADER)] if batches.pop(leaderless, None) else []
+        self.refusals += len(refused)
+        response = exchange(upstream, head + len(batches).to_bytes(4) + b"".join(batches.values()))
+        # The record count ends the header of a batch.
+        throttle_s = sum(int.from_bytes(batch[65:69]) for batch in batches.values()) / self.quota if self.quota else 0
+        self.muted_until = time.monotonic() + int(throttle_s * 1000) / 1000
+        at = 8 + len(string(TOPIC))
+        return b"".join([response[:at], (len(batches) + len(refused)).to_bytes(4), response[at + 4:-4], *refused, int(throttle_s * 1000).to_bytes(4)])
 
 
 class Login:
@@ -121,6 +153,11 @@ class Login:
         self.scram.set_client_final(message)
         self.is_done = True
         return self.scram.get_server_final()
+
+
+def exchange(upstream, request):
+    write_frame(upstream, request)
+    return read_frame(upstream)
 
 
 def read_frame(stream):

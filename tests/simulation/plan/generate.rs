@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::{
-    Action, CHATS, Call, Change, GROUPS, LIVE, Leave, OPEN_CHATS, Plan, Profile, QUEUE_LIMIT,
-    Right, Role, Rule, STATE, ShareGroup, Sink, Step, USERS,
+    Action, Bridge, CHATS, Call, Change, GROUPS, LIVE, Leave, OPEN_CHATS, Plan, Profile,
+    QUEUE_LIMIT, Right, Role, Rule, STATE, ShareGroup, Sink, Step, USERS,
 };
 use crate::hooks::SIZES;
 
@@ -192,6 +192,16 @@ impl Generator {
             sink: pick(
                 &mut rng,
                 &[None, None, Some(Sink::Accepting), Some(Sink::Rejecting)],
+            ),
+            bridge: pick(
+                &mut rng,
+                &[
+                    None,
+                    None,
+                    Some(Bridge::V3),
+                    Some(Bridge::V5),
+                    Some(Bridge::Cluster),
+                ],
             ),
             share_group: pick(&mut rng, &groups),
             // Idempotency keys are kept for up to 20 minutes.
@@ -453,6 +463,7 @@ fn profile(rng: &mut Rng, is_worker: bool) -> Profile {
             false => Role::Phone(rng.usize(..USERS)),
         },
         is_v5,
+        is_bridge: is_v5 && rng.u8(..4) == 0,
         expiry_s,
         will_delay_s: pick(rng, &[None, None, Some(0), Some(if is_v5 { 2 } else { 0 })]),
         receive_maximum: pick(rng, &[1, 2, 100]),

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use serde_json::{Value, json};
 
 use super::api::{Request, in_path};
-use super::{backend, receiver, token};
+use super::{backend, other_broker, receiver, token};
 use crate::plan::{CHATS, Change, GROUPS, Right, Rule};
 use crate::record::{Erased, Source, Span, Timeline, Withheld, outside, withheld};
 use crate::story::{count, kind, tell};
@@ -39,8 +39,11 @@ pub(crate) async fn set_up(world: &World) {
         set_rule(world, plan.rule).await;
     }
     if plan.sink.is_some() {
-        let url = format!("http://{CLIENTS}:{}/", receiver::PORT);
-        let sink = json!({"url": url, "filters": [CHATS], "batch": 3, "probe": false});
+        let (url, batch) = match plan.bridge {
+            Some(_) => (format!("mqtt://{CLIENTS}:{}", other_broker::PORT), 8),
+            None => (format!("http://{CLIENTS}:{}/", receiver::PORT), 3),
+        };
+        let sink = json!({"url": url, "filters": [CHATS], "batch": batch, "probe": false});
         Request::new("POST", "sinks/archive")
             .with(sink)
             .insist(world)

@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use turmoil::net::TcpListener;
 
-use crate::plan::{Plan, Sink};
+use crate::plan::{Bridge, Plan, Sink};
 use crate::record::MessageId;
 use crate::story::{count, tell};
 use crate::world::World;
@@ -21,7 +21,7 @@ use crate::world::World;
 pub(super) const PORT: u16 = 80;
 
 pub(crate) fn rejects(plan: &Plan, message: MessageId) -> bool {
-    plan.sink == Some(Sink::Rejecting) && message.0 % 11 == 5
+    plan.sink == Some(Sink::Rejecting) && plan.bridge != Some(Bridge::V3) && message.0 % 11 == 5
 }
 
 pub(crate) async fn serve(world: Rc<World>) {
@@ -63,9 +63,13 @@ async fn respond(
         }
         _ => {
             count("sink: a request failed");
-            503
+            [503, 429, 404, 401][world.below(4)]
         }
     };
-    let response = Response::builder().status(status).body(Empty::new());
+    let mut response = Response::builder().status(status);
+    if status == 429 {
+        response = response.header("retry-after", "1");
+    }
+    let response = response.body(Empty::new());
     Ok(response.expect("a valid status"))
 }

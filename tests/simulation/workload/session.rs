@@ -46,6 +46,8 @@ pub(super) struct ClientSession {
     unacknowledged: VecDeque<(PacketId, Option<MessageId>)>,
     /// The packet ids of QoS 2 deliveries that wait for PUBREL.
     received: BTreeSet<u16>,
+    /// For a bridge: the topics of the messages that were refused on this connection.
+    refused_topics: BTreeSet<String>,
     request: Option<Request>,
 }
 
@@ -74,6 +76,7 @@ impl ClientSession {
             last_id: PacketId::new(1).expect("not zero"),
             unacknowledged: VecDeque::new(),
             received: BTreeSet::new(),
+            refused_topics: BTreeSet::new(),
             request: None,
         }
     }
@@ -133,10 +136,14 @@ impl ClientSession {
             true => (token, None),
             false => (None, token),
         };
+        let wants = ["id"]
+            .into_iter()
+            .chain(profile.is_bridge.then_some("bridge"));
+        self.refused_topics.clear();
         let properties = ConnectProperties {
             session_expiry_interval_s: profile.expiry_s,
             receive_maximum: NonZeroU16::new(profile.receive_maximum),
-            user_properties: vec![(text("magpie-want"), text("id"))],
+            user_properties: wants.map(|it| (text("magpie-want"), text(it))).collect(),
             authentication_method: data.as_ref().map(|_| text(AUTHENTICATION_METHOD)),
             authentication_data: data.map(Into::into),
             ..ConnectProperties::default()

@@ -23,6 +23,14 @@ impl Wire {
         }
     }
 
+    /// The server's end.
+    pub(super) fn accepted(socket: TcpStream, version: ProtocolVersion) -> Self {
+        Self {
+            decoder: Decoder::server(Limits::default()),
+            ..Self::new(socket, version)
+        }
+    }
+
     pub(super) async fn send(&mut self, packets: Vec<Packet>) -> anyhow::Result<()> {
         let mut bytes = BytesMut::new();
         for packet in &packets {

@@ -56,6 +56,10 @@ impl ClientSession {
             Packet::Disconnect(it) => bail!("DISCONNECT with {:?}", it.reason),
             other => bail!(self.violate(&format!("it sent {other:?}"))),
         }
+        if !self.refused_topics.is_empty() && self.unacknowledged.is_empty() {
+            count("bridge: reconnects after a refusal");
+            bail!("a bridge reconnects after a refusal");
+        }
         Ok(answer.into_iter().collect())
     }
 
@@ -198,6 +202,9 @@ impl ClientSession {
         if !ack.reason.is_error() {
             message.span.end();
             self.world.acknowledged.notify_waiters();
+            if self.refused_topics.contains(&message.topic) {
+                record.violate("no message of a bridge overtakes a refused one", id);
+            }
             return Ok(());
         }
         count(format_args!("publish: refused with {:?}", ack.reason));
@@ -205,6 +212,9 @@ impl ClientSession {
         let (topic, mut span) = (message.topic.clone(), message.span);
         drop(record);
         span.end();
+        if self.profile.is_bridge {
+            self.refused_topics.insert(topic.clone());
+        }
         if ack.reason == ReasonCode::NotAuthorized {
             self.refused(&topic, Right::Publish, span);
         }

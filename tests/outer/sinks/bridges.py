@@ -1,0 +1,142 @@
+"""Sinks that publish to Mosquitto and to a second cluster."""
+
+import collections
+import contextlib
+import subprocess
+import time
+
+import servers
+from clients import Paho
+from doors import make_certificate
+from gate import DOWN, OPEN, Gate
+from nodes import Cluster
+from operator_commands import Operator
+from report import check, wait_until
+
+TOPICS = 20
+WITHIN_S = 90
+
+
+def run(suite, magpie, only, is_long):
+    cases = {
+        "bridge: nodes on both sides are killed": (under_faults, 100_000 if is_long else 20_000),
+        "bridge: two clusters that bridge to each other do not loop": (both_ways,),
+        "bridge: Mosquitto with a client certificate, a login, an ACL and a size limit": (strict_mosquitto,),
+    }
+    for name, (case, *arguments) in cases.items():
+        if only in name:
+            suite.step(name, case, magpie, *arguments)
+
+
+def url_of(cluster):
+    return "mqtt://" + ",".join(f"{node.host}:{node.mqtt}" for node in cluster.nodes)
+
+
+@contextlib.contextmanager
+def subscriber(home, port, prefix):
+    """Yields a function that returns the numbers which have arrived, by topic."""
+    log, options = home / f"{prefix}.out", ["-h", "127.0.0.1", "-p", str(port), "-q", "1", "-c", "-i", prefix, "-t", f"{prefix}/#"]
+
+    def received():
+        numbers = collections.defaultdict(list)
+        for topic, number in (line.split() for line in log.read_text().rpartition("\n")[0].splitlines()):
+            numbers[topic].append(int(number))
+        return numbers
+
+    # The first run creates the session.
+    subprocess.run(["mosquitto_sub", *options, "-E"], timeout=30, check=True)
+    with servers.running(["mosquitto_sub", *options, "-v"], log):
+        yield received
+
+
+def under_faults(magpie, count):
+    """Mosquitto would lose its own queues in a crash, so its connections are cut instead."""
+    with contextlib.ExitStack() as stack:
+        source, target = stack.enter_context(Cluster(magpie)), stack.enter_context(Cluster(magpie))
+        operator, mosquitto = Operator(magpie, source), stack.enter_context(servers.mosquitto(source.home))
+        gate = stack.enter_context(Gate("127.0.0.1", mosquitto))
+        receivers = {}
+        for name, port, options in [
+            ("v5", mosquitto, ["--url", f"mqtt://127.0.0.1:{gate.port}"]),
+            ("v3", mosquitto, ["--url", f"mqtt://127.0.0.1:{gate.port}", "--mqtt-version", "3.1.1"]),
+            ("cluster", target.nodes[0].mqtt, ["--url", url_of(target)]),
+        ]:
+            receivers[name] = stack.enter_context(subscriber(source.home, port, name))
+            operator.sink("add", name, "--filter", "t/#", "--topic-prefix", name, *options)
+        command = ["mosquitto_pub", "-h", "127.0.0.1", "-p", source.nodes[0].mqtt, "-q", "1", "-l", "-t"]
+        publishers = [stack.enter_context(servers.running([*command, f"t/{topic}"], source.home / "publishers.log", stdin=subprocess.PIPE))
+                      for topic in range(TOPICS)]
+        each = count // TOPICS
+        faults = {
+            10: source.nodes[1].kill, 20: target.nodes[1].kill, 25: lambda: gate.set(DOWN), 30: lambda: gate.set(OPEN),
+            40: lambda: restart(source, target, index=1), 55: target.nodes[2].kill, 65: source.nodes[2].kill,
+        }
+        for percent in range(100):
+            for publisher in publishers:
+                publisher.stdin.write(b"".join(b"%d\n" % number for number in range(each * percent // 100, each * (percent + 1) // 100)))
+                publisher.stdin.flush()
+            faults.get(percent, lambda: None)()
+            time.sleep(0.1)
+
+        duplicates = {}
+        for name, received in receivers.items():
+            wait_until(f"{name} has all messages", WITHIN_S, lambda get=received: sum(len(set(one)) for one in get().values()) >= count, every=0.5)
+            numbers = received()
+            check(all(list(dict.fromkeys(one)) == list(range(each)) for one in numbers.values()), f"{name}: first deliveries are out of order")
+            duplicates[name] = sum(map(len, numbers.values())) - count
+        # A fault repeats what the partitions of one node have sent since their last commits, which is about a percent here.
+        check(max(duplicates.values()) < count // 5, f"too many duplicates: {duplicates}")
+        return f"{count} messages, duplicates: {duplicates}"
+
+
+def restart(*clusters, index):
+    for cluster in clusters:
+        cluster.nodes[index].start()
+    for cluster in clusters:
+        cluster.wait_ready()
+
+
+def both_ways(magpie):
+    with contextlib.ExitStack() as stack:
+        clusters = [stack.enter_context(Cluster(magpie, count=1)) for _ in range(2)]
+        operators = [Operator(magpie, cluster) for cluster in clusters]
+        clients = [stack.enter_context(contextlib.closing(Paho(cluster.nodes[0].mqtt, 5))) for cluster in clusters]
+        for operator, client, other in zip(operators, clients, reversed(clusters)):
+            operator.sink("add", "region", "--filter", "chat/#", "--url", url_of(other))
+            client.subscribe(("chat/#", 1))
+        for number, client in enumerate(clients):
+            client.publish("chat/a", b"from %d" % number, 1)
+        # Each sink has passed its own cluster's message and the other's, so an echo would have been published.
+        wait_until("both sinks are done", WITHIN_S, lambda: all(one.status("region")["delivered"] >= 2 for one in operators), every=0.2)
+        for number, client in enumerate(clients):
+            client.publish("chat/a", b"end", 0)
+            messages = {message.payload: message for message in client.take(3)}
+            check(messages.keys() == {b"from 0", b"from 1", b"end"}, f"cluster {number} got {list(messages)}")
+            names = [name for name, _ in messages[b"from %d" % (1 - number)].properties.UserProperty]
+            check(names == ["magpie-source-id", "magpie-via"], f"wrong user properties: {names}")
+        check([one.status("region")["lag_messages"] + one.status("region")["delivered"] for one in operators] == [2, 2], "a message has returned")
+
+
+def strict_mosquitto(magpie):
+    with Cluster(magpie, count=1) as cluster, contextlib.closing(Paho(cluster.nodes[0].mqtt, 5)) as client:
+        operator, home = Operator(magpie, cluster), cluster.home
+        ca = make_certificate(home)
+        subprocess.run(["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=bridge", "-keyout", "client.key", "-out", "client.pem"],
+                       cwd=home, capture_output=True, timeout=30, check=True)
+        subprocess.run(["mosquitto_passwd", "-b", "-c", home / "passwords", "ann", "hunter2"], timeout=30, check=True)
+        settings = [f"certfile {home}/server.pem", f"keyfile {home}/server.key", f"cafile {home}/client.pem", "require_certificate true",
+                    f"password_file {home}/passwords", f"acl_file {operator.file('acl', 'user ann', 'topic write +/allowed/#')}", "message_size_limit 1000"]
+        with servers.mosquitto(home, *settings) as port:
+            add = ("add", "cloud", "--filter", "#", "--url", f"mqtts://localhost:{port}", "--topic-prefix", "site/", "--receiver-ca", ca)
+            identity = ("--client-cert", home / "client.pem", "--client-key", home / "client.key", "--username", "ann", "--password-file")
+            operator.refused("client certificate", *add)
+            operator.refused("password", *add, *identity, operator.file("password", "wrong"))
+            operator.sink(*add, *identity, operator.file("password", "hunter2"))
+            # Mosquitto takes neither the first nor the last.
+            for topic, payload in [("allowed/a", b"x" * 2000), ("allowed/a", b"x"), ("allowed/\x01", b"x")]:
+                client.publish(topic, payload, 1)
+            wait_until("two dead letters", WITHIN_S, lambda: [operator.status("cloud")[name] for name in ("delivered", "dead_letters")] == [1, 2], every=0.2)
+            client.publish("denied", b"x", 1)
+            wait_until("the refusal is shown", WITHIN_S, lambda: operator.status("cloud")["refused"], every=0.2)
+            shown = operator.sink("list") + operator.sink("list", "--json") + cluster.nodes[0].log.read_text()
+            check("NotAuthorized" in shown and "hunter2" not in shown and "PRIVATE KEY" not in shown, shown)
