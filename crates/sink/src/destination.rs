@@ -9,7 +9,6 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 pub use self::choices::{Compression, ContentType, Mechanism, MqttVersion, Sasl};
-use crate::{http, kafka, mqtt, trust};
 
 /// The largest value of [`Destination::batch`].
 pub const BATCH_MAX: u32 = 10_000;
@@ -112,29 +111,14 @@ pub struct Invalid {
     pub what: String,
 }
 
-/// A validated destination.
-pub(crate) enum Protocol {
-    Http(Box<http::Target>),
-    Kafka(kafka::Target),
-    Mqtt(mqtt::Target),
-}
-
 #[derive(Clone, Copy, PartialEq)]
-enum Kind {
+pub(crate) enum Kind {
     Http,
     Kafka,
     Mqtt,
 }
 
 impl Destination {
-    /// Checks everything that needs no connection.
-    ///
-    /// # Errors
-    /// The first invalid field.
-    pub fn validate(&self) -> Result<(), Invalid> {
-        self.parse().map(drop)
-    }
-
     /// The view for the API and the log.
     #[must_use]
     pub fn redacted(&self) -> Redacted {
@@ -191,19 +175,12 @@ impl Destination {
         })
     }
 
-    pub(crate) fn parse(&self) -> Result<Protocol, Invalid> {
+    /// Checks what all protocols have in common.
+    pub(crate) fn checked_kind(&self) -> Result<Kind, Invalid> {
         self.check_limits()?;
         let what = "must begin with http://, https://, kafka://, mqtt:// or mqtts://";
         let kind = self.kind().ok_or_else(|| Invalid::new("url", what))?;
-        self.check_settings(kind)?;
-        let protocol = match kind {
-            Kind::Http => Protocol::Http(Box::new(http::Target::parse(self)?)),
-            Kind::Kafka => Protocol::Kafka(kafka::Target::parse(self)?),
-            Kind::Mqtt => Protocol::Mqtt(mqtt::Target::parse(self)?),
-        };
-        trust::identity(self)?;
-        self.ca.as_deref().map(trust::parse).transpose()?;
-        Ok(protocol)
+        self.check_settings(kind).map(|()| kind)
     }
 
     pub(crate) fn uses_tls(&self) -> bool {

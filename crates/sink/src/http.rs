@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use self::answer::Answer;
 pub(crate) use self::target::Target;
 use crate::cloud_event::Encoder;
-use crate::link::Accepted;
+use crate::outcome::Accepted;
 use crate::stream::CONNECT_TIMEOUT;
 use crate::{ContentType, Destination, Event, Failure, FailureKind, Invalid, trust};
 

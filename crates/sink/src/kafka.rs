@@ -27,8 +27,7 @@ use kafka_protocol::records::Record;
 use self::brokers::Brokers;
 pub(crate) use self::record::record;
 pub(crate) use self::target::Target;
-use crate::link::Accepted;
-use crate::outcome::within;
+use crate::outcome::{Accepted, within};
 use crate::{Compression, Destination, Event, Failure, Invalid};
 
 /// Kafka limits a record batch to 1 MiB by default, and Event Hubs a whole request. Only a single record makes a larger request than this.

@@ -11,6 +11,7 @@ mod kafka;
 mod link;
 mod mqtt;
 mod outcome;
+mod protocol;
 mod sender;
 mod signature;
 mod stream;

@@ -1,6 +1,5 @@
 //! Sends the batches of one partition, and remembers what a retry must not repeat.
 
-use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,14 +9,12 @@ use magpie_codec::MessageId;
 use crate::http::Webhook;
 use crate::kafka::{self, Producer};
 use crate::mqtt::{self, Session};
+use crate::outcome::Accepted;
 use crate::sender::Client;
 use crate::{Event, Failure, FailureKind, Outcome};
 
 /// When the receiver has closed this many connections in a row on one event, it has rejected that event if it is suspect, and else the sink.
 const CLOSES_MAX: u32 = 3;
-
-/// The ids of events that the receiver has accepted.
-pub(crate) type Accepted = HashSet<MessageId>;
 
 /// The way from one partition to a receiver.
 pub struct Link {

@@ -22,8 +22,7 @@ use magpie_codec::{ProtocolVersion, Text};
 use self::connection::Connection;
 pub(crate) use self::message::suspicion;
 pub(crate) use self::target::Target;
-use crate::link::Accepted;
-use crate::outcome::within;
+use crate::outcome::{Accepted, within};
 use crate::stream::Dialer;
 use crate::{Destination, Event, Failure, FailureKind, Invalid, MqttVersion};
 

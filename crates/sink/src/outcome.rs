@@ -1,9 +1,15 @@
 //! How an attempt to deliver a batch ends.
 
+use std::collections::HashSet;
 use std::time::Duration;
+
+use magpie_codec::MessageId;
 
 /// The longest reason. Reasons are logged, replicated and shown by the API.
 const REASON_BYTES_MAX: usize = 400;
+
+/// The ids of events that the receiver has accepted.
+pub(crate) type Accepted = HashSet<MessageId>;
 
 /// The result of [`Link::send`](crate::Link::send).
 #[derive(Debug, Clone, PartialEq, Eq)]

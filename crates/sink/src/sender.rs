@@ -4,10 +4,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::destination::Protocol;
 use crate::http::Webhook;
 use crate::kafka::Producer;
 use crate::mqtt::Bridge;
+use crate::protocol::Protocol;
 use crate::{Destination, Invalid, Link};
 
 /// A caller ends a batch when its messages reach this size.

@@ -28,7 +28,7 @@ def check_once_and_in_order(records, count):
     for record in records:
         by_key[record["key"]].append(int(record["payload"]))
     check(all(numbers == sorted(numbers) for numbers in by_key.values()), "the records of a topic are out of order")
-    check(sorted(sum(by_key.values(), [])) == list(range(count)), f"{count} messages became {len(records)} records")
+    check(sorted(int(record["payload"]) for record in records) == list(range(count)), f"{count} messages became {len(records)} records")
 
 
 def wait_delivered(site, name, count):

@@ -12,8 +12,7 @@ use tokio::time::Instant;
 
 use super::connection::{Connection, Terms, not_mqtt};
 use super::{Bridge, failure, message};
-use crate::link::Accepted;
-use crate::outcome::within;
+use crate::outcome::{Accepted, within};
 use crate::{Event, Failure, FailureKind};
 
 /// No further message is sent after this time, so that the caller can commit its progress and look for erasures.

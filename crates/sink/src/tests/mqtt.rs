@@ -186,9 +186,10 @@ async fn a_message_that_the_broker_never_takes_is_rejected() {
             (Reply::Refuse(ReasonCode::PayloadFormatInvalid), 9),
         ),
         ("deep", (Reply::Disconnect(ReasonCode::TopicNameInvalid), 9)),
-        ("close", (Reply::Close, 9)),
+        ("close", (Reply::Close, 11)),
     ]);
-    let closing = [Closed, Closed, RejectedEvent];
+    // With another topic in flight, the first close hits that topic's next message.
+    let closing = [Closed, Closed, Closed, RejectedEvent];
     for (poison, kinds, part) in [
         (event(9, "b", "invalid"), &[RejectedEvent][..], "0x99"),
         (event(9, "a", "deep"), &[RejectedBatch], "0x90"),
@@ -201,7 +202,7 @@ async fn a_message_that_the_broker_never_takes_is_rejected() {
         (event(9, "a b", "close"), &closing, "a space"),
         (
             event(9, "a", "close".repeat(30_000)),
-            &closing,
+            &closing[1..],
             "size limit",
         ),
     ] {
