@@ -8,10 +8,15 @@ use std::{env, fs};
 
 /// Each section of the configuration, the struct that declares it, and the file or directory in which to look for that struct. In the order of the
 /// reference. The section "" is the top level, whose keys are also flags.
-const SECTIONS: [(&str, &str, &str); 10] = [
+const SECTIONS: [(&str, &str, &str); 11] = [
     ("", "Settings", "src/config/settings.rs"),
     ("", "ListenerConfig", "../transport/src"),
     ("auth", "AuthConfig", "../auth/src"),
+    (
+        "publish_check",
+        "PublishCheckConfig",
+        "../auth/src/publish_check",
+    ),
     ("session", "SessionConfig", "../broker/src"),
     ("mailbox", "MailboxConfig", "../broker/src"),
     ("history", "HistoryConfig", "../broker/src"),

@@ -192,6 +192,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} could not reload {{ $labels.setting }} and still uses its previous value. Its log has the cause"
+      - alert: MagpiePublishCheckFailing
+        expr: increase(magpie_publish_checks_total{result="failed"}[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The service of publish_check gives {{ $labels.instance }} no valid answer for some messages. The node's log has the cause"
+      - alert: MagpieSettingsDiffer
+        expr: min by (job) (magpie_settings_digest) != max by (job) (magpie_settings_digest)
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "Nodes of {{ $labels.job }} differ in the settings of the publish check or of chats. Run magpie ctl alarms to list them"
       - alert: MagpieSinkSuspended
         expr: max by (job, sink) (magpie_sink_suspended) == 1
         labels: {severity: critical}

@@ -16,6 +16,7 @@ mod zones;
 
 pub(crate) use counters::Counts;
 use counters::{CERTIFICATE, CLUSTER_CERTIFICATE, RISING};
+pub(crate) use nodes::of_settings;
 pub(crate) use sinks::of_sinks;
 
 /// Minutes over which a counter is looked at.

@@ -8,6 +8,7 @@ pub mod alarms;
 pub mod api_keys;
 pub mod backup;
 pub mod bans;
+pub mod chats;
 pub mod clients;
 pub mod devices;
 pub mod disconnects;
@@ -99,6 +100,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 users::routes,
                 devices::routes,
                 memberships::routes,
+                chats::routes,
                 user_subscriptions::routes,
                 erase::routes,
             ]),

@@ -6,6 +6,7 @@ use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, Promet
 
 mod history;
 mod process;
+mod publish_check;
 pub(crate) mod resources;
 mod sinks;
 mod status;
@@ -78,6 +79,7 @@ fn describe() {
     describe_erasures();
     describe_push();
     sinks::describe();
+    publish_check::describe();
     history::describe();
 }
 

@@ -17,6 +17,7 @@ mod password_cache;
 mod passwords;
 mod pool;
 mod proven;
+mod publish_check;
 mod refusal;
 mod scram;
 mod turn;
@@ -31,6 +32,7 @@ pub use identity::{By, Identity, Request};
 pub use jwt::METHOD as JWT_METHOD;
 pub use magpie_tls::CertificateNames;
 pub use password_cache::PasswordCache;
+pub use publish_check::{CheckRequest, OnFailure, PublishCheck, PublishCheckConfig, Verdict};
 pub use refusal::Refusal;
 pub use scram::{METHOD as SCRAM_METHOD, Scram};
 

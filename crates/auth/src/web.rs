@@ -1,4 +1,4 @@
-//! The HTTP client for the HTTP authenticator and for key sets. It reuses connections, bounds responses, and follows no redirects.
+//! The HTTP client for the HTTP authenticator, key sets and the publish check. It reuses connections, bounds responses, and follows no redirects.
 //!
 //! A server may close an idle connection just as it is reused. A request that fails without a response is therefore retried once, on a new
 //! connection; all our requests are idempotent.
@@ -38,6 +38,8 @@ type Connections = Client<HttpsConnector<Connector>, Full<Bytes>>;
 #[derive(Debug, Clone)]
 pub(crate) struct Web {
     names: Names,
+    /// The setting for the CAs, which errors name.
+    ca_setting: &'static str,
     clients: Arc<RwLock<Arc<Clients>>>,
 }
 
@@ -86,9 +88,20 @@ impl Clients {
 impl Web {
     /// `ca_file` replaces the system's CA certificates.
     pub(crate) fn new(ca_file: Option<&Path>) -> Result<Self, Error> {
+        Self::with_setting(ca_file, "auth.ca_file")
+    }
+
+    pub(crate) fn with_setting(
+        ca_file: Option<&Path>,
+        ca_setting: &'static str,
+    ) -> Result<Self, Error> {
         let names = Names::default();
         let clients = Arc::new(RwLock::new(Arc::new(Clients::new(&names, ca_file)?)));
-        Ok(Self { names, clients })
+        Ok(Self {
+            names,
+            ca_setting,
+            clients,
+        })
     }
 
     /// Reads the CA certificates again. Later requests use new connections.
@@ -156,12 +169,15 @@ impl Web {
         let clients = Arc::clone(&self.clients.read());
         let answer = match clients.kept.request(request.clone()).await {
             Err(error) if !error.is_connect() => {
-                debug!(error = explain(&error), "retrying on a new connection");
+                debug!(
+                    error = explain(&error, self.ca_setting),
+                    "retrying on a new connection"
+                );
                 clients.new.request(request).await
             }
             answer => answer,
         };
-        let answer = answer.map_err(|error| explain(&error))?;
+        let answer = answer.map_err(|error| explain(&error, self.ca_setting))?;
         let status = answer.status();
         let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX);
         let body = body.collect().await.map_err(|error| error.to_string())?;
@@ -170,8 +186,8 @@ impl Web {
 }
 
 /// The error with its causes; the last is usually the most specific.
-fn explain(error: &(dyn std::error::Error + 'static)) -> String {
-    if let Some(text) = magpie_tls::explain(error, "auth.ca_file", None) {
+fn explain(error: &(dyn std::error::Error + 'static), ca_setting: &str) -> String {
+    if let Some(text) = magpie_tls::explain(error, ca_setting, None) {
         return text;
     }
     let mut text = error.to_string();

@@ -1,4 +1,4 @@
-//! Handles the cluster's requests to this node: session takeovers, changed memberships, direct messages from other nodes, and closing all clients.
+//! Handles the cluster's requests to this node: session takeovers, changed memberships and markers, direct messages from other nodes, and closing all clients.
 //!
 //! For a direct message, this is the step between the peer link and `delivery::fan_out`. Replicated messages come through `delivery::tail` instead.
 
@@ -13,8 +13,10 @@ use tokio::sync::oneshot;
 use tracing::info;
 
 use crate::delivery::fan_out::{Deliverer, Published};
+use crate::delivery::history::request::chats::notices_of;
 use crate::delivery::subscribers::Subscribers;
 use crate::handle::Handle;
+use crate::mailbox::MailboxEvent;
 use crate::metrics::Metrics;
 use crate::registry::Registry;
 use crate::sessions::{attach, memberships};
@@ -69,6 +71,21 @@ pub(crate) async fn run(
                     users,
                     updated,
                 ));
+            }
+            Event::Marked(marks) => {
+                for mark in &marks {
+                    let mut others = registry.of_user(&mark.user);
+                    others.retain(|it| it.client() != Some(&mark.by));
+                    for notice in (!others.is_empty())
+                        .then(|| notices_of(&cluster, mark))
+                        .into_iter()
+                        .flatten()
+                    {
+                        for handle in &others {
+                            handle.notify(MailboxEvent::ChatNotice(Arc::clone(&notice)));
+                        }
+                    }
+                }
             }
             Event::CloseAll { why } => {
                 info!(why, "closing all client connections");
@@ -154,7 +171,7 @@ mod tests {
 
     use super::*;
     use crate::MailboxConfig;
-    use crate::mailbox::{MailboxEvent, Taken};
+    use crate::mailbox::Taken;
     use magpie_transport::Peer;
 
     /// The unprocessed packets may include a DISCONNECT.

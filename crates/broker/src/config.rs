@@ -29,6 +29,8 @@ pub struct Config {
     pub history: HistoryConfig,
     /// Client authentication.
     pub auth: magpie_auth::AuthConfig,
+    /// The check before publish.
+    pub publish_check: magpie_auth::PublishCheckConfig,
     /// The `$SYS/` topics.
     pub sys_topics: SysTopicsConfig,
     /// MQTT over WebSocket.
@@ -43,6 +45,7 @@ impl Config {
         self.listener.check(&mut problems);
         self.session.check(&mut problems);
         problems.extend(self.auth.problems());
+        problems.extend(self.publish_check.problems(self.session.publish_deadline));
         self.history.check(&mut problems);
         self.sys_topics.check(&mut problems);
         self.websocket.check(&mut problems);

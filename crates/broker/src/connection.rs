@@ -9,6 +9,8 @@
 mod attach;
 mod auth;
 mod buffer_pool;
+mod chats;
+mod check;
 mod close;
 mod deliver;
 mod events;
@@ -246,6 +248,7 @@ impl Driver {
             let now = Instant::now();
             let mut has_progress = self.poll_mailbox(cx, now);
             has_progress |= self.poll_read(cx, now);
+            has_progress |= self.poll_check(cx, now);
             self.resume_shares();
             has_progress |= self.hand_over_deliveries(now);
             self.start_reads();

@@ -1,6 +1,6 @@
 //! The state that a node's tasks share, and the slots that limit the number of connections.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -24,6 +24,7 @@ use crate::limits::connect_rate::{self, ConnectRates};
 use crate::limits::dropped_publishes::DroppedPublishes;
 use crate::limits::spent_budgets::SpentBudgets;
 use crate::metrics::Metrics;
+use crate::publish::check::Checker;
 use crate::registry::Registry;
 use crate::registry::last_seen::LastSeen;
 
@@ -36,6 +37,9 @@ pub enum Error {
     /// The certificate, or what belongs to it, cannot be used.
     #[error("{0}")]
     Tls(Problem),
+    /// A file of the publish check cannot be used.
+    #[error("{0}")]
+    PublishCheck(Problem),
     /// Clients cannot be authenticated as it is configured.
     #[error(transparent)]
     Auth(#[from] magpie_auth::Error),
@@ -53,6 +57,7 @@ pub(crate) struct NodeContext {
     pub(crate) last_seen: LastSeen,
     pub(crate) shares: Arc<ShareGroups>,
     pub(crate) history: history::Reader,
+    pub(crate) checker: Arc<Checker>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) dropped_publishes: DroppedPublishes,
     pub(crate) rates: ConnectRates,
@@ -89,7 +94,7 @@ pub struct Totals {
 }
 
 impl NodeContext {
-    pub(crate) fn new(config: Config, cluster: Cluster, access: Access) -> Self {
+    pub(crate) fn new(config: Config, cluster: Cluster, access: Access, checker: Checker) -> Self {
         let subscribers = Arc::new(Subscribers::new(cluster.partitions()));
         let metrics = Arc::new(Metrics::register());
         let listener = &config.listener;
@@ -102,6 +107,7 @@ impl NodeContext {
             last_seen: LastSeen::default(),
             shares: ShareGroups::start(&cluster, &subscribers, &metrics, &stop),
             history: history::Reader::new(cluster.clone(), config.history.concurrent_reads),
+            checker: Arc::new(checker),
             metrics,
             dropped_publishes: DroppedPublishes::register(),
             rates: ConnectRates::new(
@@ -125,6 +131,29 @@ impl NodeContext {
             config,
             cluster,
             subscribers,
+        }
+    }
+
+    /// A digest of the settings that must be equal on all nodes; 0 if none is set. Each node may have its own URL for the publish check.
+    pub(crate) fn settings_digest(&self) -> u32 {
+        let check = &self.config.publish_check;
+        let sorted = |filters: &[String]| BTreeSet::from_iter(filters.to_vec());
+        let check = check
+            .url
+            .as_ref()
+            .map(|_| (sorted(&check.filters), check.on_failure));
+        let (chats, push) = (
+            self.cluster.has_chats(),
+            sorted(self.cluster.member_push_filters()),
+        );
+        match check.is_some() || chats || !push.is_empty() {
+            true => crc32fast::hash(
+                serde_json::json!([check, chats, push])
+                    .to_string()
+                    .as_bytes(),
+            )
+            .max(1),
+            false => 0,
         }
     }
 

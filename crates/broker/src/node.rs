@@ -75,7 +75,9 @@ impl Node {
         }
         let policy = cluster.policy();
         let access = Access::new(Authenticator::new(&config.auth)?, audit, &cluster);
-        let context = Arc::new(NodeContext::new(config, cluster, access));
+        let checker = crate::publish::check::Checker::new(&config, cluster.clone())
+            .map_err(Error::PublishCheck)?;
+        let context = Arc::new(NodeContext::new(config, cluster, access, checker));
         for partition in 0..context.cluster.partitions() {
             task::spawn(tail::run(
                 context.cluster.take_tail(PartitionId(partition)),
@@ -179,6 +181,14 @@ impl Node {
         metrics.tls_reloads.increment(1);
         info!("the certificate was read again");
         Ok(())
+    }
+
+    /// Reads the files of the publish check again. It blocks on file I/O.
+    ///
+    /// # Errors
+    /// A file is unusable. The previous contents stay in use.
+    pub fn reload_publish_check(&self) -> Result<(), Problem> {
+        self.context.checker.reload()
     }
 
     /// The authenticators, whose files can be reloaded.
@@ -458,7 +468,12 @@ async fn observe(context: Arc<NodeContext>) {
         let passwords = context.access.authenticator.password_cache().count();
         metrics::gauge!("magpie_auth_password_cache_entries").set(passwords as f64);
         let metrics = &context.metrics;
-        context.cluster.tell_load(load(&totals, metrics));
+        let settings_digest = context.settings_digest();
+        ::metrics::gauge!("magpie_settings_digest").set(settings_digest);
+        context.cluster.tell_load(Load {
+            settings_digest,
+            ..load(&totals, metrics)
+        });
         metrics.connections.set(totals.connections as f64);
         metrics.half_open.set(context.half_open() as f64);
         metrics.subscriptions.set(totals.subscriptions as f64);

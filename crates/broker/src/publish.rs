@@ -14,6 +14,7 @@
 //! nothing of sockets or Raft.
 
 mod batch;
+pub(crate) mod check;
 mod http_api;
 mod packet_ids;
 mod retained;
@@ -24,10 +25,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use magpie_cluster::{Cluster, Direct, DirectOutcome, Exception, RetainedWrite, Submitted};
+use magpie_cluster::{Cluster, Direct, DirectOutcome, Exception, RetainedWrite, Retry, Submitted};
 use magpie_codec::{Message, PacketId, QoS, ReasonCode, Text};
 use magpie_inbox::SLICE_BYTES_MIN;
 use magpie_session::{Answer, Ticket};
+use magpie_state::partition::retry_digest;
 use magpie_state::{ClientId, Dedup, Epoch, PartitionId, PublishHead, PublishKey, Version};
 
 use crate::clock;
@@ -36,6 +38,7 @@ use crate::delivery::subscribers::TopicMatch;
 use crate::handle::Handle;
 use crate::mailbox::{Mailbox, MailboxEvent};
 use batch::PartitionBatch;
+use check::{Check, Subject};
 pub(crate) use http_api::publish as publish_by_api;
 pub use http_api::{NewMessage, NotPublished};
 pub(crate) use packet_ids::InheritedIds;
@@ -44,6 +47,9 @@ use strict_order::StrictOrder;
 
 /// The user property that carries the publisher's idempotency key.
 const KEY_PROPERTY: &str = "magpie-key";
+
+/// The memory that the task of a check counts for.
+const CHECK_BYTES: usize = 4096;
 
 /// Publishes the messages of one attached connection. It collects them during a burst (the packets of one round of the connection task), and sends
 /// them at its end.
@@ -101,6 +107,10 @@ pub(crate) struct Outgoing {
     /// The idempotency key given through the HTTP API. MQTT clients put theirs in a user property.
     pub(crate) key: Option<Text>,
     pub(crate) message: Arc<Message>,
+    /// Present while it is held for the publish check.
+    pub(crate) check: Option<Box<Check>>,
+    /// The message as the client sent it, if the check has replaced the payload.
+    pub(crate) original: Option<Arc<Message>>,
 }
 
 impl Outgoing {
@@ -115,7 +125,8 @@ impl Outgoing {
     /// The memory that the message takes while it is held.
     pub(crate) fn held_bytes(&self) -> u32 {
         // A packet is far smaller than 4 GiB.
-        (size_of::<Self>() + size_of::<Message>() + self.message.bytes()) as u32
+        let check = if self.check.is_some() { CHECK_BYTES } else { 0 };
+        (size_of::<Self>() + size_of::<Message>() + self.message.bytes() + check) as u32
     }
 }
 
@@ -165,9 +176,68 @@ impl Publisher {
         let message = &outgoing.message;
         let key = outgoing.key.as_deref().or_else(|| key_of(message));
         let key = key.filter(|_| outgoing.qos > QoS::AtMostOnce);
-        let key = key.map(|key| PublishKey::new(&self.client, key, outgoing.retain, message));
+        let key = key.map(|key| match &outgoing.original {
+            Some(original) => self.stored_key(key, outgoing.retain, original),
+            None => PublishKey::new(&self.client, key, outgoing.retain, message),
+        });
         let has_owner = outgoing.retain && message.sender.is_none();
         (key, self.user.as_ref().filter(|_| has_owner))
+    }
+
+    /// The key as a partition stores it.
+    fn stored_key(&self, key: &str, retain: bool, message: &Message) -> PublishKey {
+        PublishKey::new(&self.client, key, retain, message).without_expiry(retain, message)
+    }
+
+    fn dedup_of(&self, outgoing: &Outgoing) -> Option<Dedup> {
+        let (session, packet_id) = self.session.zip(outgoing.packet_id)?;
+        Some(Dedup { session, packet_id })
+    }
+
+    /// A message for the publish check, and the marks by which its partition would know it as a retry.
+    pub(crate) fn to_check(
+        &self,
+        cluster: &Cluster,
+        outgoing: &Outgoing,
+    ) -> (Subject, Option<Retry>) {
+        let Outgoing {
+            qos,
+            retain,
+            message,
+            ..
+        } = outgoing;
+        let dedup = self
+            .dedup_of(outgoing)
+            .map(|it| (it, retry_digest(message)));
+        let key = key_of(message).map(|key| self.stored_key(key, *retain, message));
+        let has_mark = *qos > QoS::AtMostOnce && (dedup.is_some() || key.is_some());
+        let retry = (has_mark && !cluster.is_direct(&message.topic)).then(|| Retry {
+            client: self.client.clone(),
+            partition: cluster.partition_of(&message.topic),
+            dedup,
+            key,
+        });
+        let subject = Subject {
+            client: self.client.clone(),
+            user: self.user.clone(),
+            qos: *qos,
+            retain: *retain,
+            message: Arc::clone(message),
+        };
+        (subject, retry)
+    }
+
+    /// Records that a partition holds the packet id of a retry which was answered without a submission.
+    pub(crate) fn note_repeated(&mut self, packet_id: Option<PacketId>, partition: PartitionId) {
+        if let Some(packet_id) = packet_id.filter(|_| self.session.is_some()) {
+            self.take_unreleased(packet_id);
+            self.unreleased.push((packet_id, partition));
+        }
+    }
+
+    /// Refuses all further messages at QoS 1 and 2.
+    pub(crate) fn hold_back(&mut self) {
+        self.strict_order.get_or_insert_default().hold_back();
     }
 
     /// Returns the answer for the session, or `None` while a retained direct message waits for its second confirmation. A failure is returned at
@@ -200,6 +270,9 @@ impl Publisher {
         }
         if self.allows_senders && self.user.is_some() {
             Arc::make_mut(&mut outgoing.message).sender = self.user.clone();
+        }
+        if outgoing.original.is_some() && !cluster.allows(Version::FIFTH) {
+            outgoing.original = None;
         }
         let is_direct =
             outgoing.qos == QoS::AtMostOnce || cluster.is_direct(&outgoing.message.topic);
@@ -239,6 +312,8 @@ impl Publisher {
             packet_id: _,
             key: _,
             mut message,
+            check: _,
+            original: _,
         } = outgoing;
         let found = self.deliverer.find(&message.topic);
         compact(&mut message, &found);
@@ -278,10 +353,7 @@ impl Publisher {
         outgoing: &Outgoing,
         retain_only: bool,
     ) {
-        let dedup = match (self.session, outgoing.packet_id) {
-            (Some(session), Some(packet_id)) => Some(Dedup { session, packet_id }),
-            _ => None,
-        };
+        let dedup = self.dedup_of(outgoing);
         if let Some(Dedup { packet_id, .. }) = dedup {
             // If the client reuses a packet id without PUBREL, the earlier message was refused.
             self.take_unreleased(packet_id);
@@ -308,6 +380,9 @@ impl Publisher {
             dedup,
             key: key.filter(|_| !retain_only),
             owner: owner.as_ref(),
+            original: (outgoing.original.as_deref())
+                .filter(|_| dedup.is_some() || key.is_some())
+                .map(retry_digest),
             published_ms: self.published_ms,
         };
         batch.records.push_publish(&head, &outgoing.message);

@@ -8,8 +8,8 @@
 //! PUBLISH ─────────────────────────────────► in its turn: published
 //! ```
 //!
-//! A PUBLISH is held here only behind a pending SUBSCRIBE or UNSUBSCRIBE. Those in turn start only when all earlier PUBLISH packets are acknowledged.
-//! A message thus falls before or after a subscription change exactly as its client ordered them.
+//! A PUBLISH is held here only behind a pending SUBSCRIBE or UNSUBSCRIBE, or for the publish check. Subscription changes in turn start only when all earlier
+//! PUBLISH packets are acknowledged. A message thus falls before or after a subscription change exactly as its client ordered them.
 //!
 //! After the insertion, the tail offers every message that commits later, so whatever commits after SUBACK reaches the subscription. Retained
 //! messages are read after the insertion, so none is missed. Only persistent sessions commit their subscriptions.
@@ -21,6 +21,7 @@ mod watch;
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
+use std::task::Context;
 
 use magpie_cluster::{Cluster, Error};
 use magpie_codec::{ReasonCode, TopicFilter};
@@ -32,6 +33,7 @@ use crate::delivery::inbox_reads;
 use crate::handle::Handle;
 use crate::mailbox::{MailboxEvent, Settled, Watched};
 use crate::publish::Outgoing;
+use crate::publish::check::Check;
 use crate::task;
 
 use context::Inserting;
@@ -159,9 +161,27 @@ impl Subscribing {
         }
     }
 
-    /// Holds a PUBLISH until its turn.
+    /// Whether a held message has a check.
+    pub(crate) fn has_checks(&self) -> bool {
+        self.pending
+            .iter()
+            .any(|it| matches!(it, Pending::Publish(it) if it.check.is_some()))
+    }
+
+    /// Whether the first pending operation is a message whose verdict is there.
+    #[inline]
+    pub(crate) fn poll_check(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(Pending::Publish(outgoing)) = self.pending.front_mut() else {
+            return false;
+        };
+        outgoing
+            .check
+            .as_mut()
+            .is_some_and(|it| it.poll(cx).is_ready())
+    }
+
+    /// Holds a [compact](Outgoing::compact) PUBLISH until its turn.
     pub(crate) fn hold(&mut self, outgoing: Outgoing) {
-        let outgoing = outgoing.compact();
         self.held_bytes += outgoing.held_bytes();
         self.pending.push_back(Pending::Publish(outgoing));
     }
@@ -346,6 +366,7 @@ impl Subscribing {
                 }
                 self.settled(context, inbox, Settled::at_once())
             }
+            Pending::Publish(it) if matches!(it.check.as_deref(), Some(Check::Waiting(_))) => None,
             Pending::Publish(_) => {
                 self.first = self.first.wrapping_add(1);
                 let Some(Pending::Publish(outgoing)) = self.pending.pop_front() else {

@@ -100,6 +100,10 @@ pub struct Config {
     pub events: bool,
     /// Topic Filters whose messages cause push events. Default none.
     pub push_filters: Vec<String>,
+    /// Topic Filters whose push events name the members of a chat instead of sessions. Default none.
+    pub member_push_filters: Vec<String>,
+    /// Whether `$chats/` is reserved, and `magpie-quiet` has its meaning. Default false.
+    pub chats: bool,
     /// The least time between two push events for one client and topic. Default 5 s.
     pub push_interval: Duration,
     /// The time that a client has to acknowledge a message before a push event names it. Default 3 s.
@@ -202,6 +206,8 @@ impl Default for Config {
             keys_max: 4_000_000,
             events: false,
             push_filters: Vec::new(),
+            member_push_filters: Vec::new(),
+            chats: false,
             push_interval: Duration::from_secs(5),
             push_delay: Duration::from_secs(3),
             push_payload_bytes: 0,

@@ -67,7 +67,7 @@ pub use history::read::{HISTORY_LIMIT_MAX, HISTORY_SELECTIONS_MAX, HistoryPage, 
 pub use history::window::HistoryWindow;
 pub use interface::attachment::{Attach, Attached, Detach, Handover};
 pub use interface::error::{Error, Readiness};
-pub use interface::event::{Event, Events};
+pub use interface::event::{Event, Events, Mark};
 pub use interface::group_ids::{CONTROL, group_of};
 pub use interface::publish::{
     Committed, Direct, DirectOutcome, Exception, ShareTarget, Submission, Submitted,
@@ -87,7 +87,9 @@ pub use partitions::archive::{entry_of, erasure_filter, history_dir};
 pub use queued::fetch::{Fetch, Fetched};
 pub use retained::read::{RetainedItem, RetainedPage};
 pub use retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
+pub use sessions::first_attempt::Retry;
 pub use sessions::topic_memberships::MembershipOutcome;
+
 pub use share::{AssignedMessage, AssignmentTail};
 pub use sinks::status::SinkStatus;
 pub use tail::{Tail, TailBatch, TailLost, Tailed};

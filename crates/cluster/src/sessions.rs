@@ -6,6 +6,7 @@
 //! client's QoS 2 Packet Identifiers.
 
 pub(crate) mod denied;
+pub(crate) mod first_attempt;
 pub(crate) mod outbox;
 pub(crate) mod push;
 pub(crate) mod queued_events;

@@ -394,6 +394,7 @@ impl Parts {
             limits: self.config.membership_limits(settings.partitions),
             deadline: self.config.publish_deadline,
             is_enabled_everywhere: false.into(),
+            notices: Default::default(),
             stop: self.stop.clone(),
         });
         let (groups, stop) = (&self.groups, &self.stop);

@@ -92,6 +92,9 @@ pub struct PublishHeader {
 /// Name of the user property with a message's [sender](Message::sender).
 pub const SENDER_PROPERTY: &str = "magpie-sender";
 
+/// Name of the user property of a message, such as a reaction, that counts for no unread count, chat order or push event.
+pub const QUIET_PROPERTY: &str = "magpie-quiet";
+
 /// How a delivery treats [`SENDER_PROPERTY`]. Publishers may use that name, so a client that relies on it must never see their values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SenderProperty {
@@ -133,6 +136,14 @@ impl Message {
 }
 
 impl MessageProperties {
+    /// Whether the user property [`QUIET_PROPERTY`] is among them, with any value.
+    #[must_use]
+    pub fn is_quiet(&self) -> bool {
+        self.user_properties
+            .iter()
+            .any(|(name, _)| name.as_str() == QUIET_PROPERTY)
+    }
+
     /// An empty user property takes memory, too.
     fn bytes(&self) -> usize {
         let pairs = self.user_properties.iter();

@@ -2,13 +2,15 @@
 //!
 //! ```text
 //! name    = SERIES-ABOVE-UPTO.run                      hexadecimal
-//! file    = block* index senders trailer
+//! file    = block* index senders (topics topics_bytes)? trailer
 //! index   = (bytes crc topic position lowest highest latest_ms)*     for each block, in LEB128; topic and position are of its first entry
 //! senders = u32*                                       the CRC-32 of each sender, ascending
 //! trailer = index_bytes index_crc senders_bytes senders_crc messages earliest_ms latest_ms MAGIC crc      u64 each, little-endian
 //! ```
-//! The trailer's checksum covers the span too, so a file under a wrong name is refused.
+//! The trailer's checksum covers the span too, so a file under a wrong name is refused. A file with `MAGIC_WITH_TOPICS`, from data format 5 on,
+//! has a [Bloom filter](topics) of its topics. The checksum then also covers `topics_bytes`.
 
+mod topics;
 mod writer;
 
 use std::fs::File;
@@ -23,11 +25,15 @@ use parking_lot::Mutex;
 
 use crate::block::Reader;
 use crate::{Error, Span};
+use topics::PAGE_BYTES;
+pub(crate) use topics::TopicHash;
 pub(crate) use writer::RunWriter;
 
 /// Identifies the file type and its version.
 const MAGIC: u64 = u64::from_le_bytes(*b"MAGPIEH1");
+const MAGIC_WITH_TOPICS: u64 = u64::from_le_bytes(*b"MAGPIEH2");
 const TRAILER_BYTES: usize = 9 * 8;
+const DAMAGED_TOPICS: &str = "its filter of topics fails the checksum";
 /// The error number of a failed read from the medium.
 const EIO: i32 = 5;
 
@@ -63,6 +69,8 @@ pub(crate) struct Opened {
     index: Vec<u8>,
     pub(crate) blocks: Vec<BlockInfo>,
     senders: Part,
+    /// The pages of the Bloom filter, which have checksums of their own. Empty if there is none.
+    topics: Part,
 }
 
 #[derive(Debug)]
@@ -187,7 +195,39 @@ impl Run {
         Ok(senders.iter().copied().any(has))
     }
 
-    fn read_trailer(&self) -> Result<(File, Summary, [Part; 2]), Error> {
+    /// Whether it may have an entry of this topic.
+    pub(crate) fn may_have_topic(&self, opened: &Opened, topic: TopicHash) -> Result<bool, Error> {
+        match opened.topics.bytes / PAGE_BYTES as u64 {
+            0 => Ok(true),
+            pages => {
+                let page = self.read_topics(opened, topic.page(pages))?;
+                topic
+                    .is_in(&page)
+                    .ok_or_else(|| self.damaged(DAMAGED_TOPICS))
+            }
+        }
+    }
+
+    /// Reads the whole Bloom filter.
+    pub(crate) fn verify_topics(&self) -> Result<(), Error> {
+        let opened = self.open()?;
+        for page in 0..opened.topics.bytes / PAGE_BYTES as u64 {
+            if !topics::is_intact(&self.read_topics(&opened, page)?) {
+                return Err(self.damaged(DAMAGED_TOPICS));
+            }
+        }
+        Ok(())
+    }
+
+    fn read_topics(&self, opened: &Opened, page: u64) -> Result<[u8; PAGE_BYTES], Error> {
+        let mut bytes = [0; PAGE_BYTES];
+        let read = opened
+            .file
+            .read_exact_at(&mut bytes, opened.topics.offset + page * PAGE_BYTES as u64);
+        read.map(|()| bytes).map_err(|error| self.failed(error))
+    }
+
+    fn read_trailer(&self) -> Result<(File, Summary, [Part; 3]), Error> {
         let file = File::open(&self.path).map_err(|error| self.failed(error))?;
         let bytes = file.metadata().map_err(|error| self.failed(error))?.len();
         let too_short = || self.damaged("it is too short");
@@ -210,14 +250,29 @@ impl Run {
             crc,
         ] = std::array::from_fn(|at| u64::from_le_bytes(fields[at]));
         let span = self.summary.span;
-        if magic != MAGIC || !is_match(trailer_crc(&trailer[..TRAILER_BYTES - 8], span), crc) {
+        let mut length = [0; 8];
+        let length = &mut length[..if magic == MAGIC_WITH_TOPICS { 8 } else { 0 }];
+        let offset = offset
+            .checked_sub(length.len() as u64)
+            .ok_or_else(too_short)?;
+        file.read_exact_at(length, offset)
+            .map_err(|error| self.failed(error))?;
+        let covered = [length, &trailer[..TRAILER_BYTES - 8]].concat();
+        if !matches!(magic, MAGIC | MAGIC_WITH_TOPICS)
+            || !is_match(trailer_crc(&covered, span), crc)
+        {
             return Err(self.damaged("its trailer fails the checksum"));
         }
         let before = |end: u64, bytes, crc| {
             let offset = end.checked_sub(bytes).ok_or_else(too_short)?;
             Ok(Part { offset, bytes, crc })
         };
-        let senders = before(offset, senders_bytes, senders_crc)?;
+        let topics = before(
+            offset,
+            length.first_chunk().map_or(0, |it| u64::from_le_bytes(*it)),
+            0,
+        )?;
+        let senders = before(topics.offset, senders_bytes, senders_crc)?;
         let index = before(senders.offset, index_bytes, index_crc)?;
         let summary = Summary {
             span,
@@ -226,11 +281,11 @@ impl Run {
             earliest_ms,
             latest_ms,
         };
-        Ok((file, summary, [index, senders]))
+        Ok((file, summary, [index, senders, topics]))
     }
 
     fn read_index(&self) -> Result<Opened, Error> {
-        let (file, _, [index_part, senders]) = self.read_trailer()?;
+        let (file, _, [index_part, senders, topics]) = self.read_trailer()?;
         let index = self.read(&file, index_part, "its index fails the checksum")?;
         let blocks = parse_index(&index, index_part.offset);
         Ok(Opened {
@@ -238,6 +293,7 @@ impl Run {
             file,
             index,
             senders,
+            topics,
         })
     }
 

@@ -27,6 +27,8 @@ pub struct Series {
     /// Numbers the temporary files.
     writers: AtomicU64,
     is_closed: AtomicBool,
+    /// Whether new runs get a Bloom filter of their topics. The store's series share it.
+    has_topics: Arc<AtomicBool>,
 }
 
 struct Contents {
@@ -43,6 +45,7 @@ impl Series {
         dir: &Path,
         runs: Vec<Arc<Run>>,
         filter: &FilterSource,
+        has_topics: &Arc<AtomicBool>,
     ) -> Arc<Self> {
         let end = runs.last().map_or(0, |run| run.summary.span.upto);
         let view = View {
@@ -61,6 +64,7 @@ impl Series {
             }),
             writers: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
+            has_topics: Arc::clone(has_topics),
         })
     }
 
@@ -165,7 +169,8 @@ impl Series {
         self.check_open()?;
         create_dir(&self.dir)?;
         let number = self.writers.fetch_add(1, Ordering::Relaxed);
-        RunWriter::create(self.dir.join(format!("{:x}-{number}.tmp", self.id)), span)
+        let path = self.dir.join(format!("{:x}-{number}.tmp", self.id));
+        RunWriter::create(path, span, self.has_topics.load(Ordering::Relaxed))
     }
 
     /// Makes a run durable, in place of the runs that it covers and, for a flush, of the memtable. After a crash in between, the store

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -38,6 +38,7 @@ pub struct Store {
     dir: PathBuf,
     series: Mutex<BTreeMap<u64, Arc<Series>>>,
     filter: FilterSource,
+    has_topics: Arc<AtomicBool>,
     erased: Mark,
     discarded: Mark,
 }
@@ -87,11 +88,13 @@ impl StoreFiles {
     {
         let Self { dir, runs, names } = self;
         let filter: FilterSource = Arc::new(move || Arc::new(current()));
-        let series = |(id, runs)| (id, Series::new(id, &dir, runs, &filter));
+        let has_topics = Arc::default();
+        let series = |(id, runs)| (id, Series::new(id, &dir, runs, &filter, &has_topics));
         Store {
             series: Mutex::new(runs.into_iter().map(series).collect()),
             dir,
             filter,
+            has_topics,
             erased: Mark::find("erased-", &names),
             discarded: Mark::find("discarded-", &names),
         }
@@ -132,8 +135,13 @@ impl Store {
     /// The series with this id, which is empty if it is new.
     #[must_use]
     pub fn series(&self, id: u64) -> Arc<Series> {
-        let new = || Series::new(id, &self.dir, Vec::new(), &self.filter);
+        let new = || Series::new(id, &self.dir, Vec::new(), &self.filter, &self.has_topics);
         Arc::clone(self.series.lock().entry(id).or_insert_with(new))
+    }
+
+    /// Gives each new run a Bloom filter of its topics, which release 0.3.0 cannot read.
+    pub fn write_topic_filters(&self) {
+        self.has_topics.store(true, Ordering::Relaxed);
     }
 
     /// The ids of all series.

@@ -136,7 +136,9 @@ impl Replica {
 
 fn open(dir: &TempDir) -> Store {
     let files = StoreFiles::open(dir.path().into()).unwrap();
-    files.filtered_by(|| |_| false)
+    let store = files.filtered_by(|| |_| false);
+    store.write_topic_filters();
+    store
 }
 
 fn messages(above: u64, upto: u64) -> Vec<Message> {
@@ -257,7 +259,7 @@ proptest! {
         std::fs::write(path, bytes).unwrap();
         replica.restart();
         let suspects = Suspects { senders: vec![b"ann"], ..Suspects::default() };
-        prop_assert!(replica.all().is_err() || replica.series.erase(&suspects).is_err());
+        prop_assert!(replica.all().is_err() || replica.series.erase(&suspects).is_err() || replica.series.view().verify(|_| ()).is_err());
         prop_assert!(matches!(replica.all(), Err(Error::Incomplete)));
         replica.copy_from(&donor);
         replica.restart();
@@ -277,15 +279,23 @@ proptest! {
 
 #[test]
 fn the_file_format_never_changes() {
-    let replica = Replica::new();
-    replica.append_upto(2);
-    replica.flush();
-    let [path] = &replica.files()[..] else {
-        panic!("not one file");
-    };
-    assert!(path.ends_with("7-0-2.run"));
-    let bytes = std::fs::read(path).unwrap();
-    assert_eq!((bytes.len(), crc32fast::hash(&bytes)), (236, 871_870_792));
+    let dir = tempfile::tempdir().unwrap();
+    let files = StoreFiles::open(dir.path().into()).unwrap();
+    let series = files.filtered_by(|| |_| false).series(7);
+    // Without a filter of topics, and with one.
+    for (replica, expected) in [
+        (Replica { dir, series }, (236, 871_870_792)),
+        (Replica::new(), (756, 2_923_555_505)),
+    ] {
+        replica.append_upto(2);
+        replica.flush();
+        let [path] = &replica.files()[..] else {
+            panic!("not one file");
+        };
+        assert!(path.ends_with("7-0-2.run"));
+        let bytes = std::fs::read(path).unwrap();
+        assert_eq!((bytes.len(), crc32fast::hash(&bytes)), expected);
+    }
 }
 
 #[test]

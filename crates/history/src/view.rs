@@ -7,8 +7,8 @@ use std::sync::Arc;
 use crate::cursor::{Cursor, merge};
 use crate::filter::Filter;
 use crate::memtable::Memtable;
-use crate::run::Run;
-use crate::{Entry, Error, Found, Selection, Span, Summary, entries};
+use crate::run::{Run, TopicHash};
+use crate::{Entry, Error, Found, Selection, Span, Summary, Topics, entries};
 
 /// A series at one moment, with the erasures that were known just before.
 ///
@@ -82,6 +82,7 @@ impl View {
     pub fn verify(&self, mut visit: impl FnMut(&Found<'_>)) -> Result<(), Error> {
         for run in &self.runs {
             run.may_have(&[])?;
+            run.verify_topics()?;
             let all = Cursor::of_run(run, Selection::of(Span::ALL), &self.filter)?;
             merge::<()>(vec![all], |found| {
                 visit(found);
@@ -134,6 +135,11 @@ pub fn scan<B>(
         };
         let selection = Selection { span, ..selection };
         for run in view.runs_for(selection) {
+            if let Topics::Exact(topic) = selection.topics
+                && !run.may_have_topic(&*run.open()?, TopicHash::of(topic))?
+            {
+                continue;
+            }
             cursors.push(Cursor::of_run(run, selection, &view.filter)?);
         }
         cursors.push(Cursor::of_memtable(&view.memtable, selection, &view.filter));
@@ -188,6 +194,9 @@ pub fn newest_first<B>(
         }
         for run in view.runs_for(selection).rev() {
             let opened = run.open()?;
+            if !run.may_have_topic(&opened, TopicHash::of(topic))? {
+                continue;
+            }
             let first = opened.blocks_upto(selection.start()).saturating_sub(1);
             for number in (first..opened.blocks_upto((topic, readable.upto))).rev() {
                 let block = run.read_block(&opened, number)?;

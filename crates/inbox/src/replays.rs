@@ -71,7 +71,7 @@ struct Running {
     replay: Replay,
     /// One for each cursor.
     tracks: Vec<Track>,
-    /// The client was told that its session is gone, after a restore. Its next SUBSCRIBE must replay again, to report what the restore has lost.
+    /// The client has received Session Present 0 after a restore. Its next SUBSCRIBE must replay again, to report what the restore has lost.
     is_repeatable: bool,
 }
 

@@ -283,7 +283,10 @@ impl Replica<'_> {
 /// A store that neither returns nor writes the messages that `state` has erased.
 pub(crate) fn filtered(files: StoreFiles, state: &PartitionState) -> Store {
     let is_erased = erasure_filter(state);
-    files.filtered_by(move || is_erased.clone())
+    let store = files.filtered_by(move || is_erased.clone());
+    // A restored cluster has the newest data format.
+    store.write_topic_filters();
+    store
 }
 
 /// The positions and records of the QoS 1 and 2 messages that count in an entry of the log.

@@ -30,6 +30,8 @@ const WANT: &str = "magpie-want";
 const WANT_ID: &str = "id";
 /// Requests the authenticated user name of each message's publisher.
 const WANT_SENDER: &str = "sender";
+/// Requests a notice at the end of each replay.
+const WANT_LIVE: &str = "live";
 /// Requests the cluster's name, and that no message is accepted after one that was refused.
 const WANT_BRIDGE: &str = "bridge";
 /// The user property of CONNACK with that name.
@@ -371,6 +373,7 @@ impl Connecting {
             user_properties: [
                 (WANT_ID, terms.mark.is_some()),
                 (WANT_SENDER, terms.sender == SenderProperty::Verified),
+                (WANT_LIVE, terms.wants_live),
                 (WANT_BRIDGE, self.cluster.is_some()),
             ]
             .into_iter()
@@ -429,6 +432,7 @@ impl Terms {
             packet_bytes_max: properties.maximum_packet_size,
             problem_information: properties.request_problem_information,
             mark: None,
+            wants_live: wants(connect, WANT_LIVE),
             // A client that relies on the property must not see a publisher's value, even while the cluster stores no senders.
             sender: match wants(connect, WANT_SENDER) {
                 true => SenderProperty::Removed,

@@ -3,15 +3,16 @@
 //! This module dispatches each input by state, and decides which packet ends the connection. It knows no socket, clock, cluster or other connection.
 //! A message passes through twice: inbound from the decoder to `established/publish.rs`, and outbound from the inbox to `established/deliver.rs`.
 
+mod extensions;
+
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Instant;
 
 use magpie_codec::{
-    ClusterMark, ConnAck, ConnAckProperties, Connect, DecodeError, Disconnect,
-    DisconnectProperties, Packet, PacketId, PacketType, ProtocolVersion, QoS, ReasonCode, Text,
-    TopicFilter,
+    ConnAck, ConnAckProperties, Connect, DecodeError, Disconnect, DisconnectProperties, Packet,
+    PacketId, PacketType, ProtocolVersion, QoS, ReasonCode, Text, TopicFilter,
 };
 
 use crate::auth::fits;
@@ -162,29 +163,6 @@ impl Connection {
         self.settle(Err(violation.into()), now);
     }
 
-    /// Enables message ids, which carry the cluster's `mark`, for a client that requests them. Call it before answering `Attach`.
-    pub fn offer_ids(&mut self, mark: ClusterMark) {
-        if let State::Connecting(connecting) = &mut self.state {
-            connecting.offer_ids(mark);
-        }
-    }
-
-    /// Enables verified senders for a client that requests them. Call it before answering `Attach`.
-    pub fn offer_senders(&mut self) {
-        if let State::Connecting(connecting) = &mut self.state {
-            connecting.offer_senders();
-        }
-    }
-
-    /// Names the cluster to a client that asks as a bridge, and returns whether it does. The caller must then accept no message after one that it
-    /// has refused. Call it before answering `Attach`.
-    pub fn offer_bridge(&mut self, cluster: impl FnOnce() -> String) -> bool {
-        match &mut self.state {
-            State::Connecting(connecting) => connecting.offer_bridge(cluster),
-            _ => false,
-        }
-    }
-
     /// Makes CONNACK report Session Present 0 although the session is resumed, because it was restored from a backup. Call it before answering
     /// `Attach`.
     pub fn report_restore(&mut self) {
@@ -231,14 +209,6 @@ impl Connection {
     pub fn set_subscription(&mut self, filter: &TopicFilter, state: Option<SubscriptionState>) {
         if let State::Established(established) = &mut self.state {
             established.set_subscription(filter, state);
-        }
-    }
-
-    /// Sets whether `$history/` is reserved for requests. A SUBSCRIBE to it is then granted without creating a subscription: answers need none,
-    /// and no other message must pass for one. It also makes `$from/` the prefix of a replay, in SUBSCRIBE and UNSUBSCRIBE.
-    pub fn reserve_history(&mut self, is_reserved: bool) {
-        if let State::Established(established) = &mut self.state {
-            established.reserves_history = is_reserved;
         }
     }
 

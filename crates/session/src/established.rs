@@ -21,7 +21,7 @@ use magpie_codec::{
 };
 
 use self::handshake::Handshakes;
-use self::publish::{Accepted, OpenPublish, OpenRelease};
+use self::publish::{Accepted, OpenPublish, OpenRelease, Refused};
 pub use self::subscribe::is_in_order;
 use self::subscribe::{Asked, OpenSubscribe};
 use self::subscription_change::Greeting;
@@ -57,6 +57,8 @@ pub(crate) struct Terms {
     pub(crate) problem_information: bool,
     /// Of a client that is told ids of messages.
     pub(crate) mark: Option<ClusterMark>,
+    /// The client has asked for a notice at the end of each replay.
+    pub(crate) wants_live: bool,
     /// Whether deliveries name their sender.
     pub(crate) sender: SenderProperty,
 }
@@ -74,7 +76,7 @@ pub(crate) struct Established {
     aliases_out: OutboundAliases,
 
     /// The client's QoS 1 and 2 PUBLISHes that were not answered with PUBACK or PUBREC yet.
-    pub(crate) publishes: InOrder<OpenPublish, Result<Accepted, ReasonCode>>,
+    pub(crate) publishes: InOrder<OpenPublish, Result<Accepted, Refused>>,
     /// The ids of those in `publishes` that are QoS 2 and wait for the node.
     publishing: PacketIds,
     /// How many PUBLISHes the client has sent beyond what we let it forget: never above our Receive Maximum (v5).
@@ -91,6 +93,10 @@ pub(crate) struct Established {
     pub(crate) exempt_subscriptions: u32,
     /// See [`Connection::reserve_history`](crate::Connection::reserve_history).
     pub(crate) reserves_history: bool,
+    /// See [`Connection::reserve_chats`](crate::Connection::reserve_chats).
+    pub(crate) reserves_chats: bool,
+    /// The client has asked for the notices of its user's chats.
+    pub(crate) listens_to_chats: bool,
     /// Deliveries that wait for the window, oldest first, with their DUP flag: those of an earlier connection, and
     /// further copies of a message. One that the client acknowledges meanwhile is skipped.
     resends: VecDeque<(PacketId, bool)>,
@@ -135,6 +141,8 @@ impl Established {
             asked_new: 0,
             exempt_subscriptions: 0,
             reserves_history: false,
+            reserves_chats: false,
+            listens_to_chats: false,
             resends: VecDeque::new(),
             handshakes: None,
             exchange,
@@ -193,8 +201,12 @@ impl Established {
         match (ticket.subject, answer) {
             (Subject::Authenticate, answer) => self.handle_authenticated(ticket, answer, outputs),
             (Subject::Publish, Answer::Published(outcome)) => {
-                let outcome = outcome.map(Accepted::from);
+                let outcome = outcome.map(Accepted::from).map_err(Refused::from);
                 self.handle_published(ticket.number, outcome, outputs)
+            }
+            (Subject::Publish, Answer::PublishDenied(reason, detail)) => {
+                let detail = detail.filter(|_| self.terms.problem_information);
+                self.handle_published(ticket.number, Err(Refused { reason, detail }), outputs)
             }
             (
                 Subject::Publish,

@@ -1,9 +1,22 @@
 //! The protocol's part in requests for message history. The node answers them.
 
+/// The topic of the notice that a replay has ended. A SUBSCRIBE to it asks for these notices, and creates no subscription.
+pub const LIVE_TOPIC: &str = "$from/live";
+
 /// The topic whose history a request to `topic` reads; empty for a list of topics. `None` if `topic` is not `$history` or below it.
 #[must_use]
 pub fn history_topic(topic: &str) -> Option<&str> {
-    match topic.strip_prefix("$history")? {
+    below("$history", topic)
+}
+
+/// The chat that a request to `topic` is about; empty for the chat list. `None` if `topic` is not `$chats` or below it.
+#[must_use]
+pub fn chat_topic(topic: &str) -> Option<&str> {
+    below("$chats", topic)
+}
+
+fn below<'a>(level: &str, topic: &'a str) -> Option<&'a str> {
+    match topic.strip_prefix(level)? {
         "" => Some(""),
         rest => rest.strip_prefix('/'),
     }

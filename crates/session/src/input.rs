@@ -31,6 +31,8 @@ pub enum Answer {
     /// the latter, so its connection is closed instead of a false success. A code below 0x80 in `Ok`, such as
     /// [`ReasonCode::NoMatchingSubscribers`], is passed on.
     Published(Result<ReasonCode, ReasonCode>),
+    /// To `Publish`: the message is refused with this code, and this Reason String.
+    PublishDenied(ReasonCode, Option<magpie_codec::Text>),
     /// To `Publish`: the message is safe, and is this one among all of the cluster. A client that wants to know is told.
     PublishedAt {
         /// The number of the partition.

@@ -33,7 +33,7 @@ mod will;
 pub use close::{CloseCause, Eviction};
 pub use connection::Connection;
 pub use established::is_in_order;
-pub use history::{Barrier, history_topic};
+pub use history::{Barrier, LIVE_TOPIC, chat_topic, history_topic};
 pub use inflight::{Published, copies_bytes};
 pub use input::{Answer, Delivery, Token};
 pub use limits::Limits;

@@ -55,6 +55,7 @@ pub use outbox::OutboxBatch;
 pub use outbox_numbers::OutboxNumbers;
 pub use push::{OpenRound, PushCursor, PushStep};
 pub use queueable::{LogMessages, Queueable, queueable};
+pub use received::retry_digest;
 pub use restore::Restore;
 pub use retained::Retained;
 pub use series::SeriesSpec;

@@ -39,9 +39,10 @@ pub(crate) use share::{
 pub(crate) use subscription::put_subscription;
 pub use subscription::{Basis, StoredSubscription};
 pub use topic_membership::{
-    MembershipChange, MembershipLimits, MembershipOptions, MembershipStart, TopicMembership,
-    TopicMembershipRecord, VisibleHistory,
+    Marker, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart,
+    TopicMembership, TopicMembershipRecord, VisibleHistory,
 };
+pub(crate) use topic_membership::{put_terms, read_terms};
 pub use will::StoredWill;
 
 use crate::wire::{put_text, read_text, read_topic, read_u8, read_u64};

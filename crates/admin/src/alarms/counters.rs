@@ -30,7 +30,13 @@ const fn rising(
     }
 }
 
-pub(super) const RISING: [Rising; 18] = [
+pub(super) const RISING: [Rising; 19] = [
+    rising(
+        Critical,
+        "magpie_publish_checks_total",
+        "result=\"failed\"",
+        "messages got no valid answer from the service of publish_check, and were treated as on_failure says: the node's log has the cause",
+    ),
     rising(
         Critical,
         "magpie_messages_lost_total",

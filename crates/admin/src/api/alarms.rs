@@ -51,6 +51,7 @@ impl PeerQuery for AlarmsQuery {
             &Counts::of(&state.metrics.render(), &status.groups),
             wall_ms() / 1000,
         );
+        alarms.extend(crate::alarms::of_settings(&state.cluster()?.loads()));
         alarms.extend(of_sinks(state.cluster()?, &status).await);
         if state.cluster()?.has_overdue_erasures() {
             alarms.push(Alarm {

@@ -91,6 +91,9 @@ pub struct Membership {
     pub qos: u8,
     /// How much history the user may read.
     pub history: HistoryAccess,
+    /// Whether the user shows its read marker, and may read those of the members who do.
+    #[serde(default)]
+    pub receipts: bool,
     /// When the user joined, as Unix time in milliseconds.
     pub joined_at_ms: u64,
     /// Where the membership began: a message id for each partition that the filter can match. Later messages have higher ids.
@@ -128,6 +131,8 @@ struct Options {
     qos: Option<u8>,
     /// Default `joined`.
     history: Option<HistoryAccess>,
+    /// Whether the user shows its read marker, and may read those of the members who do. Default false; true needs data format 5.
+    receipts: Option<bool>,
 }
 
 /// Changes of memberships: at most 1,000 in all, and each membership at most once.
@@ -159,6 +164,8 @@ struct NewMembership {
     qos: Option<u8>,
     /// Default `joined`.
     history: Option<HistoryAccess>,
+    /// Whether the user shows its read marker, and may read those of the members who do. Default false; true needs data format 5.
+    receipts: Option<bool>,
 }
 
 /// A membership to remove.
@@ -242,6 +249,7 @@ async fn change_many(
             publish: it.publish,
             qos: it.qos,
             history: it.history,
+            receipts: it.receipts,
         };
         ("add", at, it.user, it.filter, Some(options))
     });
@@ -399,6 +407,7 @@ impl Options {
         Ok(MembershipOptions {
             qos: qos.ok_or_else(|| ApiError::bad_request(&"qos must be 0, 1 or 2").field("qos"))?,
             may_publish: self.publish.unwrap_or_default(),
+            receipts: self.receipts.unwrap_or_default(),
             history: match self.history.unwrap_or_default() {
                 HistoryAccess::Joined => VisibleHistory::Joined,
                 HistoryAccess::All => VisibleHistory::All,
@@ -415,6 +424,7 @@ impl Membership {
             filter,
             options,
             start,
+            marker: _,
         } = membership;
         let since = start.since.iter();
         let since = since
@@ -429,6 +439,7 @@ impl Membership {
                 VisibleHistory::All => HistoryAccess::All,
                 VisibleHistory::None => HistoryAccess::None,
             },
+            receipts: options.receipts,
             joined_at_ms: start.at_ms,
             since: since.map(|id| id.text().as_str().to_owned()).collect(),
         }

@@ -111,6 +111,7 @@ impl From<Failure> for ApiError {
             Code::BadRequest | Code::TooLarge => StatusCode::BAD_REQUEST,
             Code::NotAuthorized => StatusCode::FORBIDDEN,
             Code::NoHistory => StatusCode::NOT_FOUND,
+            Code::NotEnabled => StatusCode::CONFLICT,
             Code::RateLimited | Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::new(status, failure.error).field_if_known(failure.field.map(str::to_owned))
@@ -121,7 +122,7 @@ impl From<Failure> for ApiError {
     dead_code,
     reason = "the schemas of the types in `magpie_broker::history`"
 )]
-mod schema {
+pub(super) mod schema {
     /// A page of a topic's history.
     #[cfg_attr(test, derive(schemars::JsonSchema))]
     pub(super) struct HistoryPage {
@@ -133,11 +134,13 @@ mod schema {
         complete_from_ms: u64,
         /// Whether messages may be missing: the starting point is older than what is kept, or the page crosses a range that a restore or damage has lost.
         gap: bool,
+        /// An id from which to resume the topic without a false gap; null unless the page reaches the newest message.
+        upto: Option<String>,
     }
 
     /// A message from history. Absent properties are left out.
     #[cfg_attr(test, derive(schemars::JsonSchema))]
-    pub(super) struct HistoryMessage {
+    pub(in crate::api) struct HistoryMessage {
         /// The message id.
         id: String,
         /// When it was accepted, as Unix time in milliseconds.

@@ -318,7 +318,7 @@ impl NewMessage {
             return Err(ApiError::bad_request(&"only nodes publish to that topic").field("topic"));
         }
         if node.history().reserves(topic.as_str()) {
-            let error = "$history/ is for requests of MQTT clients: read history with GET /api/v1/messages/{topic}";
+            let error = "$history/ and $chats/ are for requests of MQTT clients: use GET /api/v1/messages/{topic}, or /api/v1/users/{name}/chats";
             return Err(ApiError::bad_request(&error).field("topic"));
         }
         if topic.as_str().split('/').count() > usize::from(limits.topic_levels) {

@@ -8,7 +8,7 @@ import { adminButton } from './login.js';
 import { linkToUser } from './users.js';
 import { moment } from './words.js';
 
-/** @typedef {{ user: string, filter: string, publish: boolean, qos: number, history: string, joined_at_ms: number }} Membership */
+/** @typedef {{ user: string, filter: string, publish: boolean, qos: number, history: string, receipts: boolean, joined_at_ms: number }} Membership */
 /** @typedef {{ query: URLSearchParams, signal: AbortSignal }} View */
 
 const QOS = [['0', '0: at most once'], ['1', '1: at least once'], ['2', '2: exactly once']];
@@ -75,7 +75,7 @@ async function load({ user, filter }, after, limit, signal) {
  * Adds a membership, or changes one.
  * @param {Partial<Membership>} membership
  */
-function edit({ user, filter, publish, qos = 1, history, joined_at_ms: joined }) {
+function edit({ user, filter, publish, qos = 1, history, receipts, joined_at_ms: joined }) {
   const isNew = joined === undefined;
   return dialog({
     title: isNew ? 'Add a member' : `Edit ${user} in ${filter}`,
@@ -85,6 +85,7 @@ function edit({ user, filter, publish, qos = 1, history, joined_at_ms: joined })
       isNew && field('Group', { name: 'filter', required: true, value: filter, placeholder: 'chat/42/#' }),
       field('Maximum QoS', { name: 'qos', value: String(qos) }, QOS),
       tick('May publish', { name: 'publish', checked: publish }),
+      tick('Shares read receipts', { name: 'receipts', checked: receipts }),
     ],
     yes: isNew ? 'Add' : 'Save',
     submit: async (given) => {

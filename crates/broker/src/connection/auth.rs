@@ -261,26 +261,32 @@ impl Driver {
 
     /// Authorizes a PUBLISH. A denied message is acknowledged here (PUBACK or PUBREC) and not delivered.
     pub(super) fn may_publish(&mut self, outgoing: &Outgoing, now: Instant) -> bool {
+        let is_permitted = self.is_permitted(outgoing, now);
+        let Some(order) = self
+            .publisher
+            .as_ref()
+            .and_then(|it| it.strict_order.as_ref())
+        else {
+            return is_permitted;
+        };
+        if !is_permitted {
+            order.deny();
+        } else if let Some(ticket) = outgoing.ticket.filter(|_| order.is_refusing()) {
+            let answer = Answer::Published(Err(ReasonCode::ImplementationSpecificError));
+            self.session.handle_answer(ticket, answer, now);
+            return false;
+        }
+        is_permitted
+    }
+
+    /// The part of [`may_publish`](Self::may_publish) that the ACL and the memberships decide.
+    pub(super) fn is_permitted(&mut self, outgoing: &Outgoing, now: Instant) -> bool {
         let topic = &outgoing.message.topic;
         let Some(permissions) = &mut self.permissions else {
             return false;
         };
-        let order = self
-            .publisher
-            .as_ref()
-            .and_then(|it| it.strict_order.as_deref());
         if permissions.may_publish(&self.node.access, topic, outgoing.qos, outgoing.retain) {
-            let refused = outgoing
-                .ticket
-                .filter(|_| order.is_some_and(|it| it.is_refusing()));
-            if let Some(ticket) = refused {
-                let answer = Answer::Published(Err(ReasonCode::ImplementationSpecificError));
-                self.session.handle_answer(ticket, answer, now);
-            }
-            return refused.is_none();
-        }
-        if let Some(order) = order {
-            order.deny();
+            return true;
         }
         let access = &self.node.access;
         access.refused(

@@ -44,6 +44,9 @@ impl Driver {
             let subject = &permissions.identity().subject;
             self.node.spent_budgets.keep(subject, *rate, Instant::now());
         }
+        if !matches!(cause, CloseCause::Evicted(_)) {
+            self.finish_checks().await;
+        }
         self.submitting_qos2 = None;
         if let Some(waiters) = &mut self.waiters {
             // Dropping the requests makes their callers look for the session again.
@@ -165,6 +168,7 @@ impl Driver {
             MailboxEvent::Published { .. }
             | MailboxEvent::Authenticated { .. }
             | MailboxEvent::Finish(_)
+            | MailboxEvent::ChatNotice(_)
             | MailboxEvent::RulesChanged
             | MailboxEvent::Stalled
             | MailboxEvent::StartsStored

@@ -63,6 +63,7 @@ impl Driver {
                     persistent.unstored_starts -= 1;
                 }
             }
+            MailboxEvent::ChatNotice(notice) => self.send_chat_notice(&notice),
             MailboxEvent::RulesChanged => self.check_subscriptions(now),
             MailboxEvent::Watched { number, watched } => {
                 self.subscribing.watched(number, watched);
@@ -212,7 +213,7 @@ impl Driver {
                 self.check_subscribed(now);
             }
             Next::Publish(outgoing) => {
-                self.publish(outgoing);
+                self.publish_held(outgoing, now);
                 self.settle_retained();
             }
             Next::Noted => {}

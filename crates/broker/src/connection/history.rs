@@ -1,4 +1,4 @@
-//! Answers the client's requests to `$history/`, on this connection only. Neither a request nor its answer is stored or routed.
+//! Answers the client's requests to `$history/` and `$chats/`, on this connection only. Neither a request nor its answer is stored or routed.
 //!
 //! Requests run one at a time and in order, beside the connection's other work. Each waits until the packets before it are acknowledged, so it
 //! sees the client's own messages, and a page that follows a SUBSCRIBE leaves no gap before the live messages.
@@ -16,9 +16,11 @@ use magpie_codec::{
     Message, MessageProperties, PublishHeader, ReasonCode, TopicName, VARIABLE_INT_MAX,
     publish_bytes,
 };
-use magpie_session::{Answer, Barrier, history_topic};
+use magpie_session::{Answer, Barrier, chat_topic, history_topic};
 
 use super::Driver;
+use super::chats::Marks;
+use crate::delivery::history::request::chats::ChatRequest;
 use crate::delivery::history::request::{Envelope, Request, id_of};
 use crate::delivery::history::{Code, Failure, count_request};
 use crate::limits::token_bucket::TokenBucket;
@@ -34,18 +36,21 @@ pub(super) struct HistoryRequests {
     queue: VecDeque<Arc<Queued>>,
     /// The read of the first request.
     running: Option<Running>,
+    pub(super) marks: Marks,
 }
 
 struct Queued {
     request: Request,
     reply: Reply,
     after: Barrier,
+    /// The number of marks that the connection had begun before it.
+    marks: u64,
 }
 
 /// An answer without its content.
-struct Reply {
+pub(super) struct Reply {
     message: Message,
-    envelope: Envelope,
+    pub(super) envelope: Envelope,
 }
 
 struct Running {
@@ -57,27 +62,36 @@ struct Running {
 impl HistoryRequests {
     /// Whether dropping this loses nothing.
     pub(super) fn is_unused(&self, now: Instant) -> bool {
-        self.queue.is_empty() && self.rate.full_at() <= now
+        self.queue.is_empty() && self.marks.open() == 0 && self.rate.full_at() <= now
     }
 }
 
 impl Driver {
-    /// Acknowledges a request and queues it. One that is invalid or exceeds a limit is answered at once.
+    /// Acknowledges a request and queues it. One that is invalid or exceeds a limit is answered at once. A mark is acknowledged when it is done.
     #[cold]
     pub(super) fn request_history(&mut self, outgoing: &Outgoing, now: Instant) {
+        let reply = self.reply_to(&outgoing.message);
+        let request = match self.admit_request(&outgoing.message, now) {
+            Ok(ChatRequest::Mark(chat, mark)) => {
+                return self.start_mark(chat, mark, outgoing.ticket, reply);
+            }
+            Ok(ChatRequest::Read(request)) => Ok(request),
+            Err(failure) => Err(failure),
+        };
         if let Some(ticket) = outgoing.ticket {
             let accepted = Answer::Published(Ok(ReasonCode::Success));
             self.session.handle_answer(ticket, accepted, now);
         }
-        let reply = self.reply_to(&outgoing.message);
-        match self.admit_request(&outgoing.message, now) {
+        match request {
             Ok(request) => {
                 let after = self.session.barrier();
                 if let Some(history) = &mut self.history {
+                    let marks = history.marks.begun();
                     history.queue.push_back(Arc::new(Queued {
                         request,
                         reply,
                         after,
+                        marks,
                     }));
                 }
             }
@@ -85,20 +99,19 @@ impl Driver {
         }
     }
 
-    fn admit_request(&mut self, message: &Message, now: Instant) -> Result<Request, Failure> {
+    fn admit_request(&mut self, message: &Message, now: Instant) -> Result<ChatRequest, Failure> {
         let config = &self.node.config.history;
         let history = self.history.get_or_insert_with(|| {
             Box::new(HistoryRequests {
                 rate: TokenBucket::new(config.requests_per_second.into(), now),
                 queue: VecDeque::new(),
                 running: None,
+                marks: Marks::default(),
             })
         });
-        if history.queue.len() >= config.pending_requests {
-            let error = format!(
-                "{} requests are unanswered: wait for their answers",
-                history.queue.len()
-            );
+        let open = history.queue.len() + history.marks.open();
+        if open >= config.pending_requests {
+            let error = format!("{open} requests are unanswered: wait for their answers");
             return Err(Failure::new(Code::RateLimited, error));
         }
         if !history.rate.try_take(1, now) {
@@ -108,10 +121,19 @@ impl Driver {
             );
             return Err(Failure::new(Code::RateLimited, error));
         }
-        let topic = history_topic(message.topic.as_str()).unwrap_or_default();
-        let request = Request::parse(topic, &message.payload)?;
-        // A list may overdraw the bucket, which delays the next request.
-        history.rate.take(request.cost() - 1, now);
+        let request = match (
+            chat_topic(message.topic.as_str()),
+            history_topic(message.topic.as_str()),
+        ) {
+            (Some(chat), _) => self.parse_chat_request(chat, &message.payload)?,
+            (None, topic) => {
+                ChatRequest::Read(Request::parse(topic.unwrap_or_default(), &message.payload)?)
+            }
+        };
+        if let (ChatRequest::Read(request), Some(history)) = (&request, &mut self.history) {
+            // A list may overdraw the bucket, which delays the next request.
+            history.rate.take(request.cost() - 1, now);
+        }
         Ok(request)
     }
 
@@ -149,12 +171,18 @@ impl Driver {
         let Some(history) = &mut self.history else {
             return false;
         };
+        if let Some(marked) = history.marks.poll_done(cx) {
+            self.answer_mark(marked);
+            return true;
+        }
         let Some(first) = history.queue.front().cloned() else {
             return false;
         };
         let Some(running) = &mut history.running else {
             // A client that does not read its answers gets no further ones.
-            let may_start = self.session.has_acknowledged(first.after) && self.can_write();
+            let may_start = history.marks.has_done(first.marks)
+                && self.session.has_acknowledged(first.after)
+                && self.can_write();
             if may_start {
                 self.start_request(first);
             }
@@ -180,7 +208,7 @@ impl Driver {
             .request
             .topics()
             .zip(&windows)
-            .find(|(_, it)| it.is_empty())
+            .find(|(_, it)| it.is_empty() && !queued.request.is_of_chats())
         {
             let (why, topic) = ("no rule allows it", Some(denied.as_str()));
             self.node
@@ -213,7 +241,7 @@ impl Driver {
         request.topics().map(windows_of).collect()
     }
 
-    fn send_answer(&mut self, reply: &Reply, answer: Result<Vec<u8>, Failure>) {
+    pub(super) fn send_answer(&mut self, reply: &Reply, answer: Result<Vec<u8>, Failure>) {
         count_request("mqtt", &answer);
         let payload = answer.unwrap_or_else(|failure| reply.envelope.failure(failure));
         // [MQTT-3.1.2-24]

@@ -1,7 +1,7 @@
 //! Keeps the connection's subscriptions and permissions in step with its user's topic memberships.
 //!
-//! The user's partition updates the stored session; the connection only commits where it began each subscription. The client is not notified,
-//! and gets no retained messages.
+//! The user's partition updates the stored session; the connection only commits where it began each subscription. The client gets no retained
+//! messages, and a notice only if it listens to `$chats/`.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -53,6 +53,7 @@ impl Driver {
             if let Some(before) = &before {
                 self.end_memberships(before, &update.memberships, now);
             }
+            self.send_membership_notices(before.as_deref(), &update.memberships);
         }
         self.start_memberships(before.as_deref(), now);
         if let (Some(permissions), None) = (&self.permissions, self.session.close_cause()) {

@@ -81,6 +81,8 @@ impl Driver {
                     packet_id,
                     key: None,
                     message,
+                    check: None,
+                    original: None,
                 };
                 self.hint_at_foreign_prefix(What::Publish, outgoing.message.topic.as_str());
                 if self.node.history.reserves(outgoing.message.topic.as_str()) {
@@ -156,8 +158,11 @@ impl Driver {
                 session_expiry_s,
             } => {
                 self.history = None;
-                for outgoing in self.subscribing.take_held() {
-                    self.publish(outgoing);
+                // Otherwise `end` waits for the verdicts.
+                if !self.subscribing.has_checks() {
+                    for outgoing in self.subscribing.take_held() {
+                        self.publish_held(outgoing, now);
+                    }
                 }
                 let access = &self.node.access;
                 let permissions = self.permissions.as_mut();
@@ -226,8 +231,10 @@ impl Driver {
     }
 
     fn publish_in_turn(&mut self, outgoing: Outgoing) {
-        if self.subscribing.holds_publishes() {
-            self.subscribing.hold(outgoing);
+        if self.node.checker.covers(&outgoing.message.topic) {
+            self.check(outgoing);
+        } else if self.subscribing.holds_publishes() {
+            self.subscribing.hold(outgoing.compact());
         } else {
             self.publish(outgoing);
         }

@@ -13,12 +13,13 @@ use crate::subscribe::replay;
 use crate::{clock, task};
 
 impl Driver {
-    /// Tells the session whether `$history/` and `$from/` are reserved in this SUBSCRIBE or UNSUBSCRIBE. A replay can be ended after the last rule is removed.
+    /// Tells the session whether `$history/`, `$from/` and `$chats/` are reserved in this SUBSCRIBE or UNSUBSCRIBE. A replay can be ended after the last rule is removed.
     pub(super) fn reserve_history(&mut self, packet: &Packet) {
         let may_end =
             matches!(packet, Packet::Unsubscribe(_)) && self.inbox.replays().next().is_some();
         self.session
             .reserve_history(may_end || self.node.cluster.has_history_rules());
+        self.session.reserve_chats(self.node.cluster.has_chats());
     }
 
     /// Applies a changed permission to the replays, and discards the live messages that they will read from history. Returns whether the inbox
@@ -60,7 +61,13 @@ impl Driver {
     pub(super) fn read_replay(&self, read: ReplayRead) {
         let (node, handle) = (Arc::clone(&self.node), Arc::clone(&self.handle));
         let epoch = self.persistent.as_ref().map(|it| it.epoch);
-        task::spawn(replay::read_step(node, handle, epoch, read));
+        task::spawn(replay::read_step(
+            node,
+            handle,
+            epoch,
+            read,
+            self.session.wants_live(),
+        ));
     }
 
     /// Passes the result of a read to the inbox.

@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `page` | reads one page of a topic |
 //! | `list` | reads the newest message and a count for many topics |
+//! | `chats` | lists a user's chats, and sets and reads markers |
 //! | `message` | a message as JSON |
-//! | `request` | parses a request to `$history/`, and fits its answer into a packet |
+//! | `request` | parses a request to `$history/` or `$chats/`, and fits its answer into a packet |
 //!
 //! `connection::history` queues and authorizes the requests of a connection.
 
+mod chats;
 mod list;
 mod message;
 mod page;
@@ -25,6 +27,7 @@ use tokio::sync::Semaphore;
 
 use crate::auth::reserved_topics;
 
+pub use chats::{Chat, ChatList, ChatQuery, MarkRequest, Marked};
 pub use message::PageMessage;
 pub use page::{LIMIT_DEFAULT, LIMIT_MAX, Page, PageQuery};
 
@@ -61,6 +64,8 @@ pub enum Code {
     NotAuthorized,
     /// No history rule covers the topic.
     NoHistory,
+    /// Chats are not enabled, or the data format is too old for them.
+    NotEnabled,
     /// The client sends too many requests.
     RateLimited,
     /// The request, or the shortest answer to it, exceeds a size limit.
@@ -78,13 +83,15 @@ impl Reader {
         }
     }
 
-    /// Whether `topic` is reserved for requests, which it is only while a history rule exists. Most topics cost one comparison.
+    /// Whether `topic` is reserved for requests: `$history/` while a history rule exists, and `$chats/` if chats are enabled. Most topics cost
+    /// one comparison.
     #[inline]
     #[must_use]
     pub fn reserves(&self, topic: &str) -> bool {
         topic.starts_with('$')
-            && magpie_session::history_topic(topic).is_some()
-            && self.cluster.has_history_rules()
+            && ((magpie_session::history_topic(topic).is_some()
+                && self.cluster.has_history_rules())
+                || (magpie_session::chat_topic(topic).is_some() && self.cluster.has_chats()))
     }
 
     /// Whether `topic` is reserved for the notices of replays, which it is only while a history rule exists.
@@ -190,6 +197,7 @@ impl From<Code> for &'static str {
             Code::BadRequest => "bad_request",
             Code::NotAuthorized => "not_authorized",
             Code::NoHistory => "no_history",
+            Code::NotEnabled => "not_enabled",
             Code::RateLimited => "rate_limited",
             Code::TooLarge => "too_large",
             Code::Unavailable => "unavailable",

@@ -39,6 +39,8 @@ pub(crate) enum MailboxEvent {
     Finish(oneshot::Sender<()>),
     /// The ACL changed, so the client's subscriptions must be rechecked.
     RulesChanged,
+    /// A notice about a chat of the client's user.
+    ChatNotice(Arc<magpie_codec::Message>),
     /// The HTTP API adds, changes or removes a subscription of the client.
     ChangeSubscription(Box<(SubscriptionChange, OutcomeSender)>),
     /// The topic memberships of the client's user changed.

@@ -113,6 +113,8 @@ pub(crate) async fn publish(
             packet_id: None,
             key: new.key,
             message: Arc::new(new.message),
+            check: None,
+            original: None,
         };
         publisher.publish(cluster, outgoing);
     }

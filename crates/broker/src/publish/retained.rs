@@ -23,6 +23,7 @@ impl Publisher {
             key: None,
             owner,
             published_ms: self.published_ms,
+            original: None,
         };
         let mut record = EncodedRecords::default();
         record.push_publish(&head, &outgoing.message);

@@ -1,6 +1,7 @@
 //! For a bridge from another cluster, no message is accepted after one that was refused and will be sent again.
 //!
-//! The bridge can then keep many messages of a topic in flight, and none overtakes another. It reconnects after a refusal.
+//! The bridge can then keep many messages of a topic in flight, and none overtakes another. It reconnects after a refusal. The same
+//! holds for the last moments of any connection that a failed publish check is about to close.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +15,8 @@ use tokio::sync::oneshot;
 pub(crate) struct StrictOrder {
     /// The ACL has denied a message. Those before it are still submitted.
     is_denied: AtomicBool,
+    /// A message was refused when its turn came. Those that are queued behind it are refused too.
+    is_held_back: AtomicBool,
     /// A submission was not committed.
     has_failed: AtomicBool,
 }
@@ -21,6 +24,15 @@ pub(crate) struct StrictOrder {
 impl StrictOrder {
     pub(crate) fn deny(&self) {
         self.is_denied.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn hold_back(&self) {
+        self.is_held_back.store(true, Ordering::Relaxed);
+        self.deny();
+    }
+
+    pub(crate) fn is_held_back(&self) -> bool {
+        self.is_held_back.load(Ordering::Relaxed)
     }
 
     /// Whether new messages must be refused.

@@ -47,6 +47,8 @@ fn outgoing(topic: &'static str, payload: &'static [u8]) -> Outgoing {
             stamp: None,
             sender: None,
         }),
+        check: None,
+        original: None,
     }
 }
 

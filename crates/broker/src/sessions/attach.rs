@@ -36,7 +36,7 @@ pub(crate) async fn run(
     node: Arc<NodeContext>,
     handle: Arc<Handle>,
     older: SmallVec<[Arc<Handle>; 1]>,
-    attach: Attach,
+    mut attach: Attach,
     will_needs_membership: bool,
     ticket: Ticket,
 ) {
@@ -47,6 +47,26 @@ pub(crate) async fn run(
         };
         if let Some(result) = reason.map(Err) {
             return handle.notify(MailboxEvent::Attached { ticket, result });
+        }
+    }
+    if let Some(stored) = attach
+        .will
+        .as_mut()
+        .filter(|it| node.checker.covers(&it.will.topic))
+    {
+        let checking =
+            node.checker
+                .check_will(&attach.client, attach.owner.as_ref(), &mut stored.will);
+        if let Err(reason) = Box::pin(checking).await {
+            let (why, topic) = (
+                "the publish check does not allow it",
+                stored.will.topic.as_str(),
+            );
+            node.access.refused(What::Will, why, &handle, Some(topic));
+            return handle.notify(MailboxEvent::Attached {
+                ticket,
+                result: Err(reason),
+            });
         }
     }
     // This comes first: after the attach, the older connections can no longer change the session.

@@ -172,9 +172,10 @@ pub(crate) async fn read_step(
     handle: Arc<Handle>,
     epoch: Option<Epoch>,
     mut read: ReplayRead,
+    wants_live: bool,
 ) {
     node.metrics.replay_reads.increment(1);
-    read_parts(&node, &handle, &mut read).await;
+    read_parts(&node, &handle, &mut read, wants_live).await;
     node.metrics.replay_reads.decrement(1);
     if handle.mailbox.is_closed() {
         return;
@@ -253,7 +254,7 @@ pub(crate) fn authorize_resends(
 }
 
 /// Reads pages until the step is full, or the connection has closed.
-async fn read_parts(node: &NodeContext, handle: &Handle, read: &mut ReplayRead) {
+async fn read_parts(node: &NodeContext, handle: &Handle, read: &mut ReplayRead, wants_live: bool) {
     let mut at = 0;
     while let Some(part) = read.parts.get(at)
         && let Some(limit) = read.limit(at)
@@ -267,7 +268,7 @@ async fn read_parts(node: &NodeContext, handle: &Handle, read: &mut ReplayRead) 
                 kept,
                 ..ReplayPage::default()
             }),
-            false => page::read(node, part, limit).await,
+            false => page::read(node, part, limit, wants_live).await,
         };
         drop(permit);
         match page {

@@ -23,6 +23,7 @@ pub(crate) async fn join(node: &TestNode, user: &'static str, filter: &'static s
             qos: QOS1,
             may_publish: false,
             history: VisibleHistory::Joined,
+            receipts: false,
         }),
     }];
     node.cluster

@@ -2,6 +2,7 @@
 
 use anyhow::bail;
 use clap::{ArgGroup, Args, Subcommand};
+use magpie_admin::api::chats::Chat;
 use magpie_admin::api::memberships::{
     HistoryAccess, MEMBERSHIPS_MAX, Membership, MembershipReport,
 };
@@ -9,6 +10,7 @@ use magpie_audit::escape;
 use serde_json::{Value, json};
 
 use super::paged::Paged;
+use super::sessions::last_seen;
 use super::table::Table;
 use crate::node_http::{Method, NodeHttp, segment};
 
@@ -36,6 +38,20 @@ enum Command {
         /// How much history the user may read
         #[arg(long, default_value = "joined", value_parser = ["joined", "all", "none"])]
         history: String,
+        /// Show the user's read marker to other members with this option, and let the user read theirs
+        #[arg(long)]
+        receipts: bool,
+    },
+    /// List the chats of a user with their unread counts, the latest activity first
+    Chats {
+        /// User name
+        user: String,
+        /// The most chats to list
+        #[arg(long, value_name = "N", default_value_t = 1000)]
+        limit: usize,
+        /// Start after this cursor, which the previous list has printed
+        #[arg(long, value_name = "TEXT")]
+        after: Option<String>,
     },
     /// Remove a user from a group; no device is disconnected
     Remove {
@@ -71,8 +87,13 @@ impl MembershipArgs {
                 publish,
                 qos,
                 history,
+                receipts,
             } => {
-                let body = json!({ "publish": publish, "qos": qos, "history": history });
+                let mut body = json!({ "publish": publish, "qos": qos, "history": history });
+                // A node of an earlier release does not know the field.
+                if *receipts {
+                    body["receipts"] = json!(true);
+                }
                 let response = node.send(Method::Put, &path(user, filter), &body)?;
                 print(
                     response,
@@ -80,6 +101,18 @@ impl MembershipArgs {
                     [user, filter],
                     ["is now a member of", "was already a member of"],
                 )
+            }
+            Command::Chats { user, limit, after } => {
+                let path = format!("/users/{}/chats?", segment(user));
+                let list = Paged::read(
+                    node,
+                    (&path, "chats"),
+                    MEMBERSHIPS_MAX,
+                    *limit,
+                    after.as_deref(),
+                )?;
+                list.print(json, chats_table);
+                Ok(())
             }
             Command::Remove { user, filter } => {
                 let Some(response) = node.delete_with_response(&path(user, filter))? else {
@@ -117,6 +150,28 @@ impl MembershipArgs {
             }
         }
     }
+}
+
+/// The end of the year 9999. Clients mute a chat for ever with a larger time.
+const LAST_MS: u64 = 253_402_300_799_000;
+
+fn chats_table(chats: &[Chat]) -> Table {
+    let mut table = Table::new(&["CHAT", "UNREAD", "NEWEST", "SENDER", "READ", "MUTED UNTIL"]);
+    for it in chats {
+        let unread = format!("{}{}", it.unread, if it.more { "+" } else { "" });
+        let newest = last_seen(it.newest.as_ref().map(|it| it.published_ms));
+        let sender = it.newest.as_ref().and_then(|it| it.sender.as_deref());
+        let muted = last_seen(it.marked.muted_until_ms.map(|it| it.min(LAST_MS)));
+        table.row([
+            &it.marked.topic,
+            &unread,
+            &newest,
+            &sender.unwrap_or("-"),
+            &it.marked.read,
+            &muted,
+        ]);
+    }
+    table
 }
 
 pub(super) fn table(memberships: &[Membership]) -> Table {

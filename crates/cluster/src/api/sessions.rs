@@ -23,6 +23,22 @@ type HeldId = (Option<PacketId>, PartitionId);
 const PART_BYTES: usize = 4 << 20;
 
 impl Cluster {
+    /// The position of the message that a publish would repeat, if its partition has one.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if the partition does not answer; [`Error::Stopping`].
+    pub fn first_attempt<'a>(
+        &'a self,
+        retry: &'a crate::Retry,
+    ) -> BoxFuture<'a, Result<Option<Position>, Error>> {
+        let indexes = &self.parts().read_indexes[usize::from(retry.partition.0)];
+        Box::pin(crate::sessions::first_attempt::find(
+            self.read_context(),
+            indexes,
+            retry,
+        ))
+    }
+
     /// Makes a connection the client's only one, cluster-wide. When this returns, any previous connection is closed or fenced, and the
     /// progress that it handed over is merged into the session.
     ///

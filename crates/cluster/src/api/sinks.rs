@@ -273,9 +273,8 @@ impl Cluster {
             filters.any(|filter| filter.matches(&topic))
         };
         // A push event about a dead letter could be rejected, and become a dead letter in turn.
-        if is_in(&direct) || is_in(&self.inner.control.config().push_filters) {
-            let why =
-                "the dead-letter topic must match neither direct_filters nor cluster.push_filters";
+        if is_in(&direct) || is_in(&self.inner.control.config().all_push_filters()) {
+            let why = "the dead-letter topic must match none of direct_filters, cluster.push_filters and cluster.member_push_filters";
             return Err(invalid("dead_letter_topic", why));
         }
         Ok(())

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use magpie_codec::{Text, TopicFilter};
+use magpie_state::control::Requirement;
 use magpie_state::{
     ClientId, MembershipChange, PartitionId, Position, Record, TopicMembership,
     TopicMembershipRecord, Version, partitions_of,
@@ -11,7 +12,7 @@ use magpie_state::{
 
 use crate::api::Cluster;
 use crate::stream::Done;
-use crate::{Error, Exception, MembershipOutcome};
+use crate::{Error, Exception, Mark, MembershipOutcome};
 
 impl Cluster {
     /// Whether any user may have a topic membership. It becomes true on all nodes before the first one is added, and stays true.
@@ -54,6 +55,12 @@ impl Cluster {
         Box::pin(async move {
             if self.is_split_off() {
                 return Err(Error::NotProposed("a seed belongs to another cluster"));
+            }
+            let has_receipts = changes
+                .iter()
+                .any(|it| it.options.is_some_and(|it| it.receipts));
+            if has_receipts {
+                self.require_chats()?;
             }
             let changing = self.parts().topic_memberships.change(changes);
             let too_late = Error::Unknown("a node or a partition has not confirmed the change yet");
@@ -100,6 +107,64 @@ impl Cluster {
             let memberships = &self.parts().topic_memberships;
             memberships.of_filter(filter, after, limit).await
         })
+    }
+
+    /// Whether `cluster.chats` is set on this node.
+    #[must_use]
+    pub fn has_chats(&self) -> bool {
+        self.inner.config.chats
+    }
+
+    /// The filters whose push events name members.
+    #[must_use]
+    pub fn member_push_filters(&self) -> &[String] {
+        &self.inner.config.member_push_filters
+    }
+
+    /// Checks that the data format has markers.
+    ///
+    /// # Errors
+    /// [`Error::TooNew`].
+    pub fn require_chats(&self) -> Result<(), Error> {
+        self.allows(Requirement::CHATS.version)
+            .then_some(())
+            .ok_or(Error::TooNew(Requirement::CHATS))
+    }
+
+    /// Whether a partition has committed its log up to a position.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if the partition has no leader.
+    pub fn has_committed(
+        &self,
+        partition: PartitionId,
+        position: Position,
+    ) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move {
+            let passed = *self.parts().tails[usize::from(partition.0)].passed.borrow();
+            Ok(position.index() <= passed
+                || position.index() <= self.parts().topic_memberships.read_index(partition).await?)
+        })
+    }
+
+    /// Changes a marker, and returns its membership; `None` if there is none. The position must be [committed](Self::has_committed).
+    ///
+    /// # Errors
+    /// The change may still take effect; retrying is safe.
+    pub fn mark_chat(&self, mark: Mark) -> BoxFuture<'_, Result<Option<TopicMembership>, Error>> {
+        Box::pin(self.parts().topic_memberships.mark(mark))
+    }
+
+    /// Reads one membership linearizably. It needs data format 5.
+    ///
+    /// # Errors
+    /// [`Error::NotProposed`] if the user's partition does not answer; [`Error::Stopping`].
+    pub fn membership<'a>(
+        &'a self,
+        user: &'a Text,
+        filter: &'a str,
+    ) -> BoxFuture<'a, Result<Option<TopicMembership>, Error>> {
+        Box::pin(self.parts().topic_memberships.one(user, filter, None))
     }
 
     /// Commits a [`TopicMembershipRecord::Synchronize`]. Returns false if its memberships are out of date, and must be read again.

@@ -164,7 +164,7 @@ impl ControlPlane {
 
     /// Removes the cursor of push events once no filter is listed. Otherwise a later filter would cause events for all messages since.
     async fn remove_push_cursor(&self, group: &Partition) {
-        if self.inner.config.push_filters.is_empty()
+        if self.inner.config.all_push_filters().is_empty()
             && let Some(cursor) = group.with_state(|state| state.push_cursor().cloned())
         {
             let command = PartitionCommand::Push(Box::new(PushStep {

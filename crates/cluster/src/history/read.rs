@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use magpie_codec::{TopicFilter, TopicName};
+use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_failpoint::{Size, wall_ms};
 use magpie_history::{
     BlockWriter, Entry, Found, Selection, Span, Topics, View, entries, newest_first, scan,
@@ -32,6 +32,8 @@ pub const HISTORY_SELECTIONS_MAX: usize = 1000;
 const REPLY_BYTES_MAX: usize = 2 << 20;
 /// A selection stops after this many entries, even if it hid or skipped them all.
 const VISITS_MAX: Size<u32> = Size::new(200_000, "history page", 5);
+/// A selection for a chat list stops after this many entries beyond its limit, because a list has many selections.
+const CHAT_SKIPS_MAX: u32 = 1000;
 /// The timeout of one replica's answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
@@ -60,6 +62,11 @@ pub struct HistorySelection {
     pub windows: Vec<HistoryWindow>,
     /// If not empty, only the rules with these ids count, and the page has their [`ranges`](HistoryPage::ranges).
     pub rules: Vec<u64>,
+    /// For a chat list: leaves out quiet messages, and ends after a few that are left out. Every replica knows this and the next field from data
+    /// format 5 on.
+    pub is_for_chats: bool,
+    /// Leaves out the messages of this user.
+    pub except_sender: Option<Text>,
 }
 
 /// The result of one selection.
@@ -101,6 +108,8 @@ impl HistorySelection {
             only_count: false,
             windows: vec![HistoryWindow::ALL],
             rules: Vec::new(),
+            is_for_chats: false,
+            except_sender: None,
         }
     }
 
@@ -123,6 +132,8 @@ impl HistorySelection {
             only_count: self.only_count,
             windows: self.windows.iter().map(HistoryWindow::encode).collect(),
             rules: self.rules.clone(),
+            is_for_chats: self.is_for_chats,
+            except_sender: self.except_sender.as_deref().map(str::to_owned),
         }
     }
 }
@@ -286,13 +297,26 @@ impl Reader {
             })
         };
         let (mut block, mut count, mut visits) = (BlockWriter::default(), 0, 0);
+        let visits_max = match wanted.is_for_chats {
+            true => wanted.limit.min(HISTORY_LIMIT_MAX) + CHAT_SKIPS_MAX,
+            false => VISITS_MAX.get(),
+        };
         let mut last = wanted.after.clone();
         let visit = |found: &Found<'_>| {
             visits += 1;
             let topic = std::str::from_utf8(found.topic).ok();
             let topic = topic.filter(|topic| is_wanted(found, topic));
             let entry = topic.and_then(|_| found.entry());
-            let entry = entry.filter(|it| !archived_of(it).has_expired(self.now_ms));
+            let entry = entry.filter(|it| {
+                let archived = archived_of(it);
+                let is_own = wanted
+                    .except_sender
+                    .as_ref()
+                    .is_some_and(|user| user.as_bytes() == it.sender);
+                !(is_own
+                    || archived.has_expired(self.now_ms)
+                    || (wanted.is_for_chats && archived.is_quiet()))
+            });
             if let Some((entry, topic)) = entry.zip(topic)
                 && is_kept(entry, topic)
             {
@@ -308,12 +332,16 @@ impl Reader {
                 last = Some(cursor_at(found));
                 if !wanted.only_count {
                     block.push(entry);
+                    // A chat list needs no proof that older messages follow, which could take a search through all runs.
+                    if wanted.is_for_chats && count >= wanted.limit {
+                        return ControlFlow::Break(cursor_at(found));
+                    }
                 }
             } else if entry.is_some() {
                 // The replicated floor lags behind the retention period.
                 completeness.floor = completeness.floor.max(Position(found.position));
             }
-            match visits >= VISITS_MAX.get() {
+            match visits >= visits_max {
                 true => ControlFlow::Break(cursor_at(found)),
                 false => ControlFlow::Continue(()),
             }

@@ -2,14 +2,29 @@
 
 use std::time::Duration;
 
-use magpie_codec::Text;
-use magpie_state::{ClientId, Epoch};
+use magpie_codec::{Text, TopicName};
+use magpie_state::{ClientId, Epoch, Position};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{Direct, Handover};
 
 /// Requests to this node, in order of arrival. Bounded; the broker must keep draining it.
 pub type Events = mpsc::Receiver<Event>;
+
+/// A change of a user's marker in a chat, or the notice of one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mark {
+    /// The user name.
+    pub user: Text,
+    /// The chat.
+    pub chat: TopicName,
+    /// The client that requests it, which needs no notice. Empty for a backend.
+    pub by: ClientId,
+    /// The position up to which the user has read.
+    pub read: Option<Position>,
+    /// The end of the mute, in Unix milliseconds.
+    pub muted_until_ms: Option<u64>,
+}
 
 /// Something that the cluster needs the broker to do.
 pub enum Event {
@@ -48,6 +63,8 @@ pub enum Event {
         /// Send when every connection has them. Dropping the sender makes the cluster ask again.
         updated: oneshot::Sender<()>,
     },
+    /// Tell the other devices of these users that their markers have changed.
+    Marked(Vec<Mark>),
     /// Close every client connection: this node has lacked a quorum for so long that the cluster may have declared it down.
     CloseAll {
         /// The reason, for the log and the DISCONNECT.

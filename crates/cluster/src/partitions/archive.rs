@@ -20,7 +20,7 @@ use magpie_raft::{LogRange, RawAccess};
 use magpie_state::partition::{
     HistoryExtent, PartitionCommand, PartitionState, SeriesSpec, Skip, queueable,
 };
-use magpie_state::{Archived, HistoryRule, PartitionId, Position};
+use magpie_state::{Archived, HistoryRule, PartitionId, Position, Version};
 
 use super::replica_task::Partition;
 use super::sink_notes::SinkNotes;
@@ -147,6 +147,9 @@ impl Archive {
         loop {
             let guard = Arc::clone(&self.following).lock_owned().await;
             let guard = self.discard_if_stale(guard).await?;
+            if self.group.with_state(PartitionState::version) >= Version::FIFTH {
+                self.store.write_topic_filters();
+            }
             let rules = self.all();
             for AnySeries { spec, series } in &rules {
                 series.raise_floor(Position::end_of(spec.floor).0);

@@ -235,6 +235,7 @@ mod tests {
                 stamp: None,
                 sender: None,
             }),
+            original: None,
         };
         Retained {
             topic,

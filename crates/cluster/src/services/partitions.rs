@@ -134,6 +134,13 @@ impl proto::partitions_server::Partitions for PartitionService {
         self.answer(request).await
     }
 
+    async fn first_attempt(
+        &self,
+        request: Request<proto::FirstAttemptRequest>,
+    ) -> Result<Response<proto::FirstAttemptReply>, Status> {
+        self.answer(request).await
+    }
+
     async fn sink_skips(
         &self,
         request: Request<proto::SinkSkipsRequest>,

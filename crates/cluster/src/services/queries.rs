@@ -31,6 +31,7 @@ macro_rules! questions {
 
 questions! {
     ReadIndexRequest -> ReadIndexReply: read_index, crate::partitions::read_index::serve;
+    FirstAttemptRequest -> FirstAttemptReply: first_attempt, crate::sessions::first_attempt::serve;
     RetainedRequest -> RetainedReply: retained, crate::retained::read::serve;
     TopicMembershipsRequest -> TopicMembershipsReply: topic_memberships, crate::sessions::topic_memberships::serve;
     HistoryReadRequest -> HistoryReadReply: history_read, crate::history::read::serve;

@@ -71,6 +71,20 @@ impl proto::sessions_server::Sessions for SessionService {
         Ok(Response::new(reply))
     }
 
+    async fn notify_chats(
+        &self,
+        request: Request<proto::ChatNotices>,
+    ) -> Result<Response<proto::ChatNoticesReply>, Status> {
+        // A node that is starting has no connections.
+        if let Some(formed) = self.cluster.inner.formed.get() {
+            formed
+                .topic_memberships
+                .notify_connections(&request.get_ref().notices)
+                .await;
+        }
+        Ok(Response::new(proto::ChatNoticesReply {}))
+    }
+
     async fn update_memberships(
         &self,
         request: Request<proto::UpdateMembershipsRequest>,

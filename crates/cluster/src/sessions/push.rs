@@ -9,7 +9,8 @@
 //! client at most once per topic. A large round takes several commands, and the next leader resumes it from the replicated cursor.
 //!
 //! The cursor does not hold back the log. Rounds read the topic index, which keeps a trimmed message for as long as a session has not
-//! acknowledged it, and no other message causes an event.
+//! acknowledged it. For `member_push_filters`, the recipients are the members of a chat, who need no session; their trimmed messages come
+//! from history.
 
 mod event;
 mod pace;
@@ -29,6 +30,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::Config;
+use crate::partitions::index::PartitionIndex;
 use crate::partitions::leader_gauges::LeaderGauges;
 use crate::partitions::replica_task::{Partition, propose, rounds, uncancelled};
 use crate::share::ShareParts;
@@ -47,10 +49,17 @@ const FORMAT_KNOWN_AFTER: Duration = Duration::from_secs(10);
 
 /// Publishes the push events of the partitions that this node leads, until the node stops.
 pub(crate) async fn run(parts: Arc<ShareParts>, config: Arc<Config>, stop: CancellationToken) {
-    let filters = config.push_filters.iter();
-    let filters: Vec<_> = filters
-        .filter_map(|it| TopicFilter::try_from(it.as_str()).ok())
-        .collect();
+    let parse = |texts: &[String]| {
+        Vec::from_iter(
+            texts
+                .iter()
+                .filter_map(|it| TopicFilter::try_from(it.as_str()).ok()),
+        )
+    };
+    let (filters, member_filters) = (
+        parse(&config.all_push_filters()),
+        parse(&config.member_push_filters),
+    );
     if filters.is_empty() {
         return;
     }
@@ -60,6 +69,7 @@ pub(crate) async fn run(parts: Arc<ShareParts>, config: Arc<Config>, stop: Cance
         parts,
         config,
         filters,
+        member_filters,
     });
     push.parts.groups.lead(&stop, Arc::clone(&push), lead);
     let follow = futures::future::join(push.follow(), push.warn_of_old_format());
@@ -70,7 +80,9 @@ pub(crate) async fn run(parts: Arc<ShareParts>, config: Arc<Config>, stop: Cance
 struct Push {
     parts: Arc<ShareParts>,
     config: Arc<Config>,
+    /// Those of both settings.
     filters: Vec<TopicFilter>,
+    member_filters: Vec<TopicFilter>,
     /// Indexed by partition. A leader holds the lock for its whole term.
     paces: Vec<Mutex<Pace>>,
 }
@@ -78,6 +90,14 @@ struct Push {
 impl Push {
     fn is_allowed(&self) -> bool {
         self.parts.control.allows(Version::FOURTH)
+    }
+
+    /// Before data format 5, their topics have events by session.
+    fn member_filters(&self) -> &[TopicFilter] {
+        match self.parts.control.allows(Version::FIFTH) {
+            true => &self.member_filters,
+            false => &[],
+        }
     }
 
     /// Keeps pace in the partitions that this node does not lead. Never returns.
@@ -155,7 +175,9 @@ impl Leader<'_> {
         };
         let index = self.push.parts.groups.index(self.partition)?;
         let mut round = Round::new(self.push.config.push_payload_bytes, cursor.round.is_some());
-        let upto = round.read(&index, &self.push.filters, after, upto).await?;
+        (round.skips_quiet, round.member_filters) =
+            (self.push.config.chats, self.push.member_filters().to_vec());
+        let upto = self.read(&mut round, &index, after, upto).await?;
         if round.is_empty() && cursor.round.is_none() {
             self.searched = upto;
             self.lag.set([0]);
@@ -168,6 +190,26 @@ impl Leader<'_> {
         let published = self.publish(cursor, upto, round).await;
         pace.restart(Instant::now());
         published
+    }
+
+    /// Fills a round, and returns its end.
+    async fn read(
+        &self,
+        round: &mut Round,
+        index: &PartitionIndex,
+        after: Position,
+        upto: Position,
+    ) -> Option<Position> {
+        let trimmed =
+            || Position::end_of(self.group.with_state(PartitionState::trimmed)).clamp(after, upto);
+        let (before, control) = (trimmed(), &self.push.parts.control);
+        let reading = round.read_history(control, self.partition, after, before);
+        tokio::time::timeout(self.push.config.publish_deadline, reading)
+            .await
+            .ok()??;
+        let end = round.read(index, &self.push.filters, after, upto).await?;
+        // Otherwise the log was trimmed meanwhile, and both sources may have left out a message.
+        (round.member_filters.is_empty() || trimmed() == before).then_some(end)
     }
 
     /// Moves the cursor without events, so the interval does not restart.

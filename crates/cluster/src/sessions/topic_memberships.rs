@@ -10,6 +10,7 @@
 //! The partition's leader completes a committed change, so it does not depend on the node that took the request.
 
 mod confirm;
+pub(crate) mod markers;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -73,6 +74,7 @@ pub(crate) struct TopicMemberships {
     pub(crate) deadline: Duration,
     /// Whether this node has seen that every node reads memberships at CONNECT.
     pub(crate) is_enabled_everywhere: AtomicBool,
+    pub(crate) notices: markers::Notices,
     pub(crate) stop: CancellationToken,
 }
 
@@ -265,13 +267,16 @@ impl TopicMemberships {
         Ok(all)
     }
 
+    /// A request without an index is linearizable.
     async fn read(
         &self,
         partition: PartitionId,
         mut request: proto::TopicMembershipsRequest,
     ) -> Result<(Position, Vec<TopicMembership>), Error> {
         request.partition = u32::from(partition.0);
-        request.at_least = self.read_index(partition).await?;
+        if request.at_least == 0 {
+            request.at_least = self.read_index(partition).await?;
+        }
         let (asking, request) = (self.control.asking(), &request);
         let here = || async move {
             let served = serve(&self.groups, request.clone());
@@ -291,7 +296,7 @@ impl TopicMemberships {
         Ok((Position(reply.revision), memberships))
     }
 
-    async fn read_index(&self, partition: PartitionId) -> Result<u64, Error> {
+    pub(crate) async fn read_index(&self, partition: PartitionId) -> Result<u64, Error> {
         let index = self.read_indexes[usize::from(partition.0)].ask().await;
         index.ok_or(Error::NotProposed(
             "a partition has no leader with a quorum",
@@ -324,7 +329,8 @@ pub(crate) async fn serve(
     let (after, limit) = (&request.after, request.limit as usize);
     let (revision, found) = group.with_state(|state| {
         let found = match (&request.user, &request.filter) {
-            (Some(user), _) => state.memberships_of_user(user, after, limit),
+            (Some(user), Some(filter)) => Vec::from_iter(state.membership(user, filter)),
+            (Some(user), None) => state.memberships_of_user(user, after, limit),
             (None, Some(filter)) => state.memberships_of_filter(filter, after, limit),
             (None, None) => Vec::new(),
         };

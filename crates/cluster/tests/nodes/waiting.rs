@@ -140,6 +140,7 @@ async fn publish(node: &Node, messages: &[(String, String)]) {
                 dedup: None,
                 key: None,
                 owner: None,
+                original: None,
             };
             let records = by_partition
                 .entry(node.cluster.partition_of(&message.topic))

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use magpie_failpoint::Size;
 
-use super::{MAGIC, Summary, remove_file, trailer_crc};
+use super::{MAGIC, MAGIC_WITH_TOPICS, Summary, TopicHash, remove_file, topics, trailer_crc};
 use crate::block::{put_bytes, put_number};
 use crate::{BlockWriter, Entry, Error, Span};
 
@@ -32,10 +32,12 @@ pub(crate) struct RunWriter {
     bounds: [u64; 3],
     index: Vec<u8>,
     senders: Vec<u32>,
+    /// `None` writes the file without a Bloom filter.
+    topics: Option<Vec<TopicHash>>,
 }
 
 impl RunWriter {
-    pub(crate) fn create(path: PathBuf, span: Span) -> Result<Self, Error> {
+    pub(crate) fn create(path: PathBuf, span: Span, has_topics: bool) -> Result<Self, Error> {
         let file = OpenOptions::new()
             .write(true)
             .create_new(true)
@@ -54,6 +56,7 @@ impl RunWriter {
             bounds: [0; 3],
             index: Vec::new(),
             senders: Vec::new(),
+            topics: has_topics.then(Vec::new),
         })
     }
 
@@ -78,6 +81,10 @@ impl RunWriter {
         summary.latest_ms = summary.latest_ms.max(time_ms);
         summary.messages += 1;
         self.note_sender(entry.sender);
+        if let Some(topics) = &mut self.topics {
+            let hash = TopicHash::of(entry.topic);
+            topics.extend(Some(hash).filter(|it| topics.last() != Some(it)));
+        }
         self.block.push(entry);
         match self.block.bytes().len() >= BLOCK_BYTES.get() {
             true => self.end_block(),
@@ -94,6 +101,7 @@ impl RunWriter {
             .iter()
             .flat_map(|hash| hash.to_le_bytes())
             .collect();
+        let topics = self.topics.as_deref().map(topics::encode);
         let summary = &mut self.summary;
         let fields = [
             self.index.len() as u64,
@@ -103,11 +111,22 @@ impl RunWriter {
             summary.messages,
             summary.earliest_ms,
             summary.latest_ms,
-            MAGIC,
+            if topics.is_some() {
+                MAGIC_WITH_TOPICS
+            } else {
+                MAGIC
+            },
         ];
-        let trailer = fields.map(u64::to_le_bytes).concat();
+        let length = topics.as_ref().map(|it| it.len() as u64);
+        let trailer = Vec::from_iter(length.into_iter().chain(fields).flat_map(u64::to_le_bytes));
         let crc = u64::from(trailer_crc(&trailer, summary.span)).to_le_bytes();
-        for part in [&self.index[..], &senders, &trailer, &crc] {
+        for part in [
+            &self.index[..],
+            &senders,
+            &topics.unwrap_or_default(),
+            &trailer,
+            &crc,
+        ] {
             self.file.write_all(part).map_err(Error::io(&self.path))?;
             summary.bytes += part.len() as u64;
         }

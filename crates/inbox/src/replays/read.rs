@@ -63,6 +63,8 @@ pub struct ReplayPage {
     pub upto: Position,
     /// Notifies the client that messages before this page may be missing; from [`ReplayPart::notice`].
     pub notice: Option<LogMessage>,
+    /// Follows the page if the replay ends with it; from [`ReplayPart::live_notice`].
+    pub live_notice: Option<LogMessage>,
     /// The messages that history kept during this read, for each of the replay's rules.
     pub kept: Vec<Kept>,
 }
@@ -181,6 +183,12 @@ impl ReplayPart {
     pub fn notice(&self, message: Message) -> LogMessage {
         notice_of(self.number, NoticeKind::NotKept, message)
     }
+
+    /// As [`notice`](Self::notice), for the end of the replay.
+    #[must_use]
+    pub fn live_notice(&self, message: Message) -> LogMessage {
+        notice_of(self.number, NoticeKind::Live, message)
+    }
 }
 
 /// A step may have one notice of each kind for a replay.
@@ -188,6 +196,7 @@ impl ReplayPart {
 pub(super) enum NoticeKind {
     NotKept,
     Narrowed,
+    Live,
 }
 
 /// The position of a notice lies before the first log entry, so it is no other message's.
@@ -197,6 +206,7 @@ pub(super) fn notice_of(number: u32, kind: NoticeKind, message: Message) -> LogM
         position: Position(match kind {
             NoticeKind::NotKept => 1 + number % count,
             NoticeKind::Narrowed => count - number % count,
+            NoticeKind::Live => 1 + (number + count / 2) % count,
         }),
         publisher: ClientId(Text::from_static("")),
         qos: QoS::AtLeastOnce,

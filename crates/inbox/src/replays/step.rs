@@ -4,7 +4,7 @@ use std::mem;
 
 use magpie_codec::QoS;
 use magpie_session::{Delivery, Session};
-use magpie_state::{ClientId, PartitionId};
+use magpie_state::{ClientId, PartitionId, ReplayCursor};
 
 use super::read::Purpose;
 use super::{ReplayPart, ReplayRead, Replays, Running, Step, Track};
@@ -199,6 +199,13 @@ impl Replays {
         let mut cursor = part.cursor;
         // The terms may have narrowed during the read.
         cursor.terms = replay.cursors[at].terms.clone();
+        (cursor.open, cursor.after) = (0, page.next);
+        if cursor.after.is_none() {
+            cursor.above = cursor.upto.unwrap_or(page.upto);
+            cursor.upto = cursor.upto.filter(|_| cursor.is_last);
+        }
+        replay.cursors[at] = cursor.clone();
+        let is_live = !replay.is_ended() && replay.cursors.iter().all(ReplayCursor::is_finished);
         if let Some(state) = session.subscription(&replay.filter)
             && let Some(grant) = Grant::of([*state])
         {
@@ -208,19 +215,18 @@ impl Replays {
                 cursor.terms.allow(it.position, it.published_ms)
                     && !(state.options.no_local && it.publisher == *client)
             });
-            deliveries.extend(notice.chain(items).map(|item| {
-                let origin = Origin::Replayed(partition, item.position, parity);
-                grant
-                    .clone()
-                    .delivery(item, item.qos.min(grant.qos), origin, now)
-            }));
+            deliveries.extend(
+                notice
+                    .chain(items)
+                    .chain(page.live_notice.iter().filter(|_| is_live))
+                    .map(|item| {
+                        let origin = Origin::Replayed(partition, item.position, parity);
+                        grant
+                            .clone()
+                            .delivery(item, item.qos.min(grant.qos), origin, now)
+                    }),
+            );
         }
-        (cursor.open, cursor.after) = (0, page.next);
-        if cursor.after.is_none() {
-            cursor.above = cursor.upto.unwrap_or(page.upto);
-            cursor.upto = cursor.upto.filter(|_| cursor.is_last);
-        }
-        replay.cursors[at] = cursor.clone();
         self.turns.retain(|turn| *turn != (number, partition));
         self.enqueue(number, &cursor);
         self.step.advanced.push((number, cursor));

@@ -193,6 +193,7 @@ fn page_of(world: &World, part: &ReplayPart, most: usize, floor: Position) -> Re
         upto,
         notice: None,
         kept: TOPICS[..4].iter().copied().map(kept).collect(),
+        live_notice: None,
     }
 }
 

@@ -77,6 +77,12 @@ pub(crate) struct ClusterSettings {
     /// that have not acknowledged a topic's newest message. This does not need `events`.
     #[serde(deserialize_with = "magpie_config::list")]
     pub(crate) push_filters: Vec<String>,
+    /// Topic filters whose push events name users instead: the members of the chat who have not read its newest message and have not muted it,
+    /// with or without a session. It takes precedence over `push_filters`, and needs data format 5.
+    #[serde(deserialize_with = "magpie_config::list")]
+    pub(crate) member_push_filters: Vec<String>,
+    /// Enables read markers and chat lists, reserves `$chats/`, and gives the user property `magpie-quiet` its meaning. Set it on all nodes.
+    pub(crate) chats: bool,
     /// Minimum time between two push events for one client and topic, 1s to 1h. The messages in between are reported together.
     #[serde(with = "humantime_serde")]
     pub(crate) push_interval: Duration,
@@ -150,6 +156,8 @@ impl Default for ClusterSettings {
             retained_bytes_max: ByteSize::b(config.retained_bytes_max),
             events: config.events,
             push_filters: config.push_filters,
+            member_push_filters: config.member_push_filters,
+            chats: config.chats,
             push_interval: config.push_interval,
             push_delay: config.push_delay,
             push_payload_bytes: ByteSize::b(config.push_payload_bytes as u64),
@@ -185,6 +193,10 @@ impl ClusterSettings {
         config.retained_bytes_max = self.retained_bytes_max.as_u64();
         config.events = self.events;
         config.push_filters.clone_from(&self.push_filters);
+        config
+            .member_push_filters
+            .clone_from(&self.member_push_filters);
+        config.chats = self.chats;
         config.push_interval = self.push_interval;
         config.push_delay = self.push_delay;
         config.push_payload_bytes =

@@ -26,6 +26,7 @@ const PUBLIC_TYPES: &[&str] = &[
     "Kind",
     "LogFormat",
     "NameSource",
+    "OnFailure",
     "PasswordSharing",
     "RatePolicy",
     "TlsMode",
@@ -42,6 +43,7 @@ const PUBLIC_KEYS: &[&str] = &[
     "auth.jwt_subscriptions_claim",
     "auth.jwt_superuser_claim",
     "auth.jwt_username_claim",
+    "cluster.member_push_filters",
     "cluster.push_filters",
     "cluster.retention",
     "cluster_advertise",
@@ -49,6 +51,7 @@ const PUBLIC_KEYS: &[&str] = &[
     "direct_filters",
     "log_level",
     "node_name",
+    "publish_check.filters",
     "seeds",
     "session.response_information",
     "session.server_reference",
@@ -58,7 +61,7 @@ const PUBLIC_KEYS: &[&str] = &[
 ];
 
 /// Settings with a URL. Its user name, password, path and query can all be credentials.
-const URL_KEYS: &[&str] = &["auth.http_url", "auth.jwks"];
+const URL_KEYS: &[&str] = &["auth.http_url", "auth.jwks", "publish_check.url"];
 
 /// Settings whose whole value is secret, such as HTTP headers.
 const SECRET_KEYS: &[&str] = &[];

@@ -173,6 +173,7 @@ impl NodeConfig {
                 connection: magpie_broker::ConnectionConfig::default(),
                 session: settings.session.clone(),
                 auth: settings.auth.clone(),
+                publish_check: settings.publish_check.clone(),
                 mailbox: settings.mailbox.clone(),
                 history: settings.history.clone(),
                 sys_topics: settings.sys_topics.clone(),

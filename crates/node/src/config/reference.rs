@@ -57,7 +57,7 @@ const COMMON: [(&str, &str); 10] = [
 ];
 
 /// Each section, in the order of the page, with its heading.
-const SECTIONS: [(&str, &str); 9] = [
+const SECTIONS: [(&str, &str); 10] = [
     (
         "",
         "## Node and listeners\n\nThese keys are at the top level of the file. Each is also a flag.\n",
@@ -70,6 +70,10 @@ const SECTIONS: [(&str, &str); 9] = [
     (
         "mailbox",
         "## `[mailbox]`: the delivery queue of a connection\n",
+    ),
+    (
+        "publish_check",
+        "## `[publish_check]`: a check before publish\n\nSee the [guide](../guides/publish-check.md).\n",
     ),
     ("history", "## `[history]`: reading message history\n"),
     (

@@ -79,6 +79,7 @@ pub(crate) struct Settings {
     /// only errors unless you name it, as in `info,openraft=info`.
     pub(crate) log_level: String,
     pub(crate) auth: magpie_auth::AuthConfig,
+    pub(crate) publish_check: magpie_auth::PublishCheckConfig,
     pub(crate) session: magpie_broker::SessionConfig,
     pub(crate) mailbox: magpie_broker::MailboxConfig,
     pub(crate) history: magpie_broker::HistoryConfig,
@@ -135,6 +136,7 @@ impl Default for Settings {
             log_format: LogFormat::Text,
             log_level: "info".to_owned(),
             auth: magpie_auth::AuthConfig::default(),
+            publish_check: magpie_auth::PublishCheckConfig::default(),
             session: magpie_broker::SessionConfig::default(),
             mailbox: magpie_broker::MailboxConfig::default(),
             history: magpie_broker::HistoryConfig::default(),

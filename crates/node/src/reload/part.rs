@@ -37,6 +37,7 @@ enum Kind {
     ListenerTls(Option<Https>),
     Auth(AuthFile),
     KeySet,
+    PublishCheck,
 }
 
 /// The components that start later than the HTTP server.
@@ -115,6 +116,10 @@ impl Part {
                 config.watch_secrets || !file.is_secret(),
             );
         }
+        let files = config.broker.publish_check.files();
+        if !files.is_empty() {
+            add(Kind::PublishCheck, files, config.watch_secrets);
+        }
         if auth.jwks.is_some() {
             parts.push(Self {
                 settings: vec!["auth.jwks"],
@@ -156,6 +161,9 @@ impl Part {
             (Kind::Auth(file), _, Some(broker)) => {
                 Box::new(move || auth_file(setting, file, &broker))
             }
+            (Kind::PublishCheck, _, Some(broker)) => {
+                Box::new(move || outcome(broker.reload_publish_check()))
+            }
             (Kind::KeySet, _, Some(broker)) => {
                 return outcome(
                     broker
@@ -165,7 +173,14 @@ impl Part {
                         .map_err(Problem::from),
                 );
             }
-            (Kind::ClusterSecrets(_) | Kind::ClusterTls | Kind::Auth(_) | Kind::KeySet, ..) => {
+            (
+                Kind::ClusterSecrets(_)
+                | Kind::ClusterTls
+                | Kind::Auth(_)
+                | Kind::KeySet
+                | Kind::PublishCheck,
+                ..,
+            ) => {
                 return Outcome::NotStarted;
             }
         };

@@ -48,6 +48,23 @@ impl From<ReasonCode> for Accepted {
     }
 }
 
+/// The content of the PUBACK or PUBREC for a refused message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Refused {
+    pub(super) reason: ReasonCode,
+    /// The Reason String.
+    pub(super) detail: Option<Text>,
+}
+
+impl From<ReasonCode> for Refused {
+    fn from(reason: ReasonCode) -> Self {
+        Self {
+            reason,
+            detail: None,
+        }
+    }
+}
+
 /// A PUBREL whose PUBCOMP waits for the node to release the Packet Identifier.
 #[derive(Debug)]
 pub(crate) struct OpenRelease {
@@ -160,7 +177,7 @@ impl Established {
             counted: false,
             asked_at: now,
         };
-        self.publishes.push_answered(publish, Err(reason));
+        self.publishes.push_answered(publish, Err(reason.into()));
         self.acknowledge(outputs)
     }
 
@@ -243,21 +260,26 @@ impl Established {
     pub(crate) fn handle_published(
         &mut self,
         number: u32,
-        outcome: Result<Accepted, ReasonCode>,
+        outcome: Result<Accepted, Refused>,
         outputs: &mut VecDeque<Output>,
     ) -> Result<(), CloseCause> {
         // Normalize the outcome: a refusal without an error code would look like success to the client.
         let outcome = match outcome {
             // PUBREC allows the same Reason Codes as PUBACK.
-            Ok(Accepted { reason, .. }) | Err(reason) if reason.is_error() => {
-                Err(carried_by(PacketType::PubAck, reason))
+            Ok(Accepted { reason, .. }) if reason.is_error() => {
+                Err(carried_by(PacketType::PubAck, reason).into())
             }
+            Err(Refused { reason, detail }) if reason.is_error() => Err(Refused {
+                reason: carried_by(PacketType::PubAck, reason),
+                detail,
+            }),
             Ok(accepted) => Ok(Accepted {
                 reason: carried_by(PacketType::PubAck, accepted.reason),
                 ..accepted
             }),
-            Err(_) => Err(ReasonCode::UnspecifiedError),
+            Err(_) => Err(ReasonCode::UnspecifiedError.into()),
         };
+        let is_accepted = outcome.is_ok();
         let Some(publish) = self.publishes.answer(number, outcome) else {
             return Ok(());
         };
@@ -265,7 +287,7 @@ impl Established {
             let packet_id = publish.packet_id;
             self.publishing.remove(packet_id);
             // [MQTT-4.3.3-9]: after an error, the Packet Identifier is free for a new message.
-            if outcome.is_ok() {
+            if is_accepted {
                 // The id now denotes this message, even if the connection closes before PUBREC is sent.
                 self.session.received.insert(packet_id);
             }
@@ -277,18 +299,18 @@ impl Established {
     /// [MQTT-4.6.0-2 v3.1.1], [MQTT-4.6.0-3 v3.1.1].
     fn acknowledge(&mut self, outputs: &mut VecDeque<Output>) -> Result<(), CloseCause> {
         while let Some((publish, outcome)) = self.publishes.pop() {
-            let Accepted { reason, id } = match outcome {
-                Ok(accepted) => accepted,
+            let (reason, properties) = match outcome {
+                Ok(Accepted { reason, id }) => (reason, id.map(id_properties)),
                 // [MQTT-3.3.5-2 v3.1.1]: MQTT 3 can only acknowledge or close, and an acknowledgement would report a refused message as accepted.
-                Err(reason) if !self.terms.version.has_properties() => {
+                Err(Refused { reason, .. }) if !self.terms.version.has_properties() => {
                     return Err(CloseCause::PublishRefused(reason));
                 }
-                Err(reason) => reason.into(),
+                Err(Refused { reason, detail }) => (reason, detail.map(detail_properties)),
             };
             // [MQTT-2.2.1-5], [MQTT-3.3.4-1], [MQTT-4.3.2-4], [MQTT-4.3.3-8], [MQTT-2.3.1-6 v3.1.1], [MQTT-3.3.4-1 v3.1.1], [MQTT-4.3.2-2 v3.1.1],
             // [MQTT-4.3.3-2 v3.1.1]: success is acknowledged only after the node has taken ownership of the message.
             let mut ack = Ack::new(publish.packet_id, reason);
-            ack.properties = id.map(|id| Box::new(id_properties(id)));
+            ack.properties = properties.map(Box::new);
             let is_last = publish.qos == QoS::AtLeastOnce || reason.is_error();
             if is_last && publish.counted {
                 self.uncount();
@@ -366,6 +388,13 @@ impl Established {
     /// Returns one unit of the Receive Maximum quota. It saturates, because a message from an earlier connection was never counted.
     fn uncount(&mut self) {
         self.receive_quota_used = self.receive_quota_used.saturating_sub(1);
+    }
+}
+
+const fn detail_properties(detail: Text) -> AckProperties {
+    AckProperties {
+        reason_string: Some(detail),
+        user_properties: Vec::new(),
     }
 }
 

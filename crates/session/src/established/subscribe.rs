@@ -14,7 +14,7 @@ use crate::reason::carried_by;
 use crate::session::SubscriptionState;
 use crate::ticket::Subject;
 use crate::violation::Violation;
-use crate::{CloseCause, Output, Subscription, Ticket, history_topic};
+use crate::{CloseCause, LIVE_TOPIC, Output, Subscription, Ticket, chat_topic, history_topic};
 
 /// User property of a SUBSCRIBE that has its share groups keep the messages of each topic in order.
 const IN_ORDER: (&str, &str) = ("magpie-order", "topic");
@@ -106,6 +106,12 @@ impl Established {
             } else if requests.len() >= self.filters_max() {
                 Err(ReasonCode::QuotaExceeded)
             } else if self.reserves_history && history_topic(filter.as_str()).is_some() {
+                Err(ReasonCode::granted(QoS::AtMostOnce))
+            } else if self.reserves_history && filter.as_str() == LIVE_TOPIC {
+                self.terms.wants_live = true;
+                Err(ReasonCode::granted(options.qos.min(self.limits.qos_max)))
+            } else if self.reserves_chats && chat_topic(filter.as_str()).is_some() {
+                self.listens_to_chats = true;
                 Err(ReasonCode::granted(QoS::AtMostOnce))
             } else {
                 self.split_from(&filter).and_then(|(filter, from)| {

@@ -18,7 +18,10 @@ use super::streams::Sequence;
 
 use crate::record::skim;
 use crate::wire::{finish, put_node, read_bool, read_node, read_u32, read_u64};
-use crate::{DecodeError, Dedup, Epoch, NodeIncarnation, Position, Publish, Record, Version};
+use crate::{
+    ClientId, DecodeError, Dedup, Epoch, NodeIncarnation, Position, Publish, PublishKey, Record,
+    Version,
+};
 
 /// A batch of records, number `seq` of its stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,6 +110,22 @@ impl Append {
 }
 
 impl PartitionState {
+    /// The position of an earlier message that a publish would repeat: by its QoS 2 identifier and [digest](super::retry_digest), or by its
+    /// idempotency key as it is stored.
+    #[must_use]
+    pub fn first_attempt(
+        &self,
+        client: &ClientId,
+        dedup: Option<(Dedup, u64)>,
+        key: Option<PublishKey>,
+    ) -> Option<Position> {
+        let by_id = dedup.and_then(|(dedup, digest)| self.received.find(client, dedup, digest));
+        by_id.or_else(|| match self.keys.find(&key?, &key?) {
+            KeyLookup::Repeat(first) => Some(first),
+            KeyLookup::New | KeyLookup::Conflict => None,
+        })
+    }
+
     /// Applies the batch committed at `index` if it is the next one of its stream. Otherwise marks the whole entry as skipped.
     pub(super) fn append(
         &mut self,
@@ -446,7 +465,7 @@ impl PartitionState {
                 PacketIdCheck::Ended => return outcome.refused.push(ordinal),
             }
         }
-        let stored_key = match self.version >= Version::FOURTH {
+        let stored_key = match self.version >= Version::FOURTH && publish.original.is_none() {
             true => (publish.key).map(|key| key.without_expiry(publish.retain, &publish.message)),
             false => publish.key,
         };

@@ -178,6 +178,7 @@ mod tests {
                 stamp: None,
                 sender: None,
             }),
+            original: None,
         };
         change(&mut publish);
         Record::Publish(publish)

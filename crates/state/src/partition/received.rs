@@ -76,7 +76,9 @@ impl Received {
             },
             digest: match layout {
                 Layout::Numbers | Layout::Places => NO_DIGEST,
-                Layout::Digests => digest(&publish.message),
+                Layout::Digests => publish
+                    .original
+                    .unwrap_or_else(|| retry_digest(&publish.message)),
             },
         };
         let Some(known) = self.by_client.get_mut(client) else {
@@ -112,6 +114,16 @@ impl Received {
             changed.insert(layout.key(client));
         }
         PacketIdCheck::New
+    }
+
+    /// The position of the message with this identifier and [digest](retry_digest), if it awaits PUBREL.
+    pub(super) fn find(&self, client: &ClientId, dedup: Dedup, digest: u64) -> Option<Position> {
+        let known = self
+            .by_client
+            .get(client)
+            .filter(|it| it.session == dedup.session)?;
+        let taken = known.taken[known.find(dedup.packet_id.number()).ok()?];
+        (taken.digest == digest || taken.digest == NO_DIGEST).then_some(taken.position)
     }
 
     /// Points a newly stored identifier at the original message, after the idempotency key has shown its message to be a duplicate.
@@ -255,7 +267,8 @@ impl Layout {
 
 /// Length and CRC-32 of topic and payload; part of the stored format. Every replica computes it for every QoS 2 message, so it must be cheap.
 /// It need not resist forgery: a client can only collide with its own message.
-fn digest(message: &Message) -> u64 {
+#[must_use]
+pub fn retry_digest(message: &Message) -> u64 {
     let mut crc = crc32fast::Hasher::new();
     // A topic name has no null character.
     let parts = [message.topic.as_str().as_bytes(), &[0], &message.payload];

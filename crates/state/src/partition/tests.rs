@@ -91,6 +91,7 @@ fn message(to: &'static str, id: &'static str, epoch: Epoch) -> Publish {
             stamp: None,
             sender: None,
         }),
+        original: None,
     }
 }
 

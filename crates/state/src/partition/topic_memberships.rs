@@ -3,6 +3,8 @@
 //! A change takes effect here first, and the outbox carries it to the user's sessions in all partitions. The user stays *unconfirmed* until
 //! the leader has seen those batches committed and every node has updated its connections. A *revision* is the position of a change.
 
+mod markers;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
@@ -13,10 +15,10 @@ use magpie_codec::{Text, TopicFilter};
 use super::answer::Outcome;
 use super::split::Children;
 use super::{Changed, PartitionState, table};
-use crate::record::read_position;
+use crate::record::{put_terms, read_position, read_terms};
 use crate::wire::{finish, put_text, read_filter, read_text};
 use crate::{
-    DecodeError, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart,
+    DecodeError, Marker, MembershipChange, MembershipLimits, MembershipOptions, MembershipStart,
     NodeIncarnation, Position, Record, TopicMembership, TopicMembershipRecord,
 };
 
@@ -29,9 +31,12 @@ const POSITIONS_MAX: u64 = 1_000_000;
 /// A user name and a filter, in either order. Each text is allocated once.
 type Pair = (Arc<str>, Arc<str>);
 
+/// All of a membership but its names.
+type Terms = (MembershipOptions, MembershipStart, Marker);
+
 #[derive(Debug, Default)]
 pub(super) struct TopicMemberships {
-    by_user: BTreeMap<Pair, (MembershipOptions, MembershipStart)>,
+    by_user: BTreeMap<Pair, Terms>,
     by_filter: BTreeSet<Pair>,
     /// The number of memberships of each user.
     counts: HashMap<Arc<str>, u32, foldhash::fast::RandomState>,
@@ -136,6 +141,16 @@ impl PartitionState {
                 sessions.membership_changed(&change, &start.since, revision, changed);
             }
             TopicMembershipRecord::Changed { .. } => {}
+            TopicMembershipRecord::Mark {
+                user,
+                chat,
+                read,
+                muted_until_ms,
+            } => match self.mark(&user, chat.as_str(), read, muted_until_ms) {
+                Some(true) => {}
+                Some(false) => outcome.duplicates.push(ordinal),
+                None => outcome.refused.push(ordinal),
+            },
             TopicMembershipRecord::Started {
                 client,
                 epoch,
@@ -230,7 +245,11 @@ impl TopicMemberships {
         for mut it in by_user.iter().map(membership) {
             it.start.since = children.split.positions(&it.filter, &it.start.since);
             let child = &mut children.of(&it.user).topic_memberships;
-            child.insert(&it.user, it.filter.as_str(), it.options, it.start);
+            child.insert(
+                &it.user,
+                it.filter.as_str(),
+                (it.options, it.start, it.marker),
+            );
         }
         for (user, revision) in unconfirmed {
             let child = &mut children.of(user).topic_memberships;
@@ -254,7 +273,7 @@ impl TopicMemberships {
         start: MembershipStart,
         limits: MembershipLimits,
     ) -> Result<bool, Rejection> {
-        if let Some((known, _)) = self.by_user.get_mut(&pair(user, filter)) {
+        if let Some((known, ..)) = self.by_user.get_mut(&pair(user, filter)) {
             return Ok(std::mem::replace(known, options) != options);
         }
         let count = u64::from(self.counts.get(user).copied().unwrap_or_default());
@@ -264,17 +283,11 @@ impl TopicMemberships {
         if self.by_user.len() as u64 >= limits.partition_max {
             return Err(Rejection::PartitionLimit);
         }
-        self.insert(user, filter, options, start);
+        self.insert(user, filter, (options, start, Marker::default()));
         Ok(true)
     }
 
-    fn insert(
-        &mut self,
-        user: &str,
-        filter: &str,
-        options: MembershipOptions,
-        start: MembershipStart,
-    ) {
+    fn insert(&mut self, user: &str, filter: &str, terms: Terms) {
         let count = self.counts.entry(user.into());
         let user = Arc::clone(count.key());
         *count.or_default() += 1;
@@ -285,7 +298,7 @@ impl TopicMemberships {
         };
         self.by_filter
             .insert((Arc::clone(&filter), Arc::clone(&user)));
-        self.by_user.insert((user, filter), (options, start));
+        self.by_user.insert((user, filter), terms);
     }
 
     fn remove(&mut self, user: &str, filter: &str) -> bool {
@@ -319,22 +332,15 @@ impl TopicMemberships {
 
     pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         let (user, filter) = read_key(Bytes::copy_from_slice(key)).ok()?;
-        let (options, start) = self.by_user.get(&pair(&user, filter.as_str()))?;
+        let (options, start, marker) = self.by_user.get(&pair(&user, filter.as_str()))?;
         let mut out = Vec::new();
-        options.encode(&mut out);
-        start.encode(&mut out);
+        put_terms(&mut out, *options, start, *marker);
         Some(out)
     }
 
     pub(super) fn load(&mut self, key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
         let (user, filter) = read_key(key)?;
-        let options = MembershipOptions::decode(&mut value)?;
-        self.insert(
-            &user,
-            filter.as_str(),
-            options,
-            MembershipStart::decode(&mut value)?,
-        );
+        self.insert(&user, filter.as_str(), read_terms(&mut value)?);
         finish(&value, "membership")
     }
 
@@ -368,14 +374,13 @@ fn pair(first: &str, second: &str) -> Pair {
     (first.into(), second.into())
 }
 
-fn membership(
-    ((user, filter), (options, start)): (&Pair, &(MembershipOptions, MembershipStart)),
-) -> TopicMembership {
+fn membership(((user, filter), (options, start, marker)): (&Pair, &Terms)) -> TopicMembership {
     TopicMembership {
         user: Text::try_from(&**user).expect("it was a user name"),
         filter: TopicFilter::try_from(&**filter).expect("it was a topic filter"),
         options: *options,
         start: start.clone(),
+        marker: *marker,
     }
 }
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use magpie_codec::{Message, QoS, Stamp, Text, TopicName};
+use magpie_codec::{Message, QUIET_PROPERTY, QoS, Stamp, Text, TopicName};
 
 use super::publish::{
-    DEDUP, KEY, MORE, OWNER, PROPERTIES, PUBLISHED_MS_AT, QOS_MASK, RETAIN, SENDER,
+    DEDUP, KEY, MORE, ORIGINAL, OWNER, PROPERTIES, PUBLISHED_MS_AT, QOS_MASK, RETAIN, SENDER,
     decode_properties, published_ms,
 };
 use crate::wire::{finish, read_bytes, read_client};
@@ -50,6 +50,7 @@ impl<'a> Archived<'a> {
             *rest.split_off_first()?
         };
         rest.split_off(..if more & KEY == 0 { 0 } else { 24 })?;
+        rest.split_off(..if more & ORIGINAL == 0 { 0 } else { 8 })?;
         let owner = if more & OWNER == 0 { &[] } else { text(rest)? };
         let sender = if flags & SENDER == 0 {
             owner
@@ -89,6 +90,19 @@ impl<'a> Archived<'a> {
             }
             _ => false,
         }
+    }
+
+    /// Whether it has the user property [`QUIET_PROPERTY`].
+    #[must_use]
+    pub fn is_quiet(&self) -> bool {
+        // The name is in the body if the property is, and the search costs less than decoding.
+        self.flags & PROPERTIES != 0
+            && self
+                .body
+                .windows(QUIET_PROPERTY.len())
+                .any(|it| it == QUIET_PROPERTY.as_bytes())
+            && decode_properties(&mut Bytes::copy_from_slice(self.body))
+                .is_ok_and(|it| it.is_quiet())
     }
 
     /// The message, in allocations of its own. The publisher's client id is empty, unless it was [kept](Self::with_client).

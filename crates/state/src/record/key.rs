@@ -38,7 +38,8 @@ impl PublishKey {
     }
 
     /// The same key with a digest that leaves out the Message Expiry Interval, which clients count down before they retry.
-    pub(crate) fn without_expiry(self, retain: bool, message: &Message) -> Self {
+    #[must_use]
+    pub fn without_expiry(self, retain: bool, message: &Message) -> Self {
         let properties = message.properties.as_deref();
         let Some(properties) = properties.filter(|it| it.expiry_interval_s.is_some()) else {
             return self;

@@ -34,6 +34,9 @@ pub struct Publish {
     pub key: Option<PublishKey>,
     /// The publisher's user name, for a retained message in data formats 2 and 3. Later messages have a [sender](Message::sender) instead.
     pub owner: Option<Text>,
+    /// If a check has replaced the payload: the [digest](crate::partition::retry_digest) of the message as it was sent. The [`key`](Self::key) then
+    /// describes that message too. Since data format 5.
+    pub original: Option<u64>,
     /// The Application Message.
     pub message: Arc<Message>,
 }
@@ -68,6 +71,8 @@ pub struct PublishHead<'a> {
     pub key: Option<PublishKey>,
     /// See [`Publish::owner`].
     pub owner: Option<&'a Text>,
+    /// See [`Publish::original`].
+    pub original: Option<u64>,
 }
 
 impl PublishHead<'_> {
@@ -80,7 +85,7 @@ impl PublishHead<'_> {
 
     /// Whether it has a field that release 0.1.0 cannot read.
     pub(super) const fn has_more(&self) -> bool {
-        self.key.is_some() || self.owner.is_some()
+        self.key.is_some() || self.owner.is_some() || self.original.is_some()
     }
 }
 
@@ -96,6 +101,7 @@ pub(super) const SENDER: u8 = 0b1000_0000;
 
 pub(super) const KEY: u8 = 0b0000_0001;
 pub(super) const OWNER: u8 = 0b0000_0010;
+pub(super) const ORIGINAL: u8 = 0b0000_0100;
 
 /// The offset of the publish time in a record: after the kind, the flags and the epoch.
 pub(super) const PUBLISHED_MS_AT: usize = 10;
@@ -114,6 +120,7 @@ impl Publish {
             dedup: None,
             key: None,
             owner: None,
+            original: None,
             message,
         }
     }
@@ -149,6 +156,7 @@ impl Publish {
             dedup: self.dedup,
             key: self.key,
             owner: self.owner.as_ref(),
+            original: self.original,
         }
     }
 
@@ -168,11 +176,15 @@ impl Publish {
         };
         let more = match flags & MORE {
             0 => 0,
-            _ => read_flags(buf, "more publish flags", KEY | OWNER)?,
+            _ => read_flags(buf, "more publish flags", KEY | OWNER | ORIGINAL)?,
         };
         let key = match more & KEY {
             0 => None,
             _ => Some(PublishKey::decode(buf)?),
+        };
+        let original = match more & ORIGINAL {
+            0 => None,
+            _ => Some(read_u64(buf, "digest of the original")?),
         };
         let owner = match more & OWNER {
             0 => None,
@@ -205,6 +217,7 @@ impl Publish {
             dedup,
             key,
             owner,
+            original,
             message,
         })
     }
@@ -222,6 +235,7 @@ pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut Bytes
         dedup,
         key,
         owner,
+        original,
     } = head;
     out.reserve(64 + client.0.len() + message.bytes());
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
@@ -243,10 +257,17 @@ pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut Bytes
         out.put_u16_le(packet_id.number());
     }
     if head.has_more() {
-        out.put_u8(flag(key.is_some(), KEY) | flag(owner.is_some(), OWNER));
+        out.put_u8(
+            flag(key.is_some(), KEY)
+                | flag(owner.is_some(), OWNER)
+                | flag(original.is_some(), ORIGINAL),
+        );
     }
     if let Some(key) = key {
         key.encode(out);
+    }
+    if let Some(original) = original {
+        out.put_u64_le(*original);
     }
     if let Some(owner) = owner {
         put_text(out, owner);

@@ -48,6 +48,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
         key: None,
         owner: None,
         message: Arc::new(message.clone()),
+        original: None,
     };
     let properties = MessageProperties {
         payload_format: Some(PayloadFormat::Utf8),
@@ -313,6 +314,7 @@ fn a_publish_is_stamped_in_place() {
             stamp: None,
             sender: None,
         }),
+        original: None,
     };
     let mut out = BytesMut::new();
     publish.encode(&mut out);

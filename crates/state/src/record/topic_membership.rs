@@ -9,7 +9,7 @@ use magpie_codec::{QoS, Text, TopicFilter};
 use super::session::{put_filters, put_subscriptions, read_filters, read_subscriptions};
 use super::{put_places, read_places, read_position};
 use crate::wire::{
-    finish, put_list, put_option, put_text, read_bool, read_client, read_epoch, read_filter,
+    finish, put_list, put_option, put_text, read_client, read_epoch, read_filter, read_flags,
     read_list, read_option, read_qos, read_text, read_u8, read_u64,
 };
 use crate::{ClientId, DecodeError, Epoch, PartitionId, Position, StoredSubscription};
@@ -25,6 +25,17 @@ pub struct TopicMembership {
     pub options: MembershipOptions,
     /// When and where it began. A change of the options keeps this.
     pub start: MembershipStart,
+    /// A change of the options keeps this too.
+    pub marker: Marker,
+}
+
+/// A user's read position and mute in a chat. A chat is a membership without a wildcard. Since data format 5.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Marker {
+    /// The highest position that was marked as read. See [`TopicMembership::read`].
+    pub read: Position,
+    /// The end of the mute, in Unix milliseconds.
+    pub muted_until_ms: u64,
 }
 
 /// The options of a topic membership.
@@ -36,6 +47,8 @@ pub struct MembershipOptions {
     pub may_publish: bool,
     /// How much history the user may read.
     pub history: VisibleHistory,
+    /// Whether the user shows its marker, and may read those of others who do. Since data format 5.
+    pub receipts: bool,
 }
 
 /// The part of a group's history that a member may read.
@@ -132,12 +145,31 @@ pub enum TopicMembershipRecord {
         /// The subscriptions, with the QoS of their memberships.
         subscriptions: Vec<StoredSubscription>,
     },
+    /// Changes a [`Marker`], in the partition of the user name. The record is `refused` without the membership, and among the `duplicates`
+    /// if it changes nothing. Since data format 5.
+    Mark {
+        /// The user name.
+        user: Text,
+        /// The membership's filter.
+        chat: TopicFilter,
+        /// It has no effect unless it is above what the user has read.
+        read: Position,
+        /// `None` keeps the mute as it is.
+        muted_until_ms: Option<u64>,
+    },
 }
 
 const CHANGE: u8 = 1;
 const CHANGED: u8 = 2;
 const SYNCHRONIZE: u8 = 3;
 const STARTED: u8 = 4;
+const MARK: u8 = 5;
+
+// The flags of a membership's options.
+const MAY_PUBLISH: u8 = 1;
+const RECEIPTS: u8 = 2;
+/// In a row or a list: a marker follows the start.
+const HAS_MARKER: u8 = 4;
 
 impl TopicMembershipRecord {
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -196,6 +228,18 @@ impl TopicMembershipRecord {
                 out.put_u64_le(revision.0);
                 put_subscriptions(out, subscriptions);
             }
+            Self::Mark {
+                user,
+                chat,
+                read,
+                muted_until_ms,
+            } => {
+                out.put_u8(MARK);
+                put_text(out, user);
+                put_text(out, chat.as_str());
+                out.put_u64_le(read.0);
+                put_option(out, *muted_until_ms, BufMut::put_u64_le);
+            }
         }
     }
 
@@ -232,12 +276,24 @@ impl TopicMembershipRecord {
                 revision: read_position(buf)?,
                 subscriptions: read_subscriptions(buf)?,
             },
+            MARK => Self::Mark {
+                user: read_text(buf, "user name")?,
+                chat: read_filter(buf, "topic filter")?,
+                read: read_position(buf)?,
+                muted_until_ms: read_option(buf, "mute", |buf| read_u64(buf, "mute"))?,
+            },
             _ => return Err(DecodeError::new("membership record", "unknown")),
         })
     }
 }
 
 impl TopicMembership {
+    /// The position up to which the user has read this chat.
+    #[must_use]
+    pub fn read(&self) -> Position {
+        self.marker.read_since(&self.start)
+    }
+
     /// Encodes a list for another node.
     #[must_use]
     pub fn encode_list(list: &[Self]) -> Bytes {
@@ -245,8 +301,12 @@ impl TopicMembership {
         put_list(&mut out, list, |out, membership| {
             put_text(out, &membership.user);
             put_text(out, membership.filter.as_str());
-            membership.options.encode(out);
-            membership.start.encode(out);
+            put_terms(
+                out,
+                membership.options,
+                &membership.start,
+                membership.marker,
+            );
         });
         out.freeze()
     }
@@ -257,34 +317,88 @@ impl TopicMembership {
     /// Bytes that no version up to this one writes.
     pub fn decode_list(mut buf: Bytes) -> Result<Vec<Self>, DecodeError> {
         let list = read_list(&mut buf, "memberships", |buf| {
+            let (user, filter) = (
+                read_text(buf, "user name")?,
+                read_filter(buf, "topic filter")?,
+            );
+            let (options, start, marker) = read_terms(buf)?;
             Ok(Self {
-                user: read_text(buf, "user name")?,
-                filter: read_filter(buf, "topic filter")?,
-                options: MembershipOptions::decode(buf)?,
-                start: MembershipStart::decode(buf)?,
+                user,
+                filter,
+                options,
+                start,
+                marker,
             })
         })?;
         finish(&buf, "memberships").map(|()| list)
     }
 }
 
+impl Marker {
+    /// A marker starts at the join.
+    pub(crate) fn read_since(self, start: &MembershipStart) -> Position {
+        start
+            .since
+            .first()
+            .map_or(self.read, |(_, joined)| self.read.max(*joined))
+    }
+}
+
+/// Writes all of a membership but its names. Without receipts and a marker, this is the form of data format 4.
+pub(crate) fn put_terms(
+    out: &mut impl BufMut,
+    options: MembershipOptions,
+    start: &MembershipStart,
+    marker: Marker,
+) {
+    let has_marker = marker != Marker::default();
+    options.encode(if has_marker { HAS_MARKER } else { 0 }, out);
+    start.encode(out);
+    if has_marker {
+        out.put_u64_le(marker.read.0);
+        out.put_u64_le(marker.muted_until_ms);
+    }
+}
+
+pub(crate) fn read_terms(
+    buf: &mut Bytes,
+) -> Result<(MembershipOptions, MembershipStart, Marker), DecodeError> {
+    let (options, flags) = MembershipOptions::decode(buf, HAS_MARKER)?;
+    let start = MembershipStart::decode(buf)?;
+    let marker = match flags & HAS_MARKER {
+        0 => Marker::default(),
+        _ => Marker {
+            read: read_position(buf)?,
+            muted_until_ms: read_u64(buf, "mute")?,
+        },
+    };
+    Ok((options, start, marker))
+}
+
 impl MembershipOptions {
-    pub(crate) fn encode(self, out: &mut impl BufMut) {
-        out.put_slice(&[self.qos as u8, self.may_publish.into(), self.history as u8]);
+    fn encode(self, other_flags: u8, out: &mut impl BufMut) {
+        let flags =
+            (u8::from(self.may_publish) * MAY_PUBLISH) | (u8::from(self.receipts) * RECEIPTS);
+        out.put_slice(&[self.qos as u8, flags | other_flags, self.history as u8]);
     }
 
-    pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+    /// Also returns the flags.
+    fn decode(buf: &mut Bytes, other_flags: u8) -> Result<(Self, u8), DecodeError> {
         const WHAT: &str = "membership options";
-        Ok(Self {
-            qos: read_qos(buf, WHAT)?,
-            may_publish: read_bool(buf, WHAT)?,
+        let qos = read_qos(buf, WHAT)?;
+        let flags = read_flags(buf, WHAT, MAY_PUBLISH | RECEIPTS | other_flags)?;
+        let options = Self {
+            qos,
+            may_publish: flags & MAY_PUBLISH != 0,
+            receipts: flags & RECEIPTS != 0,
             history: match read_u8(buf, WHAT)? {
                 0 => VisibleHistory::None,
                 1 => VisibleHistory::Joined,
                 2 => VisibleHistory::All,
                 _ => return Err(DecodeError::new(WHAT, "unknown history")),
             },
-        })
+        };
+        Ok((options, flags))
     }
 }
 
@@ -306,14 +420,16 @@ impl MembershipChange {
     fn encode(&self, out: &mut BytesMut) {
         put_text(out, &self.user);
         put_text(out, self.filter.as_str());
-        put_option(out, self.options, |out, it| it.encode(out));
+        put_option(out, self.options, |out, it| it.encode(0, out));
     }
 
     fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
         Ok(Self {
             user: read_text(buf, "user name")?,
             filter: read_filter(buf, "topic filter")?,
-            options: read_option(buf, "membership change", MembershipOptions::decode)?,
+            options: read_option(buf, "membership change", |buf| {
+                Ok(MembershipOptions::decode(buf, 0)?.0)
+            })?,
         })
     }
 }

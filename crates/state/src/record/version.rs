@@ -5,7 +5,7 @@
 use magpie_codec::{Message, SubscriptionOptions};
 
 use super::{
-    Basis, Binding, CloseKind, Erasure, Inflight, PublishHead, Record, ReplayChange, ReplayCursor,
+    Basis, Binding, CloseKind, Erasure, Inflight, MembershipOptions, PublishHead, Record, ReplayChange, ReplayCursor,
     ReplayRecord, SessionProgress, StoredSubscription, TopicMembershipRecord as Membership,
 };
 use crate::{ReplayTerms, Version};
@@ -47,9 +47,11 @@ impl Record {
             | Self::Erase { erasure: Erasure::Message(_, _) | Erasure::Topic(_) | Erasure::Sender(_) | Erasure::Leftovers { is_urgent: _ }, at_ms: _ }
             | Self::CountLost { client: _, epoch: _, messages: _ } => Version::FOURTH,
             Self::TopicMembership(record) => match &**record {
-                Membership::Change { change: _, start: _, based_on: _, limits: _ }
-                | Membership::Changed { change: _, start: _, revision: _ }
-                | Membership::Synchronize { client: _, epoch: _, revision: _, memberships: _, covered: _, since: _ } => Version::FOURTH,
+                Membership::Change { change, start: _, based_on: _, limits: _ } | Membership::Changed { change, start: _, revision: _ } => {
+                    Version::newest_of(change.options, of_options).max(Version::FOURTH)
+                }
+                Membership::Mark { user: _, chat: _, read: _, muted_until_ms: _ } => Version::FIFTH,
+                Membership::Synchronize { client: _, epoch: _, revision: _, memberships: _, covered: _, since: _ } => Version::FOURTH,
                 Membership::Started { client: _, epoch: _, revision: _, subscriptions } => Version::newest_of(subscriptions, of_subscription).max(Version::FOURTH),
             },
             Self::Replay(record) => of_replay(record).max(Version::FOURTH),
@@ -60,9 +62,9 @@ impl Record {
 impl PublishHead<'_> {
     /// The oldest data format that has a publish record with this head and `message`.
     pub(super) fn version(&self, message: &Message) -> Version {
-        let Self { client: _, epoch: _, qos: _, retain: _, retain_only: _, published_ms: _, dedup: _, key, owner } = self;
+        let Self { client: _, epoch: _, qos: _, retain: _, retain_only: _, published_ms: _, dedup: _, key, owner, original } = self;
         let Message { topic: _, payload: _, properties: _, stamp: _, sender } = message;
-        Version::FOURTH.when(sender.is_some()).max(Version::SECOND.when(key.is_some() || owner.is_some()))
+        Version::FOURTH.when(sender.is_some()).max(Version::SECOND.when(key.is_some() || owner.is_some())).max(Version::FIFTH.when(original.is_some()))
     }
 }
 
@@ -73,6 +75,10 @@ fn of_subscription(StoredSubscription { filter: _, options, id: _, since: _, bas
         Basis::Covered | Basis::Membership(_) => Version::FOURTH,
     };
     basis.max(Version::THIRD.when(*in_order))
+}
+
+fn of_options(MembershipOptions { qos: _, may_publish: _, history: _, receipts }: MembershipOptions) -> Version {
+    Version::FIFTH.when(receipts)
 }
 
 fn of_progress(SessionProgress { cursors: _, inflight }: &SessionProgress) -> Version {

@@ -87,6 +87,7 @@ fn publish(qos: QoS, is_rich: bool) -> Record {
             stamp: None,
             sender: None,
         }),
+        original: None,
     })
 }
 

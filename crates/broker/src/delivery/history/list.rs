@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::{Failure, PageMessage, Reader};
 
 /// A larger message is listed without its payload, which bounds the memory of a list.
-const NEWEST_BYTES_MAX: usize = 16 << 10;
+pub(super) const NEWEST_BYTES_MAX: usize = 16 << 10;
 
 /// One topic of a request.
 #[derive(Debug)]

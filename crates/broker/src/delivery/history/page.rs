@@ -36,6 +36,12 @@ pub struct Page {
     pub complete_from_ms: u64,
     /// Messages may be missing: the starting point is older than what is kept, or the page crosses a range that was lost.
     pub gap: bool,
+    /// An id from which a reader that has this page, and all before it, can resume the topic. `None` unless the page reaches the newest message.
+    #[serde(default)]
+    pub upto: Option<String>,
+    /// Whether the newest message is the last one, so that a shortened page has no `upto`.
+    #[serde(skip)]
+    pub(super) is_forward: bool,
 }
 
 impl Reader {
@@ -115,6 +121,8 @@ impl Reader {
                     && selection.from_ms.max(permitted.from_ms) < floor_ms
             }
         };
+        let reaches_end =
+            query.before.is_none() && (selection.is_newest_first || page.next.is_none());
         let messages = page
             .messages
             .iter()
@@ -124,6 +132,8 @@ impl Reader {
             next: page.next.map(|(_, position)| self.id(partition, position)),
             complete_from_ms: page.complete_from_ms,
             gap: begins_below || page.crosses_gap,
+            upto: reaches_end.then(|| self.id(partition, page.upto)),
+            is_forward: !selection.is_newest_first,
         })
     }
 }

@@ -1,16 +1,18 @@
 //! The protocol of `$history/`: parses a request, and encodes its answer so that it fits into one packet.
 
+pub(crate) mod chats;
+
 use std::cmp::Reverse;
 use std::time::Duration;
 
 use magpie_cluster::HistoryWindow;
-use magpie_codec::TopicName;
+use magpie_codec::{Text, TopicName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::list::{Listed, Summary};
-use super::{Code, Failure, Page, PageQuery, Reader};
+use super::{ChatQuery, Code, Failure, Page, PageQuery, Reader};
 
 /// The largest payload of a request.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -20,8 +22,12 @@ const ID_BYTES_MAX: usize = 128;
 const TOPICS_MAX: usize = 200;
 /// This many topics of a list count as one request against the rate limit.
 const TOPICS_PER_REQUEST: usize = 10;
-const COUNT_DEFAULT: u32 = 100;
-const COUNT_MAX: u32 = 1000;
+/// The same for a chat list.
+const CHATS_PER_REQUEST: usize = 100;
+/// A chat list may be this large even if `history.answer_size` is lower, so that most users need one request.
+const CHATS_BYTES: usize = 1 << 20;
+pub(super) const COUNT_DEFAULT: u32 = 100;
+pub(super) const COUNT_MAX: u32 = 1000;
 /// A list may take several reads. It fails after this time.
 const LIST_WITHIN: Duration = Duration::from_secs(30);
 
@@ -36,7 +42,21 @@ pub(crate) struct Request {
 #[derive(Debug)]
 enum Wanted {
     Page(TopicName, PageQuery),
-    List { topics: Vec<Listed>, count_max: u32 },
+    List {
+        topics: Vec<Listed>,
+        count_max: u32,
+    },
+    /// `topics` are the chats that the connection knows, in order.
+    Chats {
+        user: Text,
+        query: ChatQuery,
+        topics: Vec<TopicName>,
+    },
+    Readers {
+        user: Text,
+        chat: TopicName,
+        after: String,
+    },
 }
 
 /// The part of an answer that does not depend on the result.
@@ -72,24 +92,7 @@ struct Row<'a> {
 impl Request {
     /// Parses the payload of a request. `topic` is what follows `$history/`, and is empty for a list.
     pub(crate) fn parse(topic: &str, payload: &[u8]) -> Result<Self, Failure> {
-        if payload.len() > REQUEST_BYTES_MAX {
-            let error = format!("a request may have at most {REQUEST_BYTES_MAX} bytes");
-            return Err(Failure::new(Code::TooLarge, error));
-        }
-        let mut fields = match trimmed(payload) {
-            [] => Map::new(),
-            json => serde_json::from_slice(json).map_err(|error| {
-                let (line, column) = (error.line(), error.column());
-                let error =
-                    format!("the request is not a JSON object (line {line}, column {column})");
-                Failure::new(Code::BadRequest, error)
-            })?,
-        };
-        if fields.remove("request_id").is_some_and(|id| !is_id(&id)) {
-            let error = format!("must be a number, or a string of at most {ID_BYTES_MAX} bytes");
-            return Err(Failure::invalid("request_id", error));
-        }
-        let bytes_max = take(&mut fields, "bytes_max", "a number of bytes")?.unwrap_or(usize::MAX);
+        let (mut fields, bytes_max) = common_fields(payload)?;
         let (wanted, known) = match topic {
             "" => (
                 list(&mut fields)?,
@@ -100,26 +103,35 @@ impl Request {
                 "a request to $history/TOPIC has limit, before, after and from",
             ),
         };
-        if let Some(name) = fields.keys().next() {
-            let error =
-                format!("unknown field `{name:.40}`: besides request_id and bytes_max, {known}");
-            return Err(Failure::new(Code::BadRequest, error));
-        }
+        refuse_unknown(&fields, known)?;
         Ok(Self { wanted, bytes_max })
     }
 
-    /// The topics that it reads.
+    /// The topics whose history it reads.
     pub(crate) fn topics(&self) -> impl Iterator<Item = &TopicName> {
-        let (one, many) = match &self.wanted {
-            Wanted::Page(topic, _) => (Some(topic), &[][..]),
-            Wanted::List { topics, .. } => (None, &topics[..]),
+        let (plain, listed) = match &self.wanted {
+            Wanted::Page(topic, _) | Wanted::Readers { chat: topic, .. } => {
+                (std::slice::from_ref(topic), &[][..])
+            }
+            Wanted::List { topics, .. } => (&[][..], &topics[..]),
+            Wanted::Chats { topics, .. } => (&topics[..], &[][..]),
         };
-        one.into_iter().chain(many.iter().map(|it| &it.topic))
+        plain.iter().chain(listed.iter().map(|it| &it.topic))
+    }
+
+    /// Whether it is about chats, which a member may use without the permission to read their history.
+    pub(crate) const fn is_of_chats(&self) -> bool {
+        matches!(self.wanted, Wanted::Chats { .. } | Wanted::Readers { .. })
     }
 
     /// How many requests it counts as against the rate limit.
     pub(crate) fn cost(&self) -> u64 {
-        self.topics().count().div_ceil(TOPICS_PER_REQUEST).max(1) as u64
+        let per_request = if self.is_of_chats() {
+            CHATS_PER_REQUEST
+        } else {
+            TOPICS_PER_REQUEST
+        };
+        self.topics().count().div_ceil(per_request).max(1) as u64
     }
 
     /// Reads, and returns the payload of the answer. `windows` has the permission for each of the [topics](Self::topics). The answer exceeds
@@ -146,6 +158,22 @@ impl Request {
                 let results = results.map_err(|_| Failure::new(Code::Unavailable, error))?;
                 envelope.list(topics, results, bytes_preferred)
             }
+            Wanted::Chats {
+                user,
+                query,
+                topics,
+            } => {
+                let windows_of = |it: &magpie_state::TopicMembership| {
+                    let at =
+                        topics.binary_search_by(|topic| topic.as_str().cmp(it.filter.as_str()));
+                    windows.get(at.ok()?).cloned()
+                };
+                let list = reader.chats_within(user, query, windows_of).await?;
+                envelope.chats(list, bytes_preferred.max(CHATS_BYTES).min(bytes_max))
+            }
+            Wanted::Readers { user, chat, after } => {
+                envelope.readers(reader.readers(user, chat, after).await?, bytes_preferred)
+            }
         };
         if json.len() > bytes_max {
             let error = format!(
@@ -156,6 +184,37 @@ impl Request {
         }
         Ok(json)
     }
+}
+
+/// Parses a payload, and takes the fields that every request has. Returns the others, and `bytes_max`.
+fn common_fields(payload: &[u8]) -> Result<(Map<String, Value>, usize), Failure> {
+    if payload.len() > REQUEST_BYTES_MAX {
+        let error = format!("a request may have at most {REQUEST_BYTES_MAX} bytes");
+        return Err(Failure::new(Code::TooLarge, error));
+    }
+    let mut fields = match trimmed(payload) {
+        [] => Map::new(),
+        json => serde_json::from_slice(json).map_err(|error| {
+            let (line, column) = (error.line(), error.column());
+            let error = format!("the request is not a JSON object (line {line}, column {column})");
+            Failure::new(Code::BadRequest, error)
+        })?,
+    };
+    if fields.remove("request_id").is_some_and(|id| !is_id(&id)) {
+        let error = format!("must be a number, or a string of at most {ID_BYTES_MAX} bytes");
+        return Err(Failure::invalid("request_id", error));
+    }
+    let bytes_max = take(&mut fields, "bytes_max", "a number of bytes")?;
+    Ok((fields, bytes_max.unwrap_or(usize::MAX)))
+}
+
+/// Fails if a field is left. `known` names those of the request.
+fn refuse_unknown(fields: &Map<String, Value>, known: &str) -> Result<(), Failure> {
+    fields.keys().next().map_or(Ok(()), |name| {
+        let error =
+            format!("unknown field `{name:.40}`: besides request_id and bytes_max, {known}");
+        Err(Failure::new(Code::BadRequest, error))
+    })
 }
 
 /// The `request_id` of a request, also of one that is refused; null if it has no valid one.
@@ -266,6 +325,9 @@ impl Envelope {
             true => Some(messages[count - 1].id.clone()),
             false => last_next,
         };
+        if page.is_forward && count < messages.len() {
+            page.upto = None;
+        }
         messages.truncate(count);
         page.messages = messages;
         if json_bytes(&self.around(&page)) > bytes_max {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use magpie_cluster::{Cluster, Error, HistoryPage, HistoryRange, HistorySelection, HistoryWindow};
-use magpie_codec::{Message, TopicFilter, TopicName};
+use magpie_codec::{Message, MessageId, TopicFilter, TopicName};
 use magpie_inbox::{Kept, ReplayPage, ReplayPart};
 use magpie_state::{HistoryRule, PartitionId, Position, ReplayOldest, ReplayWindow};
 
@@ -41,6 +41,23 @@ pub(crate) fn gap_notice(
     }
 }
 
+/// `upto` is the end of one partition's log, so it is a starting point only for a filter without wildcards.
+fn live_notice(cluster: &Cluster, part: &ReplayPart, upto: Position) -> Message {
+    let upto = MessageId::new(part.cursor.partition.0, upto.0, cluster.mark());
+    let body = serde_json::json!({
+        "filter": part.filter.as_str(),
+        "from": part.start.as_str(),
+        "upto": part.filter.is_exact().then(|| upto.to_string()),
+    });
+    Message {
+        topic: TopicName::from_static(magpie_session::LIVE_TOPIC),
+        payload: body.to_string().into(),
+        properties: None,
+        stamp: None,
+        sender: None,
+    }
+}
+
 /// Reads only which messages history keeps for a part, and where that begins.
 pub(super) async fn probe(
     cluster: &Cluster,
@@ -60,6 +77,7 @@ pub(super) async fn read(
     node: &NodeContext,
     part: &ReplayPart,
     limit: u32,
+    wants_live: bool,
 ) -> Result<ReplayPage, Error> {
     let (mut page, rules) = read_with_rules(&node.cluster, part, selection(part, limit)).await?;
     // The topics of any other rule are delivered live.
@@ -74,7 +92,12 @@ pub(super) async fn read(
         let replay = (&part.filter, part.start.as_str());
         part.notice(gap_notice(node, replay, "not_kept", complete_from_ms))
     });
+    let live_notice = (wants_live && page.next.is_none()).then(|| {
+        let upto = part.cursor.upto.unwrap_or(page.upto);
+        part.live_notice(live_notice(&node.cluster, part, upto))
+    });
     Ok(ReplayPage {
+        live_notice,
         items: page.messages,
         next: page.next,
         upto: page.upto,

@@ -120,6 +120,7 @@ async fn a_membership_grants_history_from_the_join_or_all_or_none() {
                 qos: QOS1,
                 may_publish: false,
                 history,
+                receipts: false,
             }),
         };
         node.cluster

@@ -67,6 +67,7 @@ async fn set_membership(node: &TestNode, filter: &str, history: VisibleHistory) 
             qos: QOS1,
             may_publish: false,
             history,
+            receipts: false,
         }),
     };
     let changes = [change];

@@ -256,6 +256,18 @@ fn history_pages(api: &mut Api) {
         &NO_BODY,
         200,
     );
+    api.call(
+        "PUT /users/ann/memberships/paged",
+        &json!({ "history": "all", "receipts": true }),
+        200,
+    );
+    api.call(
+        "PUT /users/ann/chats/paged",
+        &json!({ "read": id, "muted_until_ms": 1_u64 << 50 }),
+        200,
+    );
+    api.list("GET /users/ann/chats", "chats");
+    api.call("DELETE /users/ann/memberships/paged", &NO_BODY, 200);
     api.list("GET /history-rules", "rules");
     api.delete("/history-rules/paged", 204);
 }

@@ -47,6 +47,7 @@ pub(crate) fn encode(message: &Direct, node: NodeId, plain: bool) -> Bytes {
         dedup: None,
         key: None,
         owner: None,
+        original: None,
     };
     encode_publish(&head, &message.message, &mut out);
     out.freeze()

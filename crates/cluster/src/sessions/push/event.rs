@@ -35,8 +35,16 @@ struct Event<'a> {
     payload_bytes: usize,
     #[serde(flatten)]
     preview: Option<Preview<'a>>,
+    #[serde(flatten)]
+    named: Named<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Named<'a> {
     /// Maps client ids to user names.
-    clients: BTreeMap<&'a str, Option<&'a str>>,
+    Clients(BTreeMap<&'a str, Option<&'a str>>),
+    Users(Vec<&'a str>),
 }
 
 #[derive(Serialize)]
@@ -85,7 +93,10 @@ pub(super) fn compose(
             count: summary.count,
             payload_bytes: summary.payload_bytes,
             preview: preview.map(|start| Preview::new(start, summary.payload_bytes)),
-            clients: clients.collect(),
+            named: match summary.by_membership {
+                true => Named::Users(clients.map(|it| it.0).collect()),
+                false => Named::Clients(clients.collect()),
+            },
         });
         bytes += payload.len();
         events.payloads.push(payload.into());

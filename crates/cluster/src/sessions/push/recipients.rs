@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use magpie_access::{Action, Modes, Policy, Subject};
 use magpie_codec::{Text, TopicName};
-use magpie_failpoint::Size;
-use magpie_state::partition::{NewestMessage, PartitionState};
+use magpie_failpoint::{Size, wall_ms};
+use magpie_state::partition::{NewestMessage, PartitionState, Recipient};
 use magpie_state::{Basis, ClientId, PartitionId, Position};
 use tonic::Status;
 
@@ -80,7 +80,12 @@ impl Page {
 
 /// The rules in a client's token are unknown here. They allowed the subscription when it was made, so only the cluster's rules can forbid it.
 fn may_read(policy: &Policy, recipient: &proto::Recipient, now_ms: u64) -> bool {
-    let (client, user) = (recipient.client.as_str(), recipient.user.as_deref());
+    let client = if recipient.is_member {
+        ""
+    } else {
+        &recipient.client
+    };
+    let user = recipient.user.as_deref();
     let (Ok(client_id), Ok(username)) =
         (Text::try_from(client), user.map(Text::try_from).transpose())
     else {
@@ -110,11 +115,21 @@ pub(super) async fn ask(
     may_wait: bool,
 ) -> Option<Page> {
     let (mut messages, mut bytes) = (Vec::new(), 0);
-    for Summary { newest, .. } in summaries.iter().take(MESSAGES_MAX.get()) {
+    for Summary {
+        newest,
+        by_membership,
+        sender,
+        ..
+    } in summaries.iter().take(MESSAGES_MAX.get())
+    {
         messages.push(proto::NewestMessage {
             topic: newest.topic.as_str().to_owned(),
             position: newest.position.0,
-            publisher: newest.publisher.to_string(),
+            publisher: match by_membership {
+                true => sender.as_deref().unwrap_or_default().to_owned(),
+                false => newest.publisher.to_string(),
+            },
+            by_membership: *by_membership,
             by_others: newest.by_others.0,
         });
         bytes += newest.topic.as_str().len() + newest.publisher.0.len();
@@ -154,14 +169,19 @@ pub(crate) async fn serve(
     let mut bytes_left = request.bytes_max.min(PAGE_BYTES) as usize;
     let mut after = request.after.as_str();
     for (message, newest) in (0..).zip(request.messages) {
+        let by_membership = newest.by_membership;
         let newest = decode(newest).ok_or_else(|| Status::invalid_argument("invalid name"))?;
         // This many recipients always fill the reply.
         let limit = bytes_left / RECIPIENT_BYTES + 1;
         // Releases the state lock between topics, because a topic with many sessions is slow to check.
         let found = group.with_state(|state: &PartitionState| {
+            if by_membership {
+                return Some(members(state, message, &newest, after, limit));
+            }
             let is_pending = request.may_wait
                 && state.awaits_progress(partition, &newest.topic, newest.position);
-            (!is_pending).then(|| state.recipients(partition, &newest, after, limit))
+            (!is_pending)
+                .then(|| sessions(state.recipients(partition, &newest, after, limit), message))
         });
         let Some(found) = found else {
             return Ok(proto::RecipientsReply {
@@ -170,18 +190,6 @@ pub(crate) async fn serve(
             });
         };
         for recipient in found {
-            let filters = |is_own: bool| -> Vec<String> {
-                let all = recipient.filters.iter();
-                let some = all.filter(|(_, basis)| (*basis == Basis::Own) == is_own);
-                some.map(|(filter, _)| filter.as_str().to_owned()).collect()
-            };
-            let recipient = proto::Recipient {
-                message,
-                client: recipient.client.to_string(),
-                user: recipient.user.as_deref().map(str::to_owned),
-                filters: filters(true),
-                membership_filters: filters(false),
-            };
             let bytes = RECIPIENT_BYTES + prost::Message::encoded_len(&recipient);
             bytes_left = bytes_left.saturating_sub(bytes);
             reply.recipients.push(recipient);
@@ -194,6 +202,46 @@ pub(crate) async fn serve(
         tokio::task::consume_budget().await;
     }
     Ok(reply)
+}
+
+fn sessions(found: Vec<Recipient>, message: u32) -> Vec<proto::Recipient> {
+    let encode = |recipient: Recipient| {
+        let filters = |is_own: bool| -> Vec<String> {
+            let all = recipient.filters.iter();
+            let some = all.filter(|(_, basis)| (*basis == Basis::Own) == is_own);
+            some.map(|(filter, _)| filter.as_str().to_owned()).collect()
+        };
+        proto::Recipient {
+            message,
+            client: recipient.client.to_string(),
+            user: recipient.user.as_deref().map(str::to_owned),
+            filters: filters(true),
+            membership_filters: filters(false),
+            is_member: false,
+        }
+    };
+    found.into_iter().map(encode).collect()
+}
+
+/// The sender of a message has read it.
+fn members(
+    state: &PartitionState,
+    message: u32,
+    newest: &NewestMessage,
+    after: &str,
+    limit: usize,
+) -> Vec<proto::Recipient> {
+    let unread = state.unread_members(newest.topic.as_str(), newest.position, wall_ms(), after);
+    let others = unread.filter(|user| *user != newest.publisher.0.as_str());
+    let encode = |user: &str| proto::Recipient {
+        message,
+        client: user.to_owned(),
+        user: Some(user.to_owned()),
+        filters: Vec::new(),
+        membership_filters: vec![newest.topic.to_string()],
+        is_member: true,
+    };
+    others.take(limit).map(encode).collect()
 }
 
 fn decode(newest: proto::NewestMessage) -> Option<NewestMessage> {

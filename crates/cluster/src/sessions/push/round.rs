@@ -6,8 +6,10 @@ use bytes::Bytes;
 use magpie_codec::{Text, TopicFilter, TopicName};
 use magpie_failpoint::{Size, wall_ms};
 use magpie_state::partition::{NewestMessage, OpenRound};
-use magpie_state::{ClientId, Position, Publish, Record};
+use magpie_state::{ClientId, PartitionId, Position, Publish, Record};
 
+use crate::control::ControlPlane;
+use crate::history::read::{self as history, HISTORY_LIMIT_MAX, HistorySelection};
 use crate::partitions::index::PartitionIndex;
 
 /// The size of one read from the topic index.
@@ -19,6 +21,8 @@ const ROUND_BYTES_MAX: usize = 32 << 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) newest: NewestMessage,
+    /// The recipients are the members of a chat, and not sessions.
+    pub(super) by_membership: bool,
     /// The number of messages in the round.
     pub(super) count: u64,
     /// The other fields describe the newest message.
@@ -41,6 +45,12 @@ impl Summary {
 }
 
 pub(super) struct Round {
+    /// Whether quiet messages cause no events.
+    pub(super) skips_quiet: bool,
+    /// The topics whose recipients are members.
+    pub(super) member_filters: Vec<TopicFilter>,
+    /// The messages of those topics were read from history up to here.
+    history_upto: Position,
     topics: BTreeMap<TopicName, Summary>,
     preview_bytes: usize,
     /// An earlier attempt has fixed the round's range, so it must not end early.
@@ -52,12 +62,68 @@ pub(super) struct Round {
 impl Round {
     pub(super) const fn new(preview_bytes: usize, is_resumed: bool) -> Self {
         Self {
+            skips_quiet: false,
+            member_filters: Vec::new(),
+            history_upto: Position::START,
             topics: BTreeMap::new(),
             preview_bytes,
             is_resumed,
             memory: 0,
             oldest_ms: u64::MAX,
         }
+    }
+
+    /// Adds the messages of the member filters in `(after, upto]`, which the log may no longer have.
+    pub(super) async fn read_history(
+        &mut self,
+        control: &ControlPlane,
+        partition: PartitionId,
+        after: Position,
+        upto: Position,
+    ) -> Option<()> {
+        let filters = if after < upto {
+            self.member_filters.clone()
+        } else {
+            Vec::new()
+        };
+        for (at, filter) in filters.iter().enumerate() {
+            let mut selection = HistorySelection {
+                above: after,
+                ..HistorySelection::new(filter.clone(), HISTORY_LIMIT_MAX)
+            };
+            loop {
+                let pages = history::read(
+                    control,
+                    partition,
+                    upto.index(),
+                    std::slice::from_ref(&selection),
+                )
+                .await;
+                let page = pages.ok()?.pop()?;
+                for stored in page.messages {
+                    if !filters[..at]
+                        .iter()
+                        .any(|it| it.matches(&stored.message.topic))
+                    {
+                        let publish = Publish {
+                            published_ms: stored.published_ms,
+                            ..Publish::from_broker(stored.message)
+                        };
+                        self.add(stored.position, &publish, wall_ms());
+                    }
+                }
+                selection.after = page.next;
+                if selection.after.is_none() {
+                    break;
+                }
+            }
+        }
+        self.history_upto = if filters.is_empty() {
+            Position::START
+        } else {
+            upto
+        };
+        Some(())
     }
 
     /// Adds the matching messages in `(after, upto]`, and returns the end of the round. Returns `None` if the log cannot be read.
@@ -73,10 +139,12 @@ impl Round {
             let (mut records, now_ms) = (fetched.records.bytes, wall_ms());
             let positions = fetched.records.positions.into_iter();
             for position in positions.take_while(|it| *it <= upto) {
-                if let Record::Publish(publish) = Record::decode(&mut records).ok()? {
+                if let Record::Publish(publish) = Record::decode(&mut records).ok()?
+                    && !self.has_from_history(position, &publish.message.topic)
+                {
                     self.add(position, &publish, now_ms);
                 }
-                if self.is_full() {
+                if self.is_full() && position >= self.history_upto {
                     return Some(position);
                 }
             }
@@ -89,9 +157,25 @@ impl Round {
         Some(upto)
     }
 
-    /// Adds the next message, unless it has expired. Copies what it keeps, so that the buffer of the read is freed.
+    /// A chat without a history rule has only what the topic index keeps.
+    fn has_from_history(&self, position: Position, topic: &TopicName) -> bool {
+        let known = || {
+            self.topics
+                .get(topic)
+                .is_some_and(|it| it.by_membership && it.newest.position >= position)
+        };
+        position <= self.history_upto && known()
+    }
+
+    /// Adds the next message, unless it is quiet or has expired. Copies what it keeps, so that the buffer of the read is freed.
     pub(super) fn add(&mut self, position: Position, publish: &Publish, now_ms: u64) {
-        if publish.expires_ms().is_some_and(|at| at <= now_ms) {
+        let is_quiet = self.skips_quiet
+            && publish
+                .message
+                .properties
+                .as_ref()
+                .is_some_and(|it| it.is_quiet());
+        if is_quiet || publish.expires_ms().is_some_and(|at| at <= now_ms) {
             return;
         }
         let (topic, payload) = (&publish.message.topic, &publish.message.payload);
@@ -114,6 +198,7 @@ impl Round {
                 publisher: ClientId(publish.client.0.compact()),
                 by_others,
             },
+            by_membership: self.member_filters.iter().any(|it| it.matches(&topic)),
             count: count + 1,
             published_ms: publish.published_ms,
             sender: publish.message.sender.as_ref().map(Text::compact),

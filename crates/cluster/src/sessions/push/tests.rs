@@ -30,6 +30,7 @@ fn publish(topic: &str, publisher: &'static str, payload: &[u8], expiry_s: Optio
             stamp: None,
             sender: Some(Text::from_static("ann")),
         }),
+        original: None,
     }
 }
 

@@ -219,7 +219,7 @@ async fn run_broker(
                     tokio::spawn(async move { left.send(*answer.lock().await) });
                 }
                 Event::MembershipsChanged { updated, .. } => drop(updated.send(())),
-                Event::CloseAll { .. } => {}
+                Event::Marked(_) | Event::CloseAll { .. } => {}
             }
         }
     });
@@ -262,6 +262,7 @@ pub(crate) const fn head(client: &ClientId, epoch: Epoch) -> PublishHead<'_> {
         dedup: None,
         key: None,
         owner: None,
+        original: None,
     }
 }
 

@@ -450,6 +450,7 @@ fn encode_will(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -
             stamp: None,
             sender: sender.cloned(),
         }),
+        original: None,
     };
     let mut record = BytesMut::new();
     publish.encode(&mut record);

@@ -299,6 +299,7 @@ fn membership(is_join: bool) -> (MembershipChange, MembershipStart) {
             qos: QoS::AtLeastOnce,
             may_publish: false,
             history: VisibleHistory::Joined,
+            receipts: false,
         }),
     };
     let start = MembershipStart {

@@ -420,6 +420,7 @@ fn a_membership_moves_with_its_user_and_its_change_stays_ahead_of_later_ones() {
                 qos: QoS::AtLeastOnce,
                 may_publish: false,
                 history: VisibleHistory::Joined,
+                receipts: false,
             }),
         },
         start: MembershipStart {

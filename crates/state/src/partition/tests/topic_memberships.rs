@@ -40,6 +40,7 @@ impl World {
             qos,
             may_publish: false,
             history: VisibleHistory::Joined,
+            receipts: false,
         });
         Record::TopicMembership(Box::new(TopicMembershipRecord::Change {
             change: MembershipChange {

@@ -21,6 +21,7 @@ fn commands() -> Vec<PartitionCommand> {
             qos: QoS::ExactlyOnce,
             may_publish: true,
             history: VisibleHistory::Joined,
+            receipts: false,
         }),
     };
     let start = MembershipStart {
@@ -82,6 +83,55 @@ fn commands() -> Vec<PartitionCommand> {
     batches
         .chain([PartitionCommand::ConfirmMemberships { upto: PLACE.1 }])
         .collect()
+}
+
+#[test]
+fn markers_receipts_and_replaced_payloads_are_of_version_5() {
+    let (user, chat) = (Text::from_static("ann"), TopicFilter::from_static("g/1"));
+    let options = MembershipOptions {
+        qos: QoS::AtLeastOnce,
+        may_publish: false,
+        history: VisibleHistory::All,
+        receipts: true,
+    };
+    let memberships = [
+        TopicMembershipRecord::Changed {
+            change: MembershipChange {
+                user: user.clone(),
+                filter: chat.clone(),
+                options: Some(options),
+            },
+            start: MembershipStart {
+                at_ms: 1,
+                since: [PLACE].into(),
+            },
+            revision: PLACE.1,
+        },
+        TopicMembershipRecord::Mark {
+            user,
+            chat,
+            read: PLACE.1,
+            muted_until_ms: Some(7),
+        },
+    ];
+    let message = Message {
+        topic: TopicName::from_static("g/1"),
+        payload: "***".into(),
+        properties: None,
+        stamp: None,
+        sender: None,
+    };
+    let replaced = Record::Publish(Publish {
+        original: Some(7),
+        ..Publish::from_broker(message.into())
+    });
+    let records = memberships.map(|it| Record::TopicMembership(Box::new(it)));
+    for record in records.into_iter().chain([replaced]) {
+        let mut bytes = BytesMut::new();
+        record.encode(&mut bytes);
+        assert_eq!(record.version(), Version::FIFTH);
+        assert_eq!(Record::decode(&mut bytes.freeze()), Ok(record));
+    }
 }
 
 /// To print the file: `MAGPIE_PRINT=1 cargo test -p magpie-state their_bytes -- --nocapture`.

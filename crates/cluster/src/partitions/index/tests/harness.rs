@@ -258,5 +258,6 @@ pub(crate) fn publish(from: &str, topic: &str, qos: QoS, payload: Bytes) -> Publ
             stamp: None,
             sender: None,
         }),
+        original: None,
     }
 }

@@ -1,0 +1,169 @@
+//! `/users/{name}/chats`: a user's chat list, read markers and mutes.
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use magpie_access::Scope::Backend;
+pub use magpie_broker::history::Chat;
+use magpie_broker::history::{ChatQuery, Code, MarkRequest};
+use magpie_codec::{Text, TopicName};
+use magpie_state::ClientId;
+use serde::{Deserialize, Deserializer};
+
+use crate::error::ApiError;
+use crate::extract::{Body, Path, Query};
+use crate::route::Route;
+use crate::state::SharedState;
+
+const NAME: &str = "The user name.";
+const NOT_ENABLED: &str = "`cluster.chats` is not set, or the data format is below 5.";
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/users/{name}/chats", list)
+            .scopes(&[Backend])
+            .with_query()
+            .doc("listChats", "List the chats of a user, each with its newest message and its unread count")
+            .parameter("name", NAME)
+            .response_of::<schema::ChatList>(200, "One page, the latest activity first.")
+            .response(409, NOT_ENABLED),
+        Route::put("/users/{name}/chats/{topic}", mark)
+            .scopes(&[Backend])
+            .doc("markChat", "Move a user's read marker in a chat forward, or mute the chat. The user's devices are notified.")
+            .parameter("name", NAME)
+            .parameter("topic", "The topic of the chat.")
+            .response_of::<schema::ChatMarker>(200, "The marker as it is now.")
+            .response(404, "The user is no member of this chat.")
+            .response(409, NOT_ENABLED),
+    ]
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct Params {
+    /// The most chats to return: 1 to 1000, which is the default.
+    limit: Option<u32>,
+    /// The limit of each unread count: 1 to 1000, by default 100.
+    count_max: Option<u32>,
+    /// The `next` of the previous page.
+    after: Option<String>,
+}
+
+/// A change of a marker. It needs at least one field.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct MarkerChange {
+    /// The id of the newest message that the user has read. A lower id than the marker changes nothing.
+    read: Option<String>,
+    /// The end of the mute, as Unix time in milliseconds; 0 or null unmutes.
+    #[serde(default, deserialize_with = "null_as_zero")]
+    muted_until_ms: Option<u64>,
+}
+
+fn null_as_zero<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    Ok(Some(Option::deserialize(deserializer)?.unwrap_or(0)))
+}
+
+async fn list(
+    State(state): State<SharedState>,
+    Path(name): Path<String>,
+    Query(params): Query<Params>,
+) -> Result<Response, ApiError> {
+    let Params {
+        limit,
+        count_max,
+        after,
+    } = params;
+    let query = ChatQuery {
+        limit,
+        count_max,
+        after,
+    };
+    let chats = state.node()?.history().chats(&user(name)?, &query).await;
+    Ok(Json(chats?).into_response())
+}
+
+async fn mark(
+    State(state): State<SharedState>,
+    Path((name, topic)): Path<(String, String)>,
+    Body(MarkerChange {
+        read,
+        muted_until_ms,
+    }): Body<MarkerChange>,
+) -> Result<Response, ApiError> {
+    let chat = TopicName::try_from(topic).map_err(|_| {
+        ApiError::bad_request(&"a chat is a topic name, without wildcards").field("topic")
+    })?;
+    let (backend, request) = (
+        ClientId(Text::default()),
+        MarkRequest {
+            read,
+            muted_until_ms,
+        },
+    );
+    match state
+        .node()?
+        .history()
+        .mark(user(name)?, chat, backend, request)
+        .await
+    {
+        Ok(marked) => Ok(Json(marked).into_response()),
+        Err(failure) if failure.code == Code::NotAuthorized => {
+            Err(ApiError::not_found(failure.error))
+        }
+        Err(failure) => Err(failure.into()),
+    }
+}
+
+fn user(name: String) -> Result<Text, ApiError> {
+    Text::try_from(name).map_err(|_| ApiError::bad_request(&"not a valid user name").field("name"))
+}
+
+#[expect(
+    dead_code,
+    reason = "the schemas of the types in `magpie_broker::history`"
+)]
+mod schema {
+    use crate::api::messages::schema::HistoryMessage;
+
+    /// A page of a user's chats.
+    #[cfg_attr(test, derive(schemars::JsonSchema))]
+    pub(super) struct ChatList {
+        /// The chats, by the time of their newest messages, or else of the join.
+        chats: Vec<Chat>,
+        /// The `after` for the next page; null on the last page.
+        next: Option<String>,
+    }
+
+    /// One chat of a user.
+    #[cfg_attr(test, derive(schemars::JsonSchema))]
+    struct Chat {
+        /// The topic.
+        topic: String,
+        /// The id up to which the user has read. It starts at the join.
+        read: String,
+        /// The end of the mute, as Unix time in milliseconds; null if the chat is not muted.
+        muted_until_ms: Option<u64>,
+        /// The messages of others after `read`, without quiet ones.
+        unread: u32,
+        /// Whether there may be more than `unread`.
+        more: bool,
+        /// The newest message that is not quiet; null if history has none that the user may read.
+        newest: Option<HistoryMessage>,
+        /// An id to resume the topic from; null without history.
+        upto: Option<String>,
+    }
+
+    /// A user's marker in a chat.
+    #[cfg_attr(test, derive(schemars::JsonSchema))]
+    pub(super) struct ChatMarker {
+        /// The topic.
+        topic: String,
+        /// The id up to which the user has read.
+        read: String,
+        /// The end of the mute, as Unix time in milliseconds; null if the chat is not muted.
+        muted_until_ms: Option<u64>,
+    }
+}

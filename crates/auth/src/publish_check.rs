@@ -1,0 +1,273 @@
+//! The check before publish: an HTTP service that allows a message, denies it, or replaces its payload.
+
+mod config;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use hyper::StatusCode;
+use hyper::header::HeaderValue;
+use magpie_codec::{Message, QoS, SENDER_PROPERTY, Text, TopicFilter, TopicName};
+use magpie_config::Problem;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use tokio::sync::Semaphore;
+use tracing::{info, warn};
+
+pub use self::config::{OnFailure, PublishCheckConfig};
+use crate::web::Web;
+
+/// A longer reason of a denial is cut.
+const REASON_BYTES_MAX: usize = 256;
+
+/// The configured service.
+#[derive(Debug)]
+pub struct PublishCheck {
+    config: PublishCheckConfig,
+    url: String,
+    filters: Vec<TopicFilter>,
+    access: Mutex<(Web, Option<HeaderValue>)>,
+    places: Semaphore,
+    /// Set while the service fails, so that an outage is logged once.
+    is_down: AtomicBool,
+}
+
+/// A message to check.
+#[derive(Debug)]
+pub struct CheckRequest<'a> {
+    /// The publisher's client id.
+    pub client_id: &'a str,
+    /// Its authenticated user name.
+    pub username: Option<&'a str>,
+    /// The QoS of the PUBLISH or the will.
+    pub qos: QoS,
+    /// Its RETAIN flag.
+    pub retain: bool,
+    /// Whether it is a Will Message.
+    pub is_will: bool,
+    /// The topic, payload and properties.
+    pub message: &'a Message,
+    /// The largest replacement of the payload.
+    pub payload_bytes_max: usize,
+}
+
+/// The service's decision.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Verdict {
+    /// Publish it as it is.
+    Allow,
+    /// Publish it with this payload.
+    Replace(Bytes),
+    /// Do not publish it, for this reason.
+    Deny(Option<Text>),
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "result", rename_all = "lowercase")]
+enum Answer {
+    Allow {
+        payload: Option<String>,
+        payload_base64: Option<String>,
+    },
+    Deny {
+        reason: Option<String>,
+    },
+}
+
+impl PublishCheck {
+    /// Reads the configured files. Returns `None` if no service is configured. Needs a tokio runtime.
+    ///
+    /// # Errors
+    /// A file is unusable.
+    pub fn new(config: &PublishCheckConfig) -> Result<Option<Self>, Problem> {
+        let Some(url) = config.url.clone() else {
+            return Ok(None);
+        };
+        let filters = config.filters.iter();
+        Ok(Some(Self {
+            config: config.clone(),
+            url,
+            filters: filters
+                .filter_map(|it| it.as_str().try_into().ok())
+                .collect(),
+            access: Mutex::new(config.read_files()?),
+            places: Semaphore::new(config.concurrency.min(Semaphore::MAX_PERMITS)),
+            is_down: AtomicBool::new(false),
+        }))
+    }
+
+    /// Reads the files again. It blocks on file I/O.
+    ///
+    /// # Errors
+    /// A file is unusable. The previous contents stay in use.
+    pub fn reload(&self) -> Result<(), Problem> {
+        *self.access.lock() = self.config.read_files()?;
+        Ok(())
+    }
+
+    /// Whether messages to this topic are checked.
+    #[must_use]
+    pub fn covers(&self, topic: &TopicName) -> bool {
+        self.filters.iter().any(|it| it.matches(topic))
+    }
+
+    /// Asks the service. Returns `None` if it fails, or does not answer within the timeout, which includes the wait for a turn.
+    pub async fn decide(&self, request: &CheckRequest<'_>) -> Option<Verdict> {
+        let asking = async {
+            let _place = self.places.acquire().await;
+            self.ask(request).await
+        };
+        let result = tokio::time::timeout(self.config.timeout, asking).await;
+        let result =
+            result.unwrap_or_else(|_| Err("no answer within publish_check.timeout".to_owned()));
+        match (
+            &result,
+            self.is_down.swap(result.is_err(), Ordering::Relaxed),
+        ) {
+            (Err(why), false) => {
+                warn!(why, on_failure = ?self.config.on_failure, "the service of publish_check fails")
+            }
+            (Ok(_), true) => info!("the service of publish_check answers again"),
+            _ => {}
+        }
+        result.ok()
+    }
+
+    async fn ask(&self, request: &CheckRequest<'_>) -> Result<Verdict, String> {
+        let (web, token) = self.access.lock().clone();
+        let (status, body) = web
+            .post(&self.url, token, document(request).to_string().into())
+            .await?;
+        match status {
+            StatusCode::OK => verdict(&body, request.payload_bytes_max),
+            status => Err(format!("HTTP status {status}")),
+        }
+    }
+}
+
+/// The fields have the names of `POST /publish`.
+fn document(request: &CheckRequest<'_>) -> Value {
+    let mut fields = Map::new();
+    let mut put_bytes = |name: &str, bytes: &[u8]| match std::str::from_utf8(bytes) {
+        Ok(text) => fields.insert(name.to_owned(), text.into()),
+        Err(_) => fields.insert(format!("{name}_base64"), STANDARD.encode(bytes).into()),
+    };
+    let (message, properties) = (request.message, request.message.properties.as_deref());
+    put_bytes("payload", &message.payload);
+    if let Some(data) = properties.and_then(|it| it.correlation_data.as_ref()) {
+        put_bytes("correlation_data", data);
+    }
+    let pairs = properties.iter().flat_map(|it| &it.user_properties);
+    let pairs = pairs.map(|(name, value)| [name.as_str(), value.as_str()]);
+    let others = [
+        ("topic", json!(message.topic.as_str())),
+        ("qos", json!(request.qos as u8)),
+        ("retain", json!(request.retain)),
+        ("will", json!(request.is_will)),
+        ("client_id", json!(request.client_id)),
+        ("username", json!(request.username)),
+        (
+            "expiry_s",
+            json!(properties.and_then(|it| it.expiry_interval_s)),
+        ),
+        (
+            "content_type",
+            json!(properties.and_then(|it| it.content_type.as_deref())),
+        ),
+        (
+            "response_topic",
+            json!(properties.and_then(|it| Some(it.response_topic.as_ref()?.as_str()))),
+        ),
+        (
+            "user_properties",
+            json!(Vec::from_iter(pairs.filter(|it| it[0] != SENDER_PROPERTY))),
+        ),
+    ];
+    fields.extend(others.map(|(name, value)| (name.to_owned(), value)));
+    fields.into()
+}
+
+/// Errors do not quote the answer, which may repeat the message.
+fn verdict(body: &[u8], payload_bytes_max: usize) -> Result<Verdict, String> {
+    let answer = serde_json::from_slice(body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body));
+    let invalid = r#"the answer is not {"result": "allow"} or {"result": "deny"}, with strings for payload and reason"#;
+    let payload = match answer.map_err(|_| invalid)? {
+        Answer::Deny { reason } => {
+            let reason = reason
+                .map(|it| it[..it.floor_char_boundary(REASON_BYTES_MAX)].replace(is_unsafe, " "));
+            return Ok(Verdict::Deny(reason.and_then(|it| it.try_into().ok())));
+        }
+        Answer::Allow {
+            payload,
+            payload_base64,
+        } => match (payload, payload_base64) {
+            (None, None) => return Ok(Verdict::Allow),
+            (Some(text), None) => text.into_bytes(),
+            (None, Some(text)) => STANDARD
+                .decode(text)
+                .map_err(|_| "payload_base64 is not Base64")?,
+            (Some(_), Some(_)) => {
+                return Err("the answer has both payload and payload_base64".to_owned());
+            }
+        },
+    };
+    match payload.len() <= payload_bytes_max {
+        true => Ok(Verdict::Replace(payload.into())),
+        false => Err("the new payload makes the message larger than the largest packet".to_owned()),
+    }
+}
+
+/// A client may close its connection for a control character or a noncharacter in a Reason String.
+fn is_unsafe(char: char) -> bool {
+    char.is_control()
+        || ('\u{fdd0}'..='\u{fdef}').contains(&char)
+        || u32::from(char) & 0xfffe == 0xfffe
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_well_formed_answer_is_a_verdict() {
+        let deny = |reason: &str| Verdict::Deny(reason.try_into().ok());
+        let long = format!(r#"{{"result": "deny", "reason": "{}"}}"#, "€".repeat(999));
+        for (answer, expected) in [
+            (
+                "\u{feff}{\"result\": \"allow\", \"score\": 1}\r\n",
+                Verdict::Allow,
+            ),
+            (r#"{"result": "allow", "payload": null}"#, Verdict::Allow),
+            (
+                r#"{"result": "allow", "payload": "***"}"#,
+                Verdict::Replace("***".into()),
+            ),
+            (
+                r#"{"result": "allow", "payload_base64": "/w=="}"#,
+                Verdict::Replace(vec![0xff].into()),
+            ),
+            (r#"{"result": "deny"}"#, Verdict::Deny(None)),
+            (
+                r#"{"result": "deny", "reason": "a\nb\u0000"}"#,
+                deny("a b "),
+            ),
+            (&long, deny(&"€".repeat(85))),
+        ] {
+            assert_eq!(verdict(answer.as_bytes(), 3), Ok(expected), "{answer}");
+        }
+        for answer in [
+            "",
+            "allow",
+            r#"{"result": "ok"}"#,
+            r#"{"result": "allow", "payload": {"a": 1}}"#,
+            r#"{"result": "allow", "payload": "long"}"#,
+            r#"{"result": "allow", "payload_base64": "?"}"#,
+            r#"{"result": "allow", "payload": "", "payload_base64": ""}"#,
+        ] {
+            assert!(verdict(answer.as_bytes(), 3).is_err(), "{answer}");
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The connection's part in chats: commits the client's marks, and sends it notices. Its other requests run in `history`.
+//!
+//! A mark runs in a task of its own, so that it waits for no read, and takes effect even if a DISCONNECT follows at once.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use futures::FutureExt as _;
+use magpie_access::{Action, Modes};
+use magpie_codec::{Message, PublishHeader, ReasonCode, Text, TopicName, publish_bytes};
+use magpie_session::{Answer, Ticket};
+use tokio::sync::oneshot;
+
+use super::Driver;
+use super::history::Reply;
+use crate::auth::memberships::UserMemberships;
+use crate::delivery::history::request::chats::{ChatRequest, membership_notice};
+use crate::delivery::history::{Code, Failure, MarkRequest, Marked};
+use crate::task;
+
+/// The marks of a connection that are not answered yet, in order.
+#[derive(Default)]
+pub(super) struct Marks {
+    open: VecDeque<(OpenMark, oneshot::Receiver<Result<Marked, Failure>>)>,
+    done: u64,
+    /// Resolves when the latest change of a mute is done. Unlike read markers, mutes depend on their order.
+    last_mute: Option<oneshot::Receiver<()>>,
+}
+
+pub(super) struct OpenMark {
+    ticket: Option<Ticket>,
+    reply: Reply,
+}
+
+impl Marks {
+    pub(super) fn open(&self) -> usize {
+        self.open.len()
+    }
+
+    pub(super) fn begun(&self) -> u64 {
+        self.done + self.open.len() as u64
+    }
+
+    pub(super) const fn has_done(&self, count: u64) -> bool {
+        self.done >= count
+    }
+
+    /// Takes the first mark, once it has its result.
+    pub(super) fn poll_done(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Option<(OpenMark, Result<Marked, Failure>)> {
+        let Poll::Ready(result) = self.open.front_mut()?.1.poll_unpin(cx) else {
+            return None;
+        };
+        self.done += 1;
+        let stopping = |_| Err(Failure::new(Code::Unavailable, "the node is stopping"));
+        Some((self.open.pop_front()?.0, result.unwrap_or_else(stopping)))
+    }
+}
+
+impl Driver {
+    /// From its first request on, the client gets notices, so it misses no change after that request's read.
+    pub(super) fn parse_chat_request(
+        &mut self,
+        chat: &str,
+        payload: &[u8],
+    ) -> Result<ChatRequest, Failure> {
+        let anonymous = || {
+            Failure::new(
+                Code::NotAuthorized,
+                "chats are only for clients with an authenticated user name",
+            )
+        };
+        let user = self.user().ok_or_else(anonymous)?;
+        self.session.listen_to_chats();
+        let permissions = self.permissions.as_ref().ok_or_else(anonymous)?;
+        let (policy, subject) = (self.node.access.policy(), &permissions.identity().subject);
+        let is_denied =
+            |chat: &str| policy.undenied(subject, Action::Subscribe, chat) == Modes::NONE;
+        if !chat.is_empty() && is_denied(chat) {
+            return Err(Failure::new(
+                Code::NotAuthorized,
+                "an ACL rule denies this chat",
+            ));
+        }
+        let chats = || {
+            let filters = permissions
+                .memberships()
+                .into_iter()
+                .flat_map(|it| it.subscriptions());
+            let chats = filters.filter_map(|(filter, _)| TopicName::try_from(filter.as_str()).ok());
+            chats.filter(|it| !is_denied(it.as_str())).collect()
+        };
+        ChatRequest::parse(chat, payload, user, chats)
+    }
+
+    pub(super) fn start_mark(
+        &mut self,
+        chat: TopicName,
+        mark: MarkRequest,
+        ticket: Option<Ticket>,
+        reply: Reply,
+    ) {
+        let (Some(user), Some(client), Some(history)) = (
+            self.user(),
+            self.handle.client().cloned(),
+            &mut self.history,
+        ) else {
+            return;
+        };
+        let (node, (reply_to, result)) = (Arc::clone(&self.node), oneshot::channel());
+        let (ending, ended) = oneshot::channel();
+        let previous = mark
+            .muted_until_ms
+            .and_then(|_| history.marks.last_mute.replace(ended));
+        history
+            .marks
+            .open
+            .push_back((OpenMark { ticket, reply }, result));
+        task::spawn(async move {
+            if let Some(previous) = previous {
+                let _ = previous.await;
+            }
+            // The connection may have closed.
+            let _ = reply_to.send(node.history.mark(user, chat, client, mark).await);
+            drop(ending);
+        });
+    }
+
+    /// A mark whose outcome is unknown is not acknowledged, so that its client retries.
+    pub(super) fn answer_mark(
+        &mut self,
+        (OpenMark { ticket, reply }, result): (OpenMark, Result<Marked, Failure>),
+    ) {
+        let answer = match &result {
+            Err(failure) if failure.code == Code::Unavailable => Answer::PublishUnknown,
+            _ => Answer::Published(Ok(ReasonCode::Success)),
+        };
+        if let Some(ticket) = ticket {
+            let now = Instant::now();
+            self.session.handle_answer(ticket, answer, now);
+            self.drain(now);
+        }
+        if self.end.is_none() {
+            self.send_answer(&reply, result.map(|it| reply.envelope.marked(&it)));
+        }
+    }
+
+    /// Tells a listening client of the chats that its user has joined and left.
+    pub(super) fn send_membership_notices(
+        &mut self,
+        before: Option<&UserMemberships>,
+        now: &UserMemberships,
+    ) {
+        if !self.session.listens_to_chats() {
+            return;
+        }
+        for (event, has, lacks) in [("left", before, Some(now)), ("joined", Some(now), before)] {
+            let filters = has.into_iter().flat_map(UserMemberships::subscriptions);
+            let changed =
+                filters.filter(|(filter, _)| lacks.is_none_or(|it| it.qos_of(filter).is_none()));
+            for notice in
+                changed.filter_map(|(filter, _)| membership_notice(filter.as_str(), event))
+            {
+                self.send_chat_notice(&notice);
+            }
+        }
+    }
+
+    /// A client that does not read misses notices.
+    pub(super) fn send_chat_notice(&mut self, notice: &Message) {
+        let header = PublishHeader::default();
+        let bytes = publish_bytes(self.session.version(), &header, notice);
+        // [MQTT-3.1.2-24]
+        let fits = bytes.is_ok_and(|bytes| {
+            self.session
+                .packet_bytes_max()
+                .is_none_or(|max| bytes <= max as usize)
+        });
+        if fits && self.session.listens_to_chats() && self.can_write() {
+            self.send_message(&header, notice);
+        }
+    }
+
+    fn user(&self) -> Option<Text> {
+        self.permissions
+            .as_ref()?
+            .identity()
+            .subject
+            .username
+            .clone()
+    }
+}

@@ -1,0 +1,133 @@
+//! Holds a checked message, and everything that the client sends after it, until its verdict is there.
+//!
+//! The calls run concurrently, and the messages leave the queue of `crate::subscribe` in order. That queue's limit pauses reading.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Context;
+use std::time::Instant;
+
+use magpie_audit::What;
+use magpie_codec::ReasonCode;
+use magpie_session::Answer;
+
+use super::Driver;
+use crate::publish::Outgoing;
+use crate::publish::check::{Check, Checked, replaced};
+
+impl Driver {
+    /// Starts the check of an authorized message, and queues it.
+    #[cold]
+    pub(super) fn check(&mut self, outgoing: Outgoing) {
+        let Some(publisher) = &self.publisher else {
+            return;
+        };
+        let mut outgoing = outgoing.compact();
+        let (subject, retry) = publisher.to_check(&self.node.cluster, &outgoing);
+        outgoing.check = Some(Box::new(self.node.checker.start(subject, retry)));
+        self.subscribing.hold(outgoing);
+    }
+
+    /// Releases the messages whose turn has come. Returns whether that made progress.
+    #[inline]
+    pub(super) fn poll_check(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+        let is_ready = self.subscribing.poll_check(cx);
+        if is_ready {
+            self.advance_subscribing(now);
+            self.drain(now);
+        }
+        is_ready
+    }
+
+    /// Waits for the verdicts on the last messages of a connection that has closed. Each task has a deadline.
+    pub(super) async fn finish_checks(&mut self) {
+        for mut outgoing in self.subscribing.take_held() {
+            if let Some(check) = &mut outgoing.check {
+                poll_fn(|cx| check.poll(cx)).await;
+            }
+            self.publish_held(outgoing, Instant::now());
+        }
+    }
+
+    /// Publishes a message that has waited for its turn, unless its check says otherwise.
+    pub(super) fn publish_held(&mut self, mut outgoing: Outgoing, now: Instant) {
+        let (Some(publisher), is_v5) =
+            (&mut self.publisher, self.session.version().has_properties())
+        else {
+            return;
+        };
+        let order = publisher.strict_order.clone();
+        let checked = match outgoing.check.take().map(|it| *it) {
+            Some(Check::Done(checked)) => Some(checked),
+            Some(Check::Waiting(_)) => Some(Checked::Unknown),
+            None => None,
+        };
+        let is_held_back =
+            outgoing.ticket.is_some() && order.as_ref().is_some_and(|it| it.is_held_back());
+        let answer = match checked {
+            Some(Checked::Repeated(partition, position)) => {
+                publisher.note_repeated(outgoing.packet_id, partition);
+                Answer::PublishedAt {
+                    partition: partition.0,
+                    position: position.0,
+                }
+            }
+            Some(Checked::Unknown) => {
+                publisher.hold_back();
+                Answer::PublishUnknown
+            }
+            _ if is_held_back => Answer::Published(Err(ReasonCode::ImplementationSpecificError)),
+            None => return self.publish(outgoing),
+            Some(Checked::Allowed) => return self.publish_checked(outgoing, now),
+            Some(Checked::Replaced(payload)) => {
+                let message = Arc::new(replaced(&outgoing.message, payload));
+                outgoing.original = Some(std::mem::replace(&mut outgoing.message, message));
+                return self.publish_checked(outgoing, now);
+            }
+            Some(Checked::Denied(reason)) => {
+                let topic = Some(outgoing.message.topic.as_str());
+                self.node.access.refused(
+                    What::Publish,
+                    "the publish check denies it",
+                    &self.handle,
+                    topic,
+                );
+                match (is_v5, order) {
+                    // MQTT 3 has no negative acknowledgement, and a client would retry for ever after a close.
+                    (false, _) => Answer::Published(Ok(ReasonCode::Success)),
+                    // A bridge would retry 0x87, which stands for a missing permission.
+                    (true, Some(_)) => {
+                        Answer::PublishDenied(ReasonCode::PayloadFormatInvalid, reason)
+                    }
+                    (true, None) => Answer::PublishDenied(ReasonCode::NotAuthorized, reason),
+                }
+            }
+            Some(Checked::Failed) => {
+                // An MQTT 3 client learns of no later message's fate, and a bridge sends them all again.
+                if outgoing.ticket.is_some() && (!is_v5 || order.is_some()) {
+                    publisher.hold_back();
+                }
+                let reason = magpie_codec::Text::from_static(
+                    "the publish check is unavailable: retry later",
+                );
+                Answer::PublishDenied(ReasonCode::ImplementationSpecificError, Some(reason))
+            }
+        };
+        if let Some(ticket) = outgoing.ticket {
+            self.session.handle_answer(ticket, answer, now);
+        }
+    }
+
+    /// The permission may have ended during the call.
+    fn publish_checked(&mut self, outgoing: Outgoing, now: Instant) {
+        if self.is_permitted(&outgoing, now) {
+            self.publish(outgoing);
+        } else if let Some(order) = self
+            .publisher
+            .as_ref()
+            .and_then(|it| it.strict_order.as_ref())
+        {
+            order.hold_back();
+        }
+    }
+}

@@ -1,0 +1,404 @@
+//! A user's chats: the list with the newest messages and unread counts, the user's markers, and those of the other members.
+//!
+//! A list reads the markers from the user's partition, then the newest message of every chat, and then counts only in the chats of the page
+//! whose newest message is unread.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use futures::future::try_join_all;
+use magpie_cluster::{Error, HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow, Mark};
+use magpie_codec::{Text, TopicFilter, TopicName};
+use magpie_state::{ClientId, PartitionId, Position, TopicMembership, VisibleHistory};
+use serde::{Deserialize, Serialize};
+
+use super::list::NEWEST_BYTES_MAX;
+use super::request::{COUNT_DEFAULT, COUNT_MAX};
+use super::{Code, Failure, LIMIT_MAX, PageMessage, Reader, count_request};
+use crate::clock;
+
+/// The members that one request for readers looks at.
+const READERS_MAX: u32 = 1000;
+
+/// The parameters of a chat list, as the caller gave them.
+#[derive(Debug, Clone, Default)]
+pub struct ChatQuery {
+    /// The most chats.
+    pub limit: Option<u32>,
+    /// The limit of each unread count.
+    pub count_max: Option<u32>,
+    /// The `next` of the previous page.
+    pub after: Option<String>,
+}
+
+/// A page of a user's chats.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ChatList {
+    /// The latest activity first.
+    pub chats: Vec<Chat>,
+    /// The `after` of the next page; `None` on the last.
+    pub next: Option<String>,
+}
+
+/// One chat of a user.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Chat {
+    /// The topic, the marker and the mute.
+    #[serde(flatten)]
+    pub marked: Marked,
+    /// The messages of others after the marker.
+    pub unread: u32,
+    /// There may be further ones.
+    pub more: bool,
+    /// The newest message that is not quiet.
+    pub newest: Option<PageMessage>,
+    /// An id to resume from; `None` without history.
+    pub upto: Option<String>,
+    /// The time of `newest`, or else of the join.
+    #[serde(skip)]
+    active_ms: u64,
+}
+
+/// A user's marker in a chat.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Marked {
+    /// The chat.
+    pub topic: String,
+    /// The id up to which the user has read.
+    pub read: String,
+    /// The end of the mute, in Unix milliseconds; `None` if it is not muted.
+    pub muted_until_ms: Option<u64>,
+}
+
+/// A change of a marker, as the caller gave it.
+#[derive(Debug, Clone, Default)]
+pub struct MarkRequest {
+    /// The id up to which the user has read.
+    pub read: Option<String>,
+    /// The end of the mute; 0 ends it.
+    pub muted_until_ms: Option<u64>,
+}
+
+/// The members of a chat that show their markers.
+#[derive(Serialize)]
+pub(super) struct Readers {
+    pub(super) readers: Vec<MemberMarker>,
+    pub(super) next: Option<String>,
+}
+
+#[derive(Serialize)]
+pub(super) struct MemberMarker {
+    pub(super) user: String,
+    read: String,
+}
+
+/// A chat while its list is read.
+struct Row {
+    chat: Chat,
+    partition: PartitionId,
+    read: Position,
+    newest: Position,
+    /// The selection of the newest message; `None` if the user may read no history.
+    selection: Option<HistorySelection>,
+}
+
+impl Chat {
+    /// The `after` of the chats that follow this one.
+    pub(super) fn cursor(&self) -> String {
+        format!("{}:{}", self.active_ms, self.marked.topic)
+    }
+
+    fn rank(&self) -> (Reverse<u64>, &str) {
+        (Reverse(self.active_ms), &self.marked.topic)
+    }
+}
+
+impl Reader {
+    /// Lists a user's chats for the HTTP API, with the history that their memberships allow.
+    ///
+    /// # Errors
+    /// Chats are not enabled, the query is invalid, or a partition is unavailable.
+    pub async fn chats(&self, user: &Text, query: &ChatQuery) -> Result<ChatList, Failure> {
+        let windows = |it: &TopicMembership| {
+            let above = match it.options.history {
+                VisibleHistory::None => None,
+                VisibleHistory::Joined => it.start.since.first().map(|it| it.1),
+                VisibleHistory::All => Some(Position::START),
+            };
+            Some(Vec::from_iter(above.map(|above| HistoryWindow {
+                above,
+                ..HistoryWindow::ALL
+            })))
+        };
+        let list = self.chats_within(user, query, windows).await;
+        count_request("http", &list);
+        list
+    }
+
+    /// Changes a user's marker. `by` is the client that needs no notice of it.
+    ///
+    /// # Errors
+    /// Chats are not enabled, the id is invalid, the user is no member, or a partition is unavailable.
+    pub async fn mark(
+        &self,
+        user: Text,
+        chat: TopicName,
+        by: ClientId,
+        request: MarkRequest,
+    ) -> Result<Marked, Failure> {
+        self.require_chats()?;
+        let partition = self.cluster.partition_of(&chat);
+        let read = request
+            .read
+            .map(|id| self.position(&id, partition, "read"))
+            .transpose()?;
+        // A marker never moves back, so a wrong one could not be corrected.
+        if let Some(read) = read
+            && !self
+                .cluster
+                .has_committed(partition, read)
+                .await
+                .map_err(unavailable)?
+        {
+            return Err(Failure::invalid("read", "no message has this id yet"));
+        }
+        let muted_until_ms = request.muted_until_ms;
+        if read.is_none() && muted_until_ms.is_none() {
+            return Err(Failure::new(
+                Code::BadRequest,
+                "the request needs read, muted_until_ms, or both",
+            ));
+        }
+        let marked = self
+            .cluster
+            .mark_chat(Mark {
+                user,
+                chat,
+                by,
+                read,
+                muted_until_ms,
+            })
+            .await;
+        let membership = marked.map_err(unavailable)?.ok_or_else(no_member)?;
+        Ok(self.marked(&membership, partition))
+    }
+
+    /// `windows` returns the user's permission to read a chat's history; `None` leaves the chat out.
+    pub(super) async fn chats_within(
+        &self,
+        user: &Text,
+        query: &ChatQuery,
+        windows: impl Fn(&TopicMembership) -> Option<Vec<HistoryWindow>>,
+    ) -> Result<ChatList, Failure> {
+        self.require_chats()?;
+        let after = query.after.as_deref().map(parse_cursor).transpose()?;
+        let limit = query.limit.unwrap_or(LIMIT_MAX).clamp(1, LIMIT_MAX) as usize;
+        let memberships = self.cluster.memberships_of_user(user, "", u32::MAX).await;
+        let (_, memberships) = memberships.map_err(unavailable)?;
+        let rows = memberships
+            .iter()
+            .filter_map(|it| self.row(it, windows(it)?));
+        // One more than the limit shows whether another page follows.
+        let keep_page = |rows: &mut Vec<Row>| {
+            rows.retain(|it| after.is_none_or(|after| it.chat.rank() > after));
+            rows.sort_unstable_by(|a, b| a.chat.rank().cmp(&b.chat.rank()));
+            rows.truncate(limit + 1);
+        };
+        let reads = by_partition(rows, |it| it.partition).map(async |(partition, mut rest)| {
+            let mut page = Vec::new();
+            while !rest.is_empty() {
+                let mut rows = rest.split_off(rest.len().saturating_sub(HISTORY_SELECTIONS_MAX));
+                self.find_newest(partition, &mut rows).await?;
+                page.append(&mut rows);
+                keep_page(&mut page);
+            }
+            Ok::<_, Failure>(page)
+        });
+        let mut rows = Vec::from_iter(
+            try_join_all(Vec::from_iter(reads))
+                .await?
+                .into_iter()
+                .flatten(),
+        );
+        keep_page(&mut rows);
+        let next = (rows.len() > limit).then(|| rows[limit - 1].chat.cursor());
+        rows.truncate(limit);
+
+        let count_max = query.count_max.unwrap_or(COUNT_DEFAULT).clamp(1, COUNT_MAX);
+        let unread = by_partition(rows.iter_mut().filter(|it| it.newest > it.read), |it| {
+            it.partition
+        });
+        let counts =
+            unread.map(|(partition, rows)| self.count_unread(partition, rows, user, count_max));
+        try_join_all(Vec::from_iter(counts)).await?;
+        let chats = rows.into_iter().map(|it| it.chat).collect();
+        Ok(ChatList { chats, next })
+    }
+
+    pub(super) async fn readers(
+        &self,
+        user: &Text,
+        chat: &TopicName,
+        after: &str,
+    ) -> Result<Readers, Failure> {
+        self.require_chats()?;
+        let own = self.cluster.membership(user, chat.as_str()).await;
+        if !own
+            .map_err(unavailable)?
+            .ok_or_else(no_member)?
+            .options
+            .receipts
+        {
+            return Err(Failure::new(
+                Code::NotAuthorized,
+                "the user's membership does not allow receipts",
+            ));
+        }
+        let (filter, partition) = (
+            TopicFilter::from(chat.clone()),
+            self.cluster.partition_of(chat),
+        );
+        let members = self
+            .cluster
+            .memberships_of_filter(&filter, after, READERS_MAX)
+            .await;
+        let members = members.map_err(unavailable)?;
+        let showing = members.iter().filter(|it| it.options.receipts);
+        let readers = showing.map(|it| MemberMarker {
+            user: it.user.to_string(),
+            read: self.id(partition, it.read()),
+        });
+        let last = members.get(READERS_MAX as usize - 1);
+        Ok(Readers {
+            readers: readers.collect(),
+            next: last.map(|it| it.user.to_string()),
+        })
+    }
+
+    fn require_chats(&self) -> Result<(), Failure> {
+        if !self.cluster.has_chats() {
+            return Err(Failure::new(
+                Code::NotEnabled,
+                "chats are not enabled: set cluster.chats on all nodes",
+            ));
+        }
+        let allowed = self.cluster.require_chats();
+        allowed.map_err(|error| Failure::new(Code::NotEnabled, error.to_string()))
+    }
+
+    fn marked(&self, membership: &TopicMembership, partition: PartitionId) -> Marked {
+        Marked {
+            topic: membership.filter.to_string(),
+            read: self.id(partition, membership.read()),
+            muted_until_ms: Some(membership.marker.muted_until_ms)
+                .filter(|it| *it > clock::wall_ms()),
+        }
+    }
+
+    /// Returns `None` for a membership with a wildcard.
+    fn row(&self, membership: &TopicMembership, windows: Vec<HistoryWindow>) -> Option<Row> {
+        let topic = TopicName::try_from(membership.filter.as_str()).ok()?;
+        let partition = self.cluster.partition_of(&topic);
+        let selection = self.select(&topic, windows, 1).ok();
+        Some(Row {
+            chat: Chat {
+                marked: self.marked(membership, partition),
+                unread: 0,
+                more: false,
+                newest: None,
+                upto: None,
+                active_ms: membership.start.at_ms,
+            },
+            partition,
+            read: membership.read(),
+            newest: Position::START,
+            selection: selection.map(|it| HistorySelection {
+                is_newest_first: true,
+                is_for_chats: true,
+                ..it
+            }),
+        })
+    }
+
+    /// A reply that is full needs another read. One without any message has only searches that have stopped at their limit.
+    async fn find_newest(&self, partition: PartitionId, rows: &mut [Row]) -> Result<(), Failure> {
+        let mut open: Vec<_> = rows
+            .iter_mut()
+            .filter_map(|it| Some((it.selection.clone()?, it)))
+            .collect();
+        while !open.is_empty() {
+            let (selections, rows): (Vec<_>, Vec<_>) =
+                std::mem::take(&mut open).into_iter().unzip();
+            let pages = self.read(partition, &selections).await?;
+            let may_be_full = pages.iter().any(|it| !it.messages.is_empty());
+            for ((mut selection, row), page) in selections.into_iter().zip(rows).zip(pages) {
+                selection.upto = selection.upto.min(page.upto);
+                row.chat.upto = page.floor.map(|_| self.id(partition, selection.upto));
+                if let Some(stored) = page.messages.first() {
+                    let mut newest = PageMessage::new(self.id(partition, stored.position), stored);
+                    if stored.message.bytes() > NEWEST_BYTES_MAX {
+                        newest.omit_payload();
+                    }
+                    (row.newest, row.chat.active_ms) = (stored.position, stored.published_ms);
+                    row.chat.newest = Some(newest);
+                } else if may_be_full && page.next.is_some() {
+                    selection.after = page.next;
+                    open.push((selection, row));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn count_unread(
+        &self,
+        partition: PartitionId,
+        rows: Vec<&mut Row>,
+        user: &Text,
+        count_max: u32,
+    ) -> Result<(), Failure> {
+        let selection = |row: &&mut Row| {
+            Some(HistorySelection {
+                above: row.read,
+                upto: row.newest,
+                limit: count_max,
+                only_count: true,
+                except_sender: Some(user.clone()),
+                ..row.selection.clone()?
+            })
+        };
+        // A row with a newest message has a selection.
+        let selections: Vec<_> = rows.iter().filter_map(selection).collect();
+        for (row, page) in rows
+            .into_iter()
+            .zip(self.read(partition, &selections).await?)
+        {
+            (row.chat.unread, row.chat.more) = (page.count, page.next.is_some());
+        }
+        Ok(())
+    }
+}
+
+fn by_partition<T>(
+    rows: impl Iterator<Item = T>,
+    partition: fn(&T) -> PartitionId,
+) -> impl Iterator<Item = (PartitionId, Vec<T>)> {
+    let mut groups = BTreeMap::<_, Vec<T>>::new();
+    rows.for_each(|row| groups.entry(partition(&row)).or_default().push(row));
+    groups.into_iter()
+}
+
+fn parse_cursor(text: &str) -> Result<(Reverse<u64>, &str), Failure> {
+    let parsed = text
+        .split_once(':')
+        .and_then(|(ms, topic)| Some((Reverse(ms.parse().ok()?), topic)));
+    parsed.ok_or_else(|| Failure::invalid("after", "must be the next of the previous page"))
+}
+
+fn unavailable(error: Error) -> Failure {
+    Failure::new(Code::Unavailable, error.to_string())
+}
+
+fn no_member() -> Failure {
+    Failure::new(Code::NotAuthorized, "the user is no member of this chat")
+}

@@ -1,0 +1,64 @@
+//! The broker's extensions of MQTT, which the driver offers to a connection and the client may request.
+
+use magpie_codec::ClusterMark;
+
+use super::{Connection, State};
+
+impl Connection {
+    /// Enables message ids, which carry the cluster's `mark`, for a client that requests them. Call it before answering `Attach`.
+    pub fn offer_ids(&mut self, mark: ClusterMark) {
+        if let State::Connecting(connecting) = &mut self.state {
+            connecting.offer_ids(mark);
+        }
+    }
+
+    /// Enables verified senders for a client that requests them. Call it before answering `Attach`.
+    pub fn offer_senders(&mut self) {
+        if let State::Connecting(connecting) = &mut self.state {
+            connecting.offer_senders();
+        }
+    }
+
+    /// Names the cluster to a client that asks as a bridge, and returns whether it does. The caller must then accept no message after one that it
+    /// has refused. Call it before answering `Attach`.
+    pub fn offer_bridge(&mut self, cluster: impl FnOnce() -> String) -> bool {
+        match &mut self.state {
+            State::Connecting(connecting) => connecting.offer_bridge(cluster),
+            _ => false,
+        }
+    }
+
+    /// Sets whether `$chats/` is reserved. A SUBSCRIBE to it then asks for notices, and creates no subscription.
+    pub fn reserve_chats(&mut self, is_reserved: bool) {
+        if let State::Established(established) = &mut self.state {
+            established.reserves_chats = is_reserved;
+        }
+    }
+
+    /// Records that the client has sent a request to `$chats/`.
+    pub fn listen_to_chats(&mut self) {
+        if let State::Established(established) = &mut self.state {
+            established.listens_to_chats = true;
+        }
+    }
+
+    /// Whether the client gets the notices of its user's chats.
+    #[must_use]
+    pub fn listens_to_chats(&self) -> bool {
+        matches!(&self.state, State::Established(it) if it.listens_to_chats)
+    }
+
+    /// Whether the client gets a notice at the end of each replay.
+    #[must_use]
+    pub fn wants_live(&self) -> bool {
+        matches!(&self.state, State::Established(it) if it.terms.wants_live)
+    }
+
+    /// Sets whether `$history/` is reserved for requests. A SUBSCRIBE to it is then granted without creating a subscription: answers need none,
+    /// and no other message must pass for one. It also makes `$from/` the prefix of a replay, in SUBSCRIBE and UNSUBSCRIBE.
+    pub fn reserve_history(&mut self, is_reserved: bool) {
+        if let State::Established(established) = &mut self.state {
+            established.reserves_history = is_reserved;
+        }
+    }
+}
