@@ -218,3 +218,24 @@ tests:
         exp_alerts:
           - exp_labels: {job: m, sink: strict, severity: warning}
             exp_annotations: {summary: "The receiver of sink strict rejects messages. Read its dead-letter topic"}
+
+  - name: the publish check fails on a, and b lacks its settings
+    interval: 1m
+    input_series:
+      - {series: 'magpie_publish_checks_total{job="m",instance="a",result="allowed"}', values: '0+9x20'}
+      - {series: 'magpie_publish_checks_total{job="m",instance="a",result="failed"}', values: '0x18 3x2'}
+      - {series: 'magpie_settings_digest{job="m",instance="a"}', values: '77x20'}
+      - {series: 'magpie_settings_digest{job="m",instance="b"}', values: '0x20'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: MagpiePublishCheckFailing, exp_alerts: []}
+      - {eval_time: 10m, alertname: MagpieSettingsDiffer, exp_alerts: []}
+      - eval_time: 20m
+        alertname: MagpiePublishCheckFailing
+        exp_alerts:
+          - exp_labels: {job: m, instance: a, result: failed, severity: critical}
+            exp_annotations: {summary: "The service of publish_check gives a no valid answer for some messages. The node's log has the cause"}
+      - eval_time: 20m
+        alertname: MagpieSettingsDiffer
+        exp_alerts:
+          - exp_labels: {job: m, severity: critical}
+            exp_annotations: {summary: "Nodes of m differ in the settings of the publish check or of chats. Run magpie ctl alarms to list them"}

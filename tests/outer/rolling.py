@@ -34,9 +34,9 @@ NEWER_DATA = 72
 class Version:
     """What nodes can run."""
 
-    def __init__(self, name, magpie, formats_ahead=0):
+    def __init__(self, name, magpie, formats_ahead=0, **variables):
         self.name, self.magpie = name, Path(magpie).resolve()
-        self.environment = {"FORMATS_AHEAD": str(formats_ahead)}
+        self.environment = {"FORMATS_AHEAD": str(formats_ahead), **variables}
 
     def __str__(self):
         return self.name
@@ -171,8 +171,8 @@ def main():
     suite = Suite("rolling", arguments.seed)
     if suite.step(f"{released.NAME} is built", check, released.BINARY.exists(), f"{released.BINARY} is missing: run tests/outer/released.py"):
         before = Version(released.NAME, released.BINARY)
-        this = Version("this version", arguments.magpie)
-        following = Version("the next version", arguments.magpie, formats_ahead=1)
+        this = Version("this version", arguments.magpie, MAGPIE_CLUSTER__CHATS="true")
+        following = Version("the next version", arguments.magpie, formats_ahead=1, MAGPIE_CLUSTER__CHATS="true")
         scenario(suite, before, this, following)
     return suite.end()
 
@@ -198,6 +198,7 @@ def scenario(suite, before, this, following):
         if all(suite.step(*it) for it in setup.items()):
             for name, fault in steps.items():
                 suite.step(name, step, rig, chat, name, fault, rows)
+            suite.step("the membership of the release becomes a chat", chat.verify_marker)
             suite.step("the backlog of all versions arrives", backlog.drain, first, "late")
     finally:
         rig.stop()

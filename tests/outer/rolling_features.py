@@ -115,6 +115,14 @@ class Chat:
         check([member["user"] for member in members] == ["ben"], f"the members are {members}")
         return f"{len(self.ids)} messages in history, a replay, two devices of a member and a sink"
 
+    def verify_marker(self):
+        """The oldest history files have no filter of their topics."""
+        for marked in (0, 1, len(self.ids) - 1):
+            if marked:
+                self._request("PUT", f"/users/ben/chats/{QUOTED}", {"read": self.ids[marked - 1]})
+            [row] = self._request("GET", "/users/ben/chats?count_max=1000")["chats"]
+            check((row["unread"], row["newest"]["id"]) == (min(len(self.ids) - marked, 1000), self.ids[-1]), f"{marked} of {len(self.ids)} are read: {row}")
+
     def _take(self, body):
         self.at_sink.extend(re.findall(r"chat message \d+", body.decode()))
         return 204

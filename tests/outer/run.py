@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 # Name and time limit in seconds.
-SUITES = {"interop": 660, "popular": 300, "compare": 285, "stored": 285, "recovery": 660, "messenger": 480, "backend": 180, "push": 420, "dashboard": 285, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 285, "examples": 170, "rolling": 420, "install": 330, "compose": 2400, "soak": 600, "zones": 420}
+SUITES = {"interop": 660, "popular": 300, "compare": 285, "stored": 285, "recovery": 660, "messenger": 480, "backend": 180, "push": 420, "chats": 285, "dashboard": 285, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 285, "examples": 170, "rolling": 420, "install": 330, "compose": 2400, "soak": 600, "zones": 420}
 # The flags and the time limit of the long variants.
 LONG = {
     "compare": (["--seconds", "600"], 900),

@@ -3,10 +3,12 @@
 //! For each reader and message it derives *must*, *may* or *must not*. A request without an answer may have taken effect, or not.
 
 mod access;
+mod chats;
 mod deliveries;
 mod disks;
 mod facts;
 mod history;
+mod moderation;
 mod order;
 mod owed;
 mod push;
@@ -31,12 +33,19 @@ pub(crate) fn safety(record: &Record) -> Vec<Violation> {
         order::per_publisher(record, session, &mut found);
         retained::are_current(record, session, &mut found);
         history::notices_have_a_cause(record, session, &mut found);
+        owed::precede_the_end_of_a_replay(record, session, &mut found);
     }
     for read in &record.reads {
         history::is_complete(record, read, &mut found);
         history::has_nothing_else(record, read, &mut found);
+        history::resumes_exactly(record, read, &mut found);
         access::covers_the_page(record, read, &mut found);
     }
+    for view in &record.views {
+        chats::list_is_accurate(record, view, &mut found);
+    }
+    moderation::is_not_bypassed(record, &mut found);
+    chats::push_spares_the_others(record, &mut found);
     access::refusals_have_a_cause(record, &mut found);
     sessions::are_present(record, &mut found);
     sessions::a_minority_answers_nothing(record, &mut found);
@@ -55,6 +64,8 @@ pub(crate) fn liveness_while_offline(record: &Record) -> Vec<Violation> {
         deliveries::reach_a_connected_subscriber(record, session, &mut found);
         push::names_an_absent_device(record, session, &mut found);
     }
+    chats::markers_reach_other_devices(record, &mut found);
+    chats::push_names_unread_members(record, &mut found);
     wills::due_ones_are_published(record, &mut found);
     found.0
 }
@@ -64,6 +75,7 @@ pub(crate) fn liveness(record: &Record) -> Vec<Violation> {
     let mut found = Found::default();
     for session in record.sessions.iter().filter(|it| it.ended == At::NEVER) {
         owed::are_delivered(record, session, &mut found);
+        owed::replays_end(record, session, &mut found);
         retained::are_delivered(record, session, &mut found);
     }
     wills::due_ones_are_published(record, &mut found);

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) const OPEN_CHATS: [&str; 2] = ["chat/a", "chat/b"];
 /// Each topic with the filter of its memberships. Only members may use them.
 pub(crate) const GROUPS: [(&str, &str); 2] = [("chat/g/a", "chat/g/a"), ("chat/g/b", "chat/g/b/#")];
+/// The group whose membership has no wildcard, and so a read marker.
+pub(crate) const CHAT: &str = GROUPS[0].0;
 /// Without history, sink and push events.
 pub(crate) const STATE: &str = "state/x";
 /// In the direct class.
@@ -96,6 +98,9 @@ pub(crate) struct Profile {
     /// Whether it connects as the bridge of another cluster does, and reconnects after a refusal.
     #[serde(default)]
     pub(crate) is_bridge: bool,
+    /// Whether it asks for a notice at the end of each replay.
+    #[serde(default)]
+    pub(crate) wants_live: bool,
     /// The Session Expiry Interval. In MQTT 3, it is either 0 or [`Profile::LASTING_S`].
     pub(crate) expiry_s: u32,
     /// The Will Delay Interval, if it has a will. It then also publishes to [`WILLS`] after each CONNACK.
@@ -122,6 +127,7 @@ impl Profile {
         role: Role::Observer,
         is_v5: true,
         is_bridge: false,
+        wants_live: false,
         expiry_s: Self::LASTING_S,
         will_delay_s: None,
         receive_maximum: 100,
@@ -130,6 +136,23 @@ impl Profile {
 }
 
 impl Plan {
+    pub(crate) fn has_chats(&self) -> bool {
+        self.settings.contains_key("cluster.chats")
+    }
+
+    pub(crate) fn pushes_to_members(&self, topic: &str) -> bool {
+        self.settings
+            .get("cluster.member_push_filters")
+            .is_some_and(|it| it == topic)
+    }
+
+    /// Whether a message is published when its check fails.
+    pub(crate) fn checks_fail_open(&self) -> bool {
+        self.settings
+            .get("publish_check.on_failure")
+            .is_some_and(|it| it == "allow")
+    }
+
     /// Observers follow the plan's own devices.
     pub(crate) fn profile(&self, device: usize) -> &Profile {
         self.devices.get(device).unwrap_or(&Profile::OBSERVER)
@@ -194,6 +217,10 @@ pub(crate) enum Action {
     ReadPage {
         topic: String,
     },
+    /// Changes its user's marker in [`CHAT`].
+    Mark(Mark),
+    /// Publishes to `$chats/`.
+    ListChats,
     /// By AUTH in MQTT 5; otherwise the next CONNECT has the new token.
     RenewToken {
         denies: Option<(String, Right)>,
@@ -208,6 +235,13 @@ pub(crate) enum Action {
     Stall {
         ms: u64,
     },
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Mark {
+    /// Up to the message that is this many before the newest.
+    Read(usize),
+    Muted(bool),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -239,6 +273,12 @@ pub(crate) enum Call {
         limit: u32,
         back: Option<usize>,
     },
+    /// Reads from the `upto` of the topic's last whole read.
+    Resume {
+        topic: String,
+    },
+    /// With the user.
+    Mark(usize, Mark),
     EraseTopic {
         topic: String,
     },
@@ -303,6 +343,7 @@ pub(crate) enum Fault {
         node: usize,
         ahead_ms: i64,
     },
+    /// The sink's receiver and the service of the publish check fail.
     FailReceiver,
     Drain(usize),
     AddNode,

@@ -1,12 +1,14 @@
 //! What clients, backends and the operator did and saw. The workload writes it, and the checker reads nothing else.
 
+mod chats;
 mod payload;
 mod time;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-pub(crate) use payload::{MessageId, PREVIEW_BYTES};
+pub(crate) use chats::{ChatNotice, ChatRow, ChatView, MarkRequest, MemberPush, position_of};
+pub(crate) use payload::{MessageId, PREVIEW_BYTES, REPLACED};
 pub(crate) use time::{At, Span, Timeline};
 
 use crate::plan::{GROUPS, LIVE, Leave, Plan, Right, Rule, USERS};
@@ -25,11 +27,17 @@ pub(crate) struct Record {
     pub(crate) erasures: Vec<(Erased, Span)>,
     pub(crate) reads: Vec<HistoryRead>,
     pub(crate) pushes: Vec<Push>,
+    pub(crate) member_pushes: Vec<MemberPush>,
+    pub(crate) marks: Vec<MarkRequest>,
+    pub(crate) views: Vec<ChatView>,
+    pub(crate) chat_notices: Vec<ChatNotice>,
+    /// The messages that anybody has seen with the payload that was sent.
+    pub(crate) seen_unchanged: BTreeSet<MessageId>,
     /// The messages that the sink's receiver has accepted, in order.
     pub(crate) sunk: Vec<MessageId>,
     pub(crate) dead_letters: BTreeSet<MessageId>,
     pub(crate) faults: Vec<(Trouble, Span)>,
-    /// Changes of permissions, which may close connections.
+    /// Changes of permissions and failures of the publish check, which may close connections.
     pub(crate) revocations: Vec<Span>,
     pub(crate) restores: Vec<Restore>,
     /// Violations that an observer has recognized by itself.
@@ -41,6 +49,10 @@ pub(crate) struct Message {
     pub(crate) qos: u8,
     pub(crate) retain: bool,
     pub(crate) expires: bool,
+    /// It has `magpie-quiet`.
+    pub(crate) is_quiet: bool,
+    pub(crate) is_by_backend: bool,
+    pub(crate) verdicts: Verdicts,
     /// The device and the index of the connection of its last attempt; `None` for a backend and for a will.
     pub(crate) publisher: Option<(usize, usize)>,
     pub(crate) user: Option<usize>,
@@ -56,6 +68,16 @@ pub(crate) struct Message {
     pub(crate) id: Option<String>,
 }
 
+/// How often the service of the publish check has answered so about a message.
+#[derive(Default)]
+pub(crate) struct Verdicts {
+    pub(crate) allowed: usize,
+    pub(crate) denied: usize,
+    pub(crate) failed: usize,
+    /// Whether it replaces the payload when it allows it.
+    pub(crate) is_replaced: bool,
+}
+
 /// A session as its device knows it: it begins with a CONNACK without Session Present, or after a restore.
 #[derive(Clone)]
 pub(crate) struct Session {
@@ -69,6 +91,7 @@ pub(crate) struct Session {
     /// Also those from before a restore.
     pub(crate) received: BTreeSet<MessageId>,
     pub(crate) notices: Vec<Notice>,
+    pub(crate) replay_ends: Vec<ReplayEnd>,
     /// The queued messages that the API reports as lost, in a plan that [limits](crate::plan::QUEUE_LIMIT) them.
     pub(crate) lost: usize,
 }
@@ -112,6 +135,14 @@ pub(crate) struct Notice {
     pub(crate) filter: String,
     pub(crate) reason: String,
     pub(crate) at: At,
+}
+
+/// A message on `$from/live`.
+#[derive(Clone)]
+pub(crate) struct ReplayEnd {
+    pub(crate) filter: String,
+    /// [`Session::received`] at that moment.
+    pub(crate) received: BTreeSet<MessageId>,
 }
 
 pub(crate) struct Connection {
@@ -168,6 +199,9 @@ pub(crate) struct HistoryRead {
     pub(crate) is_partial: bool,
     pub(crate) has_gap: bool,
     pub(crate) complete_from_ms: u64,
+    pub(crate) upto: Option<String>,
+    /// The index of the read from whose `upto` it starts.
+    pub(crate) resumes: Option<usize>,
 }
 
 /// A device that a push event has named.
@@ -213,13 +247,16 @@ impl Violation {
 }
 
 impl Message {
-    /// A backend's message whose first attempt is about to be sent.
+    /// A message whose first attempt is about to be sent.
     pub(crate) fn new(topic: &str, qos: u8) -> Self {
         Self {
             topic: topic.to_owned(),
             qos,
             retain: false,
             expires: false,
+            is_quiet: false,
+            is_by_backend: false,
+            verdicts: Verdicts::default(),
             publisher: None,
             user: None,
             span: Span::begin(),
@@ -253,6 +290,7 @@ impl Session {
             deliveries: Vec::new(),
             received: BTreeSet::new(),
             notices: Vec::new(),
+            replay_ends: Vec::new(),
             lost: 0,
         }
     }
@@ -297,6 +335,11 @@ impl Record {
             erasures: Vec::new(),
             reads: Vec::new(),
             pushes: Vec::new(),
+            member_pushes: Vec::new(),
+            marks: Vec::new(),
+            views: Vec::new(),
+            chat_notices: Vec::new(),
+            seen_unchanged: BTreeSet::new(),
             sunk: Vec::new(),
             dead_letters: BTreeSet::new(),
             faults: Vec::new(),
@@ -322,9 +365,13 @@ impl Record {
 
     /// The message with this payload. A payload that nobody has published is a violation.
     pub(crate) fn identify(&mut self, payload: &[u8]) -> Option<MessageId> {
+        let parts: Vec<_> = payload
+            .splitn(2, |it| char::from(*it) == REPLACED)
+            .collect();
         let id = MessageId::of_preview(payload).filter(|id| {
-            id.0 < self.messages.len() && id.payload(self.plan.padding).as_bytes() == payload
+            id.0 < self.messages.len() && id.payload(self.plan.padding).as_bytes() == parts[0]
         });
+        self.seen_unchanged.extend(id.filter(|_| parts.len() == 1));
         if id.is_none() {
             let detail = format_args!("nobody published {}", payload.escape_ascii());
             self.violate("only published messages arrive", detail);

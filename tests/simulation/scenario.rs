@@ -12,7 +12,7 @@ use crate::record::{Record, Violation};
 use crate::story::{count, tell};
 use crate::workload::api::Request;
 use crate::workload::device::Device;
-use crate::workload::{backend, changes, faults, other_broker, receiver, teardown};
+use crate::workload::{backend, changes, faults, moderator, other_broker, receiver, teardown};
 use crate::world::World;
 
 /// How long the run goes on after all that must happen has happened, to see what must not.
@@ -43,6 +43,7 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Violation> {
 /// Returns the plan's devices, and the auditor.
 async fn set_up(world: &Rc<World>) -> Result<Vec<Device>, Violation> {
     spawn_local(receiver::serve(Rc::clone(world)));
+    spawn_local(moderator::serve(Rc::clone(world)));
     spawn_local(other_broker::serve(Rc::clone(world)));
     world.all_ready().await?;
     world.within("the set-up", changes::set_up(world)).await?;
@@ -116,6 +117,11 @@ async fn settle(world: &Rc<World>, devices: &mut Vec<Device>) -> Result<(), Viol
             device.act(disconnect(Some(0)));
         }
     }
+    for (index, device) in devices.iter().enumerate() {
+        if world.plan.has_chats() && world.plan.user(index).is_some() {
+            device.act(Action::ListChats);
+        }
+    }
     let latecomer = Device::start(world, devices.len());
     latecomer.act(Action::Subscribe {
         filter: "+/#".into(),
@@ -130,6 +136,9 @@ async fn settle(world: &Rc<World>, devices: &mut Vec<Device>) -> Result<(), Viol
         .chain(GROUPS.map(|it| it.0))
         .filter(|_| world.plan.has_history)
     {
+        world
+            .within("a read of history", backend::resume(world, topic))
+            .await?;
         for back in [None, Some(usize::MAX / 2)] {
             world
                 .within(

@@ -1,10 +1,12 @@
-//! Those who act on the cluster, through its public interfaces only: devices, backends, the operator, a sink's receiver, and faults.
+//! Those who act on the cluster, through its public interfaces only: devices, backends, the operator, a sink's receiver, a moderator, and faults.
 
 pub(crate) mod api;
 pub(crate) mod backend;
 pub(crate) mod changes;
+mod chats;
 pub(crate) mod device;
 pub(crate) mod faults;
+pub(crate) mod moderator;
 pub(crate) mod operator;
 pub(crate) mod other_broker;
 pub(crate) mod receiver;

@@ -4,7 +4,7 @@ use super::matches;
 use crate::plan::{GROUPS, Right};
 use crate::record::{
     At, Connection, Delivery, EXPIRY_S, Erased, Kind, Message, MessageId, Record, Session, Span,
-    Subscription, Trouble,
+    Subscription, Trouble, Verdicts,
 };
 
 /// How long after its end a fault may keep a node from reading a packet, or from answering.
@@ -17,7 +17,7 @@ pub(super) fn group_of(topic: &str) -> Option<usize> {
 }
 
 impl Record {
-    pub(super) fn all_messages(&self) -> impl Iterator<Item = (MessageId, &Message)> {
+    pub(super) fn all_messages(&self) -> impl Iterator<Item = (MessageId, &Message)> + Clone {
         (0..).map(MessageId).zip(&self.messages)
     }
 
@@ -50,8 +50,11 @@ impl Record {
     /// Whether it may have been denied, and its publisher could not be told.
     pub(super) fn may_be_dropped(&self, message: &Message) -> bool {
         message.publisher.is_some_and(|(device, _)| {
-            (message.qos == 0 || !self.plan.profile(device).is_v5)
-                && self.may_be_withheld(device, &message.topic, Right::Publish, message.span)
+            let Verdicts { denied, failed, .. } = message.verdicts;
+            let is_denied = denied > 0
+                || self.may_be_withheld(device, &message.topic, Right::Publish, message.span);
+            (is_denied && !self.plan.profile(device).is_v5)
+                || (message.qos == 0 && (is_denied || failed > 0))
         })
     }
 

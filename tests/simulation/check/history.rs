@@ -8,7 +8,7 @@ use crate::record::{At, HistoryRead, Kind, MessageId, Record, Session, Span};
 
 impl Record {
     /// Whether the history rule has certainly kept all messages of this time.
-    fn keeps_all(&self, from: At, until: At) -> bool {
+    pub(super) fn keeps_all(&self, from: At, until: At) -> bool {
         let since = self
             .rule
             .certain_since(until, |it| *it == Some(Rule::Ample));
@@ -28,6 +28,9 @@ impl Record {
 }
 
 pub(super) fn is_complete(record: &Record, read: &HistoryRead, found: &mut Found) {
+    if read.resumes.is_some() {
+        return;
+    }
     let Span { sent, answered } = read.span;
     let mut violate = |guarantee, what: &dyn std::fmt::Display| {
         found.add(
@@ -63,11 +66,47 @@ pub(super) fn is_complete(record: &Record, read: &HistoryRead, found: &mut Found
     }
 }
 
+/// A read from an earlier one's `upto` has what was published since, and nothing twice.
+pub(super) fn resumes_exactly(record: &Record, read: &HistoryRead, found: &mut Found) {
+    let Some(earlier) = read.resumes.map(|it| &record.reads[it]) else {
+        return;
+    };
+    let whole = Span {
+        sent: earlier.span.sent,
+        ..read.span
+    };
+    let mut violate = |guarantee, what: &dyn std::fmt::Display| {
+        found.add(
+            guarantee,
+            format_args!(
+                "{what}, in the read of {} at {:?}",
+                read.topic, whole.answered.time
+            ),
+        );
+    };
+    let is_kept = record.keeps_all(whole.sent, whole.answered) && !record.may_be_undone(whole);
+    if read.has_gap && is_kept {
+        violate("`upto` causes no false gap", &"a gap");
+    }
+    for (id, message) in record.accepted(&read.topic, whole.answered) {
+        let (before, after) = (earlier.messages.contains(&id), read.messages.contains(&id));
+        let is_since = earlier.span.precedes(message.span)
+            || (is_kept && earlier.device.is_none() && whole.sent < message.span.sent);
+        if before && after && message.copies_max == 1 {
+            violate("`upto` repeats no message", &id);
+        } else if !before && !after && !read.has_gap && is_since && message.span.precedes(read.span)
+        {
+            violate("`upto` skips no message", &id);
+        }
+    }
+}
+
 pub(super) fn has_nothing_else(record: &Record, read: &HistoryRead, found: &mut Found) {
     let is_whole = |it: &&HistoryRead| {
         it.topic == read.topic
             && it.device.is_none()
             && it.after.is_none()
+            && it.resumes.is_none()
             && it.span.precedes(read.span)
     };
     let earlier: Vec<_> = record.reads.iter().filter(is_whole).collect();

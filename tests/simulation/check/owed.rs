@@ -39,6 +39,61 @@ pub(super) fn are_delivered(record: &Record, session: &Session, found: &mut Foun
     }
 }
 
+/// The replays that are the only subscription of their filter, and that have reported no gap, each with its index.
+fn plain_replays<'a>(
+    record: &'a Record,
+    session: &'a Session,
+) -> impl Iterator<Item = (usize, &'a Subscription)> {
+    session.subscriptions.iter().enumerate().filter(|(_, it)| {
+        matches!(it.kind, Kind::Replay(_))
+            && record.restores.is_empty()
+            && session
+                .subscriptions
+                .iter()
+                .filter(|other| other.filter == it.filter)
+                .count()
+                == 1
+            && session
+                .notices
+                .iter()
+                .all(|notice| notice.filter != it.filter)
+    })
+}
+
+pub(super) fn precede_the_end_of_a_replay(record: &Record, session: &Session, found: &mut Found) {
+    for (index, it) in plain_replays(record, session) {
+        let Some(end) = session
+            .replay_ends
+            .iter()
+            .find(|end| end.filter == it.filter)
+        else {
+            continue;
+        };
+        for id in replayed(record, session, index) {
+            if record.message(id).span.precedes(it.span) && !end.received.contains(&id) {
+                let detail = format_args!("device{} lacks {id}, for {}", session.device, it.filter);
+                found.add("the notice of a replay's end follows its messages", detail);
+            }
+        }
+    }
+}
+
+pub(super) fn replays_end(record: &Record, session: &Session, found: &mut Found) {
+    for (index, it) in plain_replays(record, session) {
+        if record.plan.profile(session.device).wants_live
+            && !replayed(record, session, index).is_empty()
+            && session.lost == 0
+            && session
+                .replay_ends
+                .iter()
+                .all(|end| end.filter != it.filter)
+        {
+            let detail = format_args!("device{}, for {}", session.device, it.filter);
+            found.add("a replay ends with a notice", detail);
+        }
+    }
+}
+
 /// The messages that were published while a subscription or a membership at QoS 1 or 2 covered them, each with that filter.
 pub(super) fn queued<'a>(record: &Record, session: &'a Session) -> Vec<(MessageId, &'a str)> {
     let (device, mut owed) = (session.device, Vec::new());

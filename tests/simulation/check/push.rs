@@ -19,13 +19,14 @@ pub(super) fn names_only_recipients(record: &Record, found: &mut Found) {
             .entry((push.device, push.newest))
             .or_insert(&push.event)
             != &push.event;
-        let broken = if !is_recipient {
-            "a push event names only recipients"
-        } else if is_repeated && message.copies_max == 1 && record.restores.is_empty() {
-            "a push event names a client once for a message"
-        } else {
-            continue;
-        };
+        let broken =
+            if !is_recipient || message.is_quiet || record.plan.pushes_to_members(&message.topic) {
+                "a push event names only recipients"
+            } else if is_repeated && message.copies_max == 1 && record.restores.is_empty() {
+                "a push event names a client once for a message"
+            } else {
+                continue;
+            };
         found.add(
             broken,
             format_args!(
@@ -58,7 +59,11 @@ pub(super) fn names_an_absent_device(record: &Record, session: &Session, found: 
     let mut missed: BTreeMap<&str, BTreeSet<MessageId>> = BTreeMap::new();
     for (id, _) in owed::queued(record, session) {
         let message = record.message(id);
-        if matches(CHATS, &message.topic) && last.ended < message.span.sent {
+        if matches(CHATS, &message.topic)
+            && !record.plan.pushes_to_members(&message.topic)
+            && !message.is_quiet
+            && last.ended < message.span.sent
+        {
             missed.entry(&message.topic).or_default().insert(id);
         }
     }
@@ -68,7 +73,7 @@ pub(super) fn names_an_absent_device(record: &Record, session: &Session, found: 
         let mut later = record
             .all_messages()
             .filter(|it| it.1.topic == topic && !owed::follows(record, first, it.0));
-        if later.any(|(id, it)| it.expires || record.may_be_erased(id, At::NEVER)) {
+        if later.any(|(id, it)| it.expires || it.is_quiet || record.may_be_erased(id, At::NEVER)) {
             continue;
         }
         let naming = record

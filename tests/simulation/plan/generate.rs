@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::{
-    Action, Bridge, CHATS, Call, Change, GROUPS, LIVE, Leave, OPEN_CHATS, Plan, Profile,
-    QUEUE_LIMIT, Right, Role, Rule, STATE, ShareGroup, Sink, Step, USERS,
+    Action, Bridge, CHAT, CHATS, Call, Change, GROUPS, LIVE, Leave, Mark, OPEN_CHATS, Plan,
+    Profile, QUEUE_LIMIT, Right, Role, Rule, STATE, ShareGroup, Sink, Step, USERS,
 };
 use crate::hooks::SIZES;
+use crate::workload::moderator;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Use {
@@ -26,6 +27,10 @@ enum Use {
     RenewToken,
     PublishByHttp,
     ReadHistory,
+    Resume,
+    Mark,
+    MarkByHttp,
+    ListChats,
     Erase,
     Flush,
     Join,
@@ -35,12 +40,14 @@ enum Use {
     EraseUser,
     /// Takes away the history permission, by a membership or a token.
     Narrow,
+    /// A member marks or mutes [`CHAT`] between messages.
+    ChatEpisode,
     /// Some steps in a row that concern one device and one topic: see [`EPISODES`].
     Episode,
 }
 
 /// Each use with the inverse of how often a pick of it becomes a step.
-const USES: [(Use, u8); 20] = [
+const USES: [(Use, u8); 21] = [
     (Use::Publish, 1),
     (Use::Retain, 1),
     (Use::Subscribe, 1),
@@ -53,6 +60,7 @@ const USES: [(Use, u8); 20] = [
     (Use::RenewToken, 2),
     (Use::PublishByHttp, 1),
     (Use::ReadHistory, 1),
+    (Use::Resume, 1),
     (Use::Erase, 3),
     (Use::Flush, 3),
     (Use::Join, 1),
@@ -159,6 +167,24 @@ impl Generator {
         if chats.contains(&LIVE) {
             settings.insert("mailbox.bytes_max".into(), "8MiB".into());
         }
+        let has_chats = has_access && has_history && rng.bool();
+        if has_chats {
+            chats.extend([CHAT; 2]);
+            settings.insert("cluster.chats".into(), "true".into());
+            settings.extend(
+                rng.bool()
+                    .then(|| ("cluster.member_push_filters".into(), CHAT.into())),
+            );
+        }
+        if rng.u8(..3) == 0 {
+            let check = [
+                ("url", &*moderator::url()),
+                ("filters", pick(&mut rng, &[CHATS, "#"])),
+                ("on_failure", pick(&mut rng, &["deny", "deny", "allow"])),
+            ]
+            .map(|(key, value)| (format!("publish_check.{key}"), value.to_owned()));
+            settings.extend(check);
+        }
         // An acknowledgement can overtake its sync only if the disks are slower than the network.
         let (latency_max_ms, sync_max_ms) = match pick(&mut rng, &[1, 1, 10, 60]) {
             60 if rng.bool() => (2, 60),
@@ -233,6 +259,16 @@ impl Generator {
             (Use::Subscribe, 1),
             (Use::Episode, 1),
         ]);
+        if has_chats {
+            let of_chats = [
+                Use::ChatEpisode,
+                Use::Mark,
+                Use::MarkByHttp,
+                Use::ListChats,
+                Use::ListChats,
+            ];
+            uses.extend(of_chats.map(|it| (it, 1)));
+        }
         Self {
             free_at_ms: vec![0; plan.devices.len()],
             uses,
@@ -255,7 +291,21 @@ impl Generator {
     fn add(&mut self, kind: Use) {
         if kind == Use::Episode {
             let uses = self.pick(&EPISODES);
-            return self.episode(uses);
+            let focus = self.any_focus();
+            return self.episode(uses, focus);
+        }
+        if kind == Use::ChatEpisode {
+            let focus = (self.free_device(None), CHAT);
+            return self.episode(
+                &[
+                    Use::Join,
+                    Use::Mark,
+                    Use::Publish,
+                    Use::Mark,
+                    Use::ListChats,
+                ],
+                focus,
+            );
         }
         let any = self.any_focus();
         let (device, topic) = self.focus.unwrap_or(any);
@@ -281,8 +331,8 @@ impl Generator {
         (self.free_device(None), pick(&mut self.rng, &self.topics))
     }
 
-    fn episode(&mut self, uses: &[Use]) {
-        self.focus = Some(self.any_focus());
+    fn episode(&mut self, uses: &[Use], focus: (usize, &'static str)) {
+        self.focus = Some(focus);
         let mut uses = uses.to_vec();
         let mut interruptions = INTERRUPTIONS.to_vec();
         interruptions.retain(|it| self.uses.iter().any(|known| known.0 == *it));
@@ -300,6 +350,19 @@ impl Generator {
 
     fn back(&mut self) -> Option<usize> {
         self.pick(&[None, None, None, Some(0), Some(3), Some(20)])
+    }
+
+    fn mark(&mut self) -> Mark {
+        use Mark::{Muted, Read};
+        self.pick(&[
+            Read(0),
+            Read(0),
+            Read(2),
+            Read(9),
+            Muted(true),
+            Muted(true),
+            Muted(false),
+        ])
     }
 
     fn action(&mut self, kind: Use, mut device: usize, topic: &str) -> Option<Step> {
@@ -351,6 +414,8 @@ impl Generator {
             },
             Use::Stall => Action::Stall { ms: ms.min(5000) },
             Use::ReadPage if has_history => Action::ReadPage { topic },
+            Use::Mark if is_phone => Action::Mark(self.mark()),
+            Use::ListChats if is_phone => Action::ListChats,
             Use::Narrow
                 if is_phone && self.plan.has_access && OPEN_CHATS.contains(&topic.as_str()) =>
             {
@@ -383,6 +448,8 @@ impl Generator {
                 limit: self.pick(&[2, 5, 1000]),
                 back,
             },
+            (Use::Resume, _) if has_history => Call::Resume { topic },
+            (Use::MarkByHttp, _) => Call::Mark(self.rng.usize(..USERS), self.mark()),
             (Use::Erase, Some(back)) => Call::EraseMessage { topic, back },
             (Use::Erase, None) => Call::EraseTopic { topic },
             (Use::Flush, _) => Call::FlushErasures,
@@ -464,6 +531,7 @@ fn profile(rng: &mut Rng, is_worker: bool) -> Profile {
         },
         is_v5,
         is_bridge: is_v5 && rng.u8(..4) == 0,
+        wants_live: is_v5 && rng.bool(),
         expiry_s,
         will_delay_s: pick(rng, &[None, None, Some(0), Some(if is_v5 { 2 } else { 0 })]),
         receive_maximum: pick(rng, &[1, 2, 100]),

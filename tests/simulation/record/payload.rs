@@ -9,6 +9,9 @@ const LETTERS: usize = 4;
 /// Enough of a payload for [`MessageId::of_preview`], and too little for [`MessageId::find_all`].
 pub(crate) const PREVIEW_BYTES: usize = 10;
 
+/// The publish check replaces a payload by appending this and a number.
+pub(crate) const REPLACED: char = '!';
+
 /// An index into [`Record::messages`](super::Record::messages).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MessageId(pub(crate) usize);

@@ -17,6 +17,8 @@ pub(crate) async fn call(world: Rc<World>, call: Call) {
     match call {
         Call::Publish { topic } => publish(&world, &topic).await,
         Call::ReadHistory { topic, limit, back } => read_history(&world, &topic, limit, back).await,
+        Call::Resume { topic } => resume(&world, &topic).await,
+        Call::Mark(user, mark) => super::chats::mark_by_http(&world, user, mark).await,
         Call::EraseTopic { topic } => {
             let path = format!("messages/{}", in_path(&topic));
             erase(&world, Erased::Topic(topic), path).await;
@@ -33,7 +35,10 @@ pub(crate) async fn call(world: Rc<World>, call: Call) {
 }
 
 async fn publish(world: &World, topic: &str) {
-    let id = world.record.borrow_mut().add(Message::new(topic, 1));
+    let id = world.record.borrow_mut().add(Message {
+        is_by_backend: true,
+        ..Message::new(topic, 1)
+    });
     tell("backend", format_args!("publishes {id} to {topic}"));
     let payload = id.payload(world.plan.padding);
     let body = json!({"topic": topic, "payload": payload, "qos": 1, "key": id.0.to_string()});
@@ -86,13 +91,36 @@ pub(super) async fn erase(world: &World, erased: Erased, path: String) -> bool {
 
 /// Reads all pages, each from any node.
 pub(crate) async fn read_history(world: &World, topic: &str, limit: u32, back: Option<usize>) {
-    let (after, mut cursor) = back
+    let (after, cursor) = back
         .and_then(|it| world.record.borrow().recent(topic, it))
         .unzip();
-    let (mut read, name) = (
-        begin_read(topic, after),
-        if after.is_some() { "after" } else { "before" },
-    );
+    read_pages(world, begin_read(topic, after), limit, cursor).await;
+}
+
+/// Continues the topic's last read from its `upto`.
+pub(crate) async fn resume(world: &World, topic: &str) {
+    let (resumes, upto) = {
+        let reads = &world.record.borrow().reads;
+        let last = reads
+            .iter()
+            .rposition(|it| it.topic == topic && it.upto.is_some());
+        (last, last.and_then(|it| reads[it].upto.clone()))
+    };
+    read_pages(
+        world,
+        HistoryRead {
+            resumes,
+            ..begin_read(topic, None)
+        },
+        5,
+        upto,
+    )
+    .await;
+}
+
+async fn read_pages(world: &World, mut read: HistoryRead, limit: u32, mut cursor: Option<String>) {
+    let (topic, after) = (&read.topic.clone(), read.after);
+    let name = if cursor.is_some() { "after" } else { "before" };
     while read.is_partial {
         let from = cursor.map(|it| format!("&{name}={it}")).unwrap_or_default();
         let path = format!("messages/{}?limit={limit}{from}", in_path(topic));
@@ -131,6 +159,8 @@ pub(super) fn begin_read(topic: &str, after: Option<MessageId>) -> HistoryRead {
         is_partial: true,
         has_gap: false,
         complete_from_ms: 0,
+        upto: None,
+        resumes: None,
     }
 }
 
@@ -142,6 +172,10 @@ pub(super) fn add_page(record: &mut Record, read: &mut HistoryRead, page: &Value
         "history: a page"
     });
     read.has_gap |= has_gap;
+    read.upto = read
+        .upto
+        .take()
+        .or_else(|| page["upto"].as_str().map(String::from));
     read.is_partial = page["next"].is_string();
     read.complete_from_ms = read
         .complete_from_ms
@@ -150,7 +184,8 @@ pub(super) fn add_page(record: &mut Record, read: &mut HistoryRead, page: &Value
         if let Some(id) =
             record.identify(message["payload"].as_str().unwrap_or_default().as_bytes())
         {
-            let at = read.after.map_or(0, |_| read.messages.len());
+            let is_forward = read.after.is_some() || read.resumes.is_some();
+            let at = if is_forward { read.messages.len() } else { 0 };
             read.messages.insert(at, id);
         }
     }

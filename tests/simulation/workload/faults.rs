@@ -152,9 +152,15 @@ async fn apply(
             process.iter().for_each(|it| it.skew_ms.store(0, Relaxed));
         }
         Fault::FailReceiver => {
+            let mut span = Span::begin();
             world.receiver_faults.update(|it| it + 1);
             sleep(time).await;
             world.receiver_faults.update(|it| it - 1);
+            if world.plan.settings.contains_key("publish_check.url") {
+                // A failed check closes an MQTT 3 connection.
+                span.end();
+                world.record.borrow_mut().revocations.push(span);
+            }
         }
         Fault::Drain(node) => operator::drain(world, node, time).await,
         Fault::AddNode => {

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Empty};
+use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
@@ -25,20 +25,30 @@ pub(crate) fn rejects(plan: &Plan, message: MessageId) -> bool {
 }
 
 pub(crate) async fn serve(world: Rc<World>) {
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await;
+    serve_http(world, PORT, respond).await;
+}
+
+pub(super) async fn serve_http<F>(
+    world: Rc<World>,
+    port: u16,
+    respond: fn(Rc<World>, Request<Incoming>) -> F,
+) where
+    F: Future<Output = Response<Full<Bytes>>> + 'static,
+{
+    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await;
     let listener = listener.expect("a free port");
     while let Ok((socket, _)) = listener.accept().await {
         let world = Rc::clone(&world);
-        let service = service_fn(move |request| respond(Rc::clone(&world), request));
+        let service = service_fn(move |request| {
+            let response = respond(Rc::clone(&world), request);
+            async { Ok::<_, Infallible>(response.await) }
+        });
         let server = hyper::server::conn::http1::Builder::new();
         tokio::task::spawn_local(server.serve_connection(TokioIo::new(socket), service));
     }
 }
 
-async fn respond(
-    world: Rc<World>,
-    request: Request<Incoming>,
-) -> Result<Response<Empty<Bytes>>, Infallible> {
+async fn respond(world: Rc<World>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let status = match request.into_body().collect().await {
         Ok(body) if world.receiver_faults.get() == 0 => {
             let events: Vec<Value> = serde_json::from_slice(&body.to_bytes()).expect("a batch");
@@ -70,6 +80,5 @@ async fn respond(
     if status == 429 {
         response = response.header("retry-after", "1");
     }
-    let response = response.body(Empty::new());
-    Ok(response.expect("a valid status"))
+    response.body(Full::default()).expect("a valid status")
 }

@@ -2,6 +2,7 @@
 //!
 //! This file connects; [`requests`] sends, and [`inbound`] receives.
 
+mod chats;
 mod inbound;
 mod requests;
 
@@ -49,6 +50,8 @@ pub(super) struct ClientSession {
     /// For a bridge: the topics of the messages that were refused on this connection.
     refused_topics: BTreeSet<String>,
     request: Option<Request>,
+    /// The index of its last change of a marker in the record.
+    mark: usize,
 }
 
 /// A request that waits for its answer. It is repeated after a reconnect.
@@ -78,6 +81,7 @@ impl ClientSession {
             received: BTreeSet::new(),
             refused_topics: BTreeSet::new(),
             request: None,
+            mark: 0,
         }
     }
 
@@ -138,7 +142,8 @@ impl ClientSession {
         };
         let wants = ["id"]
             .into_iter()
-            .chain(profile.is_bridge.then_some("bridge"));
+            .chain(profile.is_bridge.then_some("bridge"))
+            .chain(profile.wants_live.then_some("live"));
         self.refused_topics.clear();
         let properties = ConnectProperties {
             session_expiry_interval_s: profile.expiry_s,

@@ -71,6 +71,12 @@ impl Generator {
         }
         kinds.extend((!kinds.is_empty() && self.plan.sync_max_ms > 10).then_some(BLACKOUT));
         kinds.extend(self.plan.sink.map(|_| FAIL_RECEIVER));
+        kinds.extend(
+            self.plan
+                .settings
+                .get("publish_check.url")
+                .map(|_| FAIL_RECEIVER),
+        );
         kinds
     }
 
@@ -105,13 +111,17 @@ impl Generator {
         self.plan
             .settings
             .insert("cluster.log_retain".into(), "1s".into());
-        self.episode(&[
-            Use::Join,
-            Use::Subscribe,
-            Use::Sleep,
-            Use::Publish,
-            Use::Publish,
-        ]);
+        let focus = self.any_focus();
+        self.episode(
+            &[
+                Use::Join,
+                Use::Subscribe,
+                Use::Sleep,
+                Use::Publish,
+                Use::Publish,
+            ],
+            focus,
+        );
         self.at_ms += self.rng.u64(500..2000);
         match self.rng.u8(..5) {
             0 => Fault::DamagePayloads,

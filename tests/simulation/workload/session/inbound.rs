@@ -8,9 +8,10 @@ use serde_json::Value;
 
 use super::{ClientSession, Request};
 use crate::plan::{Action, Right};
-use crate::record::{At, Delivery, MessageId, Notice, Push, Refusal, Source, Span};
+use crate::record::{At, Delivery, MessageId, Notice, Push, Refusal, ReplayEnd, Source, Span};
 use crate::story::{count, tell};
 use crate::workload::backend::{add_page, begin_read};
+use crate::workload::moderator;
 
 impl ClientSession {
     /// How long the device is busy before it answers.
@@ -90,6 +91,8 @@ impl ClientSession {
         match topic.split('/').collect::<Vec<_>>()[..] {
             _ if is_repeat => {}
             ["$from", "gap"] => self.notice(&json()),
+            ["$from", "live"] => self.replay_end(&json()),
+            ["$chats", ..] => self.chat(&json())?,
             ["$history", ..] => self.page(&json())?,
             ["$events", "push", _] => self.push(&json(), &id.unwrap_or_default()),
             ["$events", "dead-letters", _] => {
@@ -139,6 +142,15 @@ impl ClientSession {
         });
     }
 
+    fn replay_end(&self, notice: &Value) {
+        count("replay: a notice of its end");
+        let session = &mut *self.session();
+        session.replay_ends.push(ReplayEnd {
+            filter: notice["filter"].as_str().expect("a filter").to_owned(),
+            received: session.received.clone(),
+        });
+    }
+
     fn page(&mut self, page: &Value) -> anyhow::Result<()> {
         let Some(Request {
             action: Action::ReadPage { topic },
@@ -165,6 +177,9 @@ impl ClientSession {
     fn push(&self, event: &Value, id: &str) {
         let preview = event["payload"].as_str().unwrap_or_default();
         let newest = MessageId::of_preview(preview.as_bytes()).expect("a preview");
+        if event["users"].is_array() {
+            return self.member_push(event, newest);
+        }
         for client in event["clients"].as_object().expect("clients").keys() {
             count("push: a device is named");
             let device = client
@@ -208,7 +223,19 @@ impl ClientSession {
             return Ok(());
         }
         count(format_args!("publish: refused with {:?}", ack.reason));
+        let is_recognized = message.qos == 2 && message.copies_max == 1;
         message.copies_max = message.copies_max.min(message.attempts - 1);
+        let detail = ack
+            .properties
+            .as_ref()
+            .and_then(|it| it.reason_string.as_deref());
+        // The check refuses a message that its partition would recognize only if that has no earlier attempt of it.
+        if detail.is_some() && is_recognized {
+            message.copies_max = 0;
+        }
+        if detail == Some(moderator::REASON) && message.verdicts.denied > 0 {
+            return Ok(());
+        }
         let (topic, mut span) = (message.topic.clone(), message.span);
         drop(record);
         span.end();
@@ -253,7 +280,7 @@ impl ClientSession {
         Ok(())
     }
 
-    fn refused(&self, filter: &str, right: Right, span: Span) {
+    pub(super) fn refused(&self, filter: &str, right: Right, span: Span) {
         count(format_args!("access: {right:?} is refused"));
         let (device, filter) = (self.device, filter.to_owned());
         self.record().refusals.push(Refusal {

@@ -7,7 +7,7 @@ use magpie_codec::{
 
 use super::{AUTHENTICATION_METHOD, ClientSession, Request, text};
 use crate::os::random;
-use crate::plan::{Action, CHATS, STATE, ShareGroup};
+use crate::plan::{Action, CHAT, CHATS, STATE, ShareGroup};
 use crate::record::{At, EXPIRY_S, Kind, Message, MessageId, Span, Subscription};
 use crate::story::tell;
 
@@ -47,6 +47,11 @@ impl ClientSession {
                     r#"{"limit": 1000}"#.into(),
                 ))
             }
+            Action::Mark(mark) => match self.mark_request(*mark) {
+                Some(body) => Packet::Publish(packet(&format!("$chats/{CHAT}"), body)),
+                None => return Vec::new(),
+            },
+            Action::ListChats => Packet::Publish(packet("$chats/", String::new())),
             Action::RenewToken { denies } => {
                 tell(
                     &self.name,
@@ -68,14 +73,23 @@ impl ClientSession {
 
     pub(super) fn publish(&mut self, topic: &str, qos: u8, retain: bool, expires: bool) -> Packet {
         let expires = expires && self.profile.is_v5;
+        let is_quiet = self.profile.is_v5
+            && self.world.plan.has_chats()
+            && topic == CHAT
+            && self.world.below(4) == 0;
         let id = self.record().add(Message {
             retain,
             expires,
+            is_quiet,
             publisher: Some((self.device, self.connection)),
             user: self.world.plan.user(self.device),
             ..Message::new(topic, qos)
         });
-        let flags = [(retain, ", retained"), (expires, ", expiring")];
+        let flags = [
+            (retain, ", retained"),
+            (expires, ", expiring"),
+            (is_quiet, ", quiet"),
+        ];
         let flags: String = flags.iter().filter(|it| it.0).map(|it| it.1).collect();
         tell(
             &self.name,
@@ -111,8 +125,11 @@ impl ClientSession {
     ) -> Packet {
         let record = self.record();
         let message = record.message(id);
-        let expiry = MessageProperties {
-            expiry_interval_s: Some(EXPIRY_S),
+        let properties = MessageProperties {
+            expiry_interval_s: message.expires.then_some(EXPIRY_S),
+            user_properties: Vec::from_iter(
+                message.is_quiet.then(|| (text("magpie-quiet"), text(""))),
+            ),
             ..MessageProperties::default()
         };
         Packet::Publish(Publish {
@@ -120,7 +137,7 @@ impl ClientSession {
             qos: level(message.qos),
             retain: message.retain,
             packet_id,
-            properties: message.expires.then(|| Box::new(expiry)),
+            properties: (message.expires || message.is_quiet).then(|| Box::new(properties)),
             ..packet(&message.topic, id.payload(record.plan.padding))
         })
     }

@@ -1,0 +1,37 @@
+"""What the simulation does not cover of chats and of the check before publish, on three nodes.
+
+    python tests/outer/chats --magpie target/release/magpie
+"""
+
+import argparse
+import sys
+import tempfile
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parent.parent))
+
+import checks
+import lists
+from report import Suite
+from rig import started
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--magpie", type=Path, required=True)
+    parser.add_argument("--seed", type=int)
+    arguments = parser.parse_args()
+    suite, service = Suite("chats", arguments.seed), checks.Service()
+    with tempfile.NamedTemporaryFile("w") as token:
+        print(checks.TOKEN, file=token, flush=True)
+        check = {"URL": f"http://127.0.0.1:{service.server_port}/", "FILTERS": "chat/checked/#", "TOKEN_FILE": token.name, "TIMEOUT": f"{checks.TIMEOUT_S}s"}
+        with started(arguments.magpie.resolve(), 3, **{f"PUBLISH_CHECK__{name}": value for name, value in check.items()}) as cluster:
+            for name, case in lists.CASES.items():
+                suite.step(name, case, cluster)
+            for name, checked in checks.CASES.items():
+                suite.step(name, checked, cluster, service)
+    return suite.end()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,52 @@
+//! What users did and saw in [the chat](crate::plan::CHAT).
+
+use super::{At, MessageId, Span};
+
+/// A change of a marker, unless it was refused.
+pub(crate) struct MarkRequest {
+    pub(crate) user: usize,
+    /// `None` for a backend.
+    pub(crate) device: Option<usize>,
+    pub(crate) read: Option<u64>,
+    pub(crate) is_muted: Option<bool>,
+    pub(crate) span: Span,
+}
+
+/// A device's chat list.
+pub(crate) struct ChatView {
+    pub(crate) device: usize,
+    /// An index into [`Record::connections`](super::Record::connections).
+    pub(crate) connection: usize,
+    pub(crate) span: Span,
+    pub(crate) row: Option<ChatRow>,
+}
+
+pub(crate) struct ChatRow {
+    pub(crate) read: u64,
+    pub(crate) is_muted: bool,
+    pub(crate) unread: usize,
+    pub(crate) more: bool,
+    pub(crate) newest: Option<MessageId>,
+}
+
+/// The notice that a marker has moved.
+pub(crate) struct ChatNotice {
+    pub(crate) device: usize,
+    pub(crate) read: u64,
+}
+
+/// A user that a push event has named.
+pub(crate) struct MemberPush {
+    pub(crate) user: usize,
+    pub(crate) newest: MessageId,
+    pub(crate) position: u64,
+    pub(crate) at: At,
+}
+
+/// Ids of one topic compare by this, also after a restore to more partitions.
+pub(crate) fn position_of(id: &str) -> u64 {
+    id.parse::<magpie_codec::MessageId>()
+        .expect("an id")
+        .parts()
+        .1
+}
