@@ -4,7 +4,7 @@
     tests/outer/messenger.py --magpie target/release/magpie [--seed N] [--users N]
 
 Devices publish directly, and users join and leave chats all the time. messenger_members.py decides which messages each device must and must not have. The suite
-also checks senders, order, push notifications, presence events and the history, the latter also after a node is wiped and all lose power.
+also checks senders, order, push notifications, presence events, chat lists and the history, the last two also after a node is wiped and all lose power.
 The seed chooses the writers, the changes of members, and the faults.
 """
 
@@ -47,6 +47,7 @@ class World:
         self.members = {}  # chat -> the users that never leave it
         self.owners = {}
         self.muted = set()  # (user, topic)
+        self.read = {}  # (user, topic) -> the id of its read marker
         self.said = {}  # (topic, sender, key) -> (id, first sent, answered)
         self.oracle = Oracle(self.said)
         self.events = checks.Events(service)
@@ -73,7 +74,7 @@ class World:
         stay = Stay(time.monotonic())
         chat = self.people[owner].ask("POST", "/api/chats", name=f"chat of {owner}")["id"]
         stay.joined = time.monotonic()
-        self.oracle.stays[owner][f"chat/g/{chat}"].append(stay)
+        self.oracle.stays[owner][f"chat/{chat}"].append(stay)
         self.owners[chat] = owner
         self.join(chat, sorted(set(members) - {owner}))
         self.members[chat] = sorted({owner, *members})
@@ -83,23 +84,32 @@ class World:
         joining = time.monotonic()
         self.people[self.owners[chat]].insist("POST", f"/api/chats/{chat}/members", names=names)
         for name in names:
-            self.oracle.stays[name][f"chat/g/{chat}"].append(Stay(joining, time.monotonic()))
+            self.oracle.stays[name][f"chat/{chat}"].append(Stay(joining, time.monotonic()))
 
     def leave(self, chat, name):
-        stay = self.oracle.stays[name][f"chat/g/{chat}"][-1]
+        stay = self.oracle.stays[name][f"chat/{chat}"][-1]
         stay.leaving = time.monotonic()
         self.people[name].insist("DELETE", f"/api/chats/{chat}/members/me")
         stay.left = time.monotonic()
 
     def mute(self, chat, name):
-        self.people[name].ask("PUT", f"/api/chats/{chat}/mute")
-        self.muted.add((name, f"chat/g/{chat}"))
+        history.call(self.service.cluster.nodes[0], "PUT", f"/users/{name}/chats/chat%2F{chat}", {"muted_until_ms": int(time.time() + 3600) * 1000})
+        self.muted.add((name, f"chat/{chat}"))
+
+    def mark_read(self) -> str:
+        """One member of each chat reads it up to some message."""
+        for chat, members in self.members.items():
+            if ids := sorted(stamp for name, (stamp, _, _) in self.said.items() if name[0] == f"chat/{chat}"):
+                name, read = self.random.choice(members), self.random.choice(ids)
+                history.call(self.random.choice(self.service.cluster.nodes), "PUT", f"/users/{name}/chats/chat%2F{chat}", {"read": read})
+                self.read[name, f"chat/{chat}"] = read
+        return f"{len(self.read)} markers"
 
     def add_device(self, name, is_phone):
         person = self.people[name]
         device = self.fleet.add(name, is_phone, lambda client: person.ask("POST", "/api/token", client=client))
         if is_phone:
-            person.ask("PUT", f"/api/devices/{device.client}/push", address=device.client)
+            person.ask("PUT", "/api/push", address=device.client)
 
     def devices_of(self, name):
         return [device for device in self.fleet.devices.copy().values() if device.user == name]
@@ -140,7 +150,7 @@ class World:
     def say(self, chat, sender, random, may_fail=False):
         """Publishes from one of the sender's devices, sometimes twice with one key or with a forged sender. Returns the reason code of a refusal."""
         device = max(self.devices_of(sender), key=lambda one: (not one.is_phone, one.is_awake))
-        topic, key, is_forged = f"chat/g/{chat}", str(uuid.UUID(int=random.getrandbits(128))), random.random() < 0.2
+        topic, key, is_forged = f"chat/{chat}", str(uuid.UUID(int=random.getrandbits(128))), random.random() < 0.2
         first = time.monotonic()
         sent = [device.publish(topic, key, random.choice((1, 2)), is_forged) for _ in range(1 + (random.random() < 0.2))]
         results = {one.result(60) for one in sent}
@@ -272,23 +282,35 @@ def lose_power(world):
 
 
 def misbehaving_member(service):
-    """A user reads only their own chats, live and from history. The history keeps unusual messages intact."""
+    """A user reads only their own chats, live and from history. The service's check lets only text through."""
     person = Person(service, "mallory")
     chat = person.ask("POST", "/api/chats", name="chat")["id"]
-    topic, access = f"chat/g/{chat}", person.ask("POST", "/api/token", client=None)
-    Person(service, "stranger").ask("POST", "/api/chats", name="other chat")
+    topic, access = f"chat/{chat}", person.ask("POST", "/api/token", client=None)
+    other = "chat/" + Person(service, "stranger").ask("POST", "/api/chats", name="other chat")["id"]
+    check((names := person.ask("GET", "/api/names")) == {topic: "chat"}, f"the user sees the names {names}")
     with contextlib.closing(packets.connected(service.phones.port, access["client"], username="mallory", password=access["token"])) as device:
-        device.send(packets.subscribe(["chat/g/+", f"chat/g/{chat + 1}", "chat/u/stranger", "$events/push/+"]))
+        device.send(packets.subscribe(["chat/+", other, "user/stranger", "$events/push/+"]))
         codes = device.expect(packets.SUBACK)[-4:]
         check(codes == b"\x87" * 4, f"SUBACK {codes.hex()}")
-        for qos, key, payload in ((0, "a", b"no id"), (1, None, b"no key"), (1, "b", b"\xff"), (1, "\ufeff", "good \U0001f600".encode())):
-            device.send(packets.publish(topic, payload, qos, properties=packets.user_property("magpie-key", key) if key else b""))
-            check(not qos or not any(device.expect(packets.PUBACK)[2:3]), f"{payload} is refused")
+        device.send(packets.publish(topic, b"no id"))
+        for key, payload, retain, code in (
+            (None, b"no key", False, 0),
+            ("a", b"\xff", False, 0x87),
+            ("b", b"", False, 0x87),
+            ("c", b"retained", True, 0x87),
+            ("d", b"\x01" * 60_000, False, 0x87),
+            ("\ufeff", "good \U0001f600".encode(), False, 0),
+        ):
+            device.send(packets.publish(topic, payload, 1, retain=retain, properties=packets.user_property("magpie-key", key) if key else b""))
+            while (packet := device.take())[0] >> 4 != packets.PUBACK:
+                check(b"no id" not in packet[1], "a message at QoS 0 is delivered")
+            check(int.from_bytes(packet[1][2:3]) == code and (not code or b"a message is a text" in packet[1]), f"{payload[:20]} gets {packet[1]}")
     with contextlib.closing((device := history.Device(service, "mallory", access["client"], access["token"])).raw):
-        stored = [(one["sender"], one.get("payload") or one["payload_base64"]) for one in device.ask(topic)["messages"]]
-        check(stored == [("mallory", text) for text in ("good \U0001f600", "/w==", "no key")], f"the history is {stored}")
-        device.raw.send(packets.publish(f"$history/chat/g/{chat + 1}"))
-        check((response := device.receive()).get("code") == "not_authorized", f"the history of another chat is {response}")
+        stored = [(one["sender"], one["payload"]) for one in device.ask(topic)["messages"]]
+        check(stored == [("mallory", text) for text in ("good \U0001f600", "no key")], f"the history is {stored}")
+        for request in (f"$history/{other}", f"$chats/{other}"):
+            device.raw.send(packets.publish(request, b'{"readers": true}' if "$chats" in request else b""))
+            check((response := device.receive()).get("code") == "not_authorized", f"{request} gets {response}")
 
 
 def main():
@@ -307,7 +329,7 @@ def main():
         except Exception as error:  # noqa: BLE001 - told as a step
             suite.step("nodes and programs start", fail, error)
             return suite.end()
-        suite.step("a member cannot read other chats", misbehaving_member, service)
+        suite.step("a member cannot read other chats, and publishes only text", misbehaving_member, service)
         world = ends.enter_context(contextlib.closing(World(service, push, suite.random)))
         if (
             suite.step(f"one chat gets {arguments.long_chat} messages", world.fill_long_chat, arguments.long_chat)
@@ -333,8 +355,9 @@ def phases(suite, world):
         return done
 
     devices = world.fleet.devices.values()
-    suite.step("two more talk in browsers", messenger_browser.chat, world.service, world.long_chat)
+    suite.step("two more talk in browsers, one of them on two devices", messenger_browser.chat, world.service, world.long_chat, world.push)
     suite.step("they talk, join and leave", talk, 10)
+    suite.step("some mark chats as read", world.mark_read)
     suite.step(f"the same while {', '.join(name for name, _ in faults)}", talk, 0, lambda: world.disturb(faults))
     suite.step("presence events came in time", checks.presence, devices, world.events, world.kills, time.monotonic())
     outage = f"are killed (no power loss: {why_not})" if (why_not := disks.why_not()) else "lose power"
@@ -343,6 +366,7 @@ def phases(suite, world):
     suite.step("messages have their verified sender and one id, and come in order", checks.messages, world.said, devices)
     suite.step("who reads along without a session misses nothing while there", checks.observed, world.said, world.observers)
     suite.step("notifications have a preview, and skip former members, the sender and muted chats", checks.pushes, world)
+    suite.step("chat lists have the order, newest messages, markers, mutes and unread counts", history.chat_lists, world)
     suite.step("a new device shows the newest messages, scrolls back and goes live, without a gap or duplicate", history.new_device, world)
     suite.step("on every node, each chat's history equals its acknowledged messages", history.pages, world)
     suite.step("so do each node's own files", history.files, world)

@@ -7,13 +7,18 @@ import os
 import sys
 import tempfile
 import threading
+from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from types import ModuleType
+from typing import Any
 from unittest.mock import patch
 
 import jwt
 from messenger_service import EXAMPLE, PASSWORD
 from report import check
+
+Ask = Callable[..., Any]
 
 
 class Broker:
@@ -59,12 +64,13 @@ class Broker:
 
 def load(home, broker):
     """The example's modules, as a program of its own would have them."""
-    for key in ("token", "session", "api"):
+    for key in ("token", "session", "api", "check"):
         (home / f"{key}.key").write_bytes(base64.b64encode(os.urandom(32)))
     environment = {
         "DATABASE": str(home / "alone.db"),
         "TOKEN_KEY": str(home / "token.key"),
         "SESSION_KEY": str(home / "session.key"),
+        "CHECK_KEY": str(home / "check.key"),
         "API_KEY": str(home / "api.key"),
         "BROKER_API": f"http://127.0.0.1:{broker.server.server_port}",
     }
@@ -83,7 +89,9 @@ def try_all():
         members(broker, anna, ben, chat)
         token = jwt.decode(anna("POST", "/api/token", 200, client=None)["token"], options={"verify_signature": False})
         check(token.keys() == {"sub", "client", "aud", "exp"}, f"a token carries more than the identity: {token}")
-        logging_out(broker, ben)
+        one_to_one(broker, anna, ben)
+        devices(service, anna, ben)
+        anna("POST", "/check", 401, qos=1, retain=False, payload="hello")
 
 
 def sign_up(service, name):
@@ -100,15 +108,15 @@ def sign_up(service, name):
 
 def members(broker, anna, ben, chat):
     path = f"/api/chats/{chat}"
-    for method, part in (("DELETE", "messages/1"), ("GET", "members"), ("POST", "members"), ("PUT", "mute")):
+    for method, part in (("DELETE", "messages/1"), ("GET", "members"), ("POST", "members")):
         ben(method, f"{path}/{part}", 404, names=["ben"])
 
     def add(status, *failures):
         """The chat is on the second page of Anna's memberships."""
         broker.asked.clear()
         broker.failures = [
-            ("GET", "/users/anna/memberships?limit=1000&after=a%2Fb", 200, {"memberships": [{"filter": f"chat/g/{chat}"}], "next": None}),
-            ("GET", "/users/anna/memberships", 200, {"memberships": [{"filter": "chat/g/0"}], "next": "a/b"}),
+            ("GET", "/users/anna/memberships?limit=1000&after=a%2Fb", 200, {"memberships": [{"filter": f"chat/{chat}"}], "next": None}),
+            ("GET", "/users/anna/memberships", 200, {"memberships": [{"filter": "chat/0"}], "next": "a/b"}),
             *failures,
         ]
         anna("POST", f"{path}/members", status, names=["ben"])
@@ -122,12 +130,34 @@ def members(broker, anna, ben, chat):
     ben("DELETE", f"{path}/members/me", 200)
 
 
-def logging_out(broker, ben):
+def one_to_one(broker: Broker, anna: Ask, ben: Ask) -> None:
+    broker.asked.clear()
+    anna("POST", "/api/chats", 404, name="@nobody")
+    check(not broker.asked, f"a chat with an unknown user causes {broker.asked}")
+    ids = {anna("POST", "/api/chats", 200, name="@ben")["id"], ben("POST", "/api/chats", 200, name="@anna")["id"]}
+    added = {(one["user"], one["filter"]) for *_, body in broker.asked for one in body["add"]}
+    check(ids == {"anna:ben"} and added == {("anna", "chat/anna:ben"), ("ben", "chat/anna:ben")}, f"the chats are {ids}, with {added}")
+    broker.failures = [("GET", "/users/anna/memberships", 200, {"memberships": [{"filter": "chat/anna:ben"}], "next": None})]
+    anna("POST", "/api/chats/anna:ben/members", 405, names=["anna"])
+    broker.failures = []
+
+
+def devices(service: ModuleType, anna: Ask, ben: Ask) -> None:
+    """A client id and a push address belong to one user."""
+
+    def phones() -> list[tuple[str, str]]:
+        with contextlib.closing(service.database.connect()) as database:
+            return [tuple(row) for row in database.execute("SELECT address, user FROM phones")]
+
     client = ben("POST", "/api/token", 200, client=None)["client"]
-    broker.failures = [("DELETE", "/sessions/", 401, {"error": "no token"}), ("DELETE", "/sessions/", 404, {"error": "no session"})]
-    ben("POST", "/api/logout", 503, client=client)
-    ben("POST", "/api/logout", 200, client=client)
-    check(broker.times("DELETE", f"/sessions/{client}") == 2, "the session stays")
+    check(ben("POST", "/api/token", 200, client=client)["client"] == client, "a device does not keep its client id")
+    check(anna("POST", "/api/token", 200, client=client)["client"] != client, "a user gets a token for another's client id")
+    for user in (anna, ben):
+        user("PUT", "/api/push", 200, address="phone")
+    anna("POST", "/api/logout", 200, address="phone")
+    check(phones() == [("phone", "ben")], f"the phones are {phones()}")
+    ben("POST", "/api/logout", 200, address="phone")
+    check(not phones(), "a phone is notified after its logout")
 
 
 if __name__ == "__main__":

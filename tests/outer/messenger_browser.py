@@ -1,15 +1,23 @@
-"""Two people chat in browsers: one by keyboard in a wide window, one in a narrow and dark one, with a reload, and without a network for a while."""
+"""Two people chat in browsers: Anna by keyboard in a wide window, and Ben in a narrow and dark one and on a laptop. Pages reload, and lose their network."""
 
 import contextlib
+import html
+import re
 
 from browser import Page
-from messenger_service import PASSWORD
-from report import check, wait_until
+from messenger_history import LongChat, call
+from messenger_phones import PushService
+from messenger_service import PASSWORD, Person, Service
+from nodes import http
+from report import Failure, check, wait_until
 
 MARKUP = "<img src=x onerror=alert(1)>"
+FAILED_CHECKS = re.compile(r'^magpie_publish_checks_total\{.*result="failed".*\} [1-9]', re.MULTILINE)
+# The name, preview and unread count of a chat.
+Row = tuple[str, str, str | None]
 
 
-def chat(service, long_chat):
+def chat(service: Service, long_chat: LongChat, push: PushService) -> None:
     with contextlib.closing(Page(service.url, "body")) as anna, contextlib.closing(Page(service.url, "body")) as ben:
         ben.resize(390)
         ben.dark()
@@ -33,7 +41,7 @@ def chat(service, long_chat):
         ben.see("anna (online)")
         anna.see("ben (online)")
         write(anna, f"hello {MARKUP}")
-        ben.see(f"hello {MARKUP}")
+        receive(ben, f"hello {MARKUP}")
 
         # What is written meanwhile, on both sides, arrives later, once.
         ben.network(False)
@@ -41,16 +49,17 @@ def chat(service, long_chat):
         write(ben, "from the tunnel")
         ben.see("not sent yet")
         write(anna, "where are you?")
-        anna.see("where are you?")
+        receive(anna, "where are you?")
         ben.network(True)
-        ben.see("where are you?")
-        anna.see("from the tunnel")
+        receive(ben, "where are you?")
+        wait_until("the replay has ended", 15, lambda: ben.count("#status[hidden]") == 1)
+        receive(anna, "from the tunnel")
 
         anna.reload()
         anna.press(MARKUP)
-        anna.see("from the tunnel")
+        receive(anna, "from the tunnel")
         write(ben, "still there?")
-        anna.see("still there?")
+        receive(anna, "still there?")
         for page in (anna, ben):
             lines = page.lines("#messages li")
             found = [line.split("\n")[-1] for line in lines]
@@ -71,12 +80,12 @@ def chat(service, long_chat):
         ben.network(True)
         wait_until("the other page has caught up", 15, lambda: texts(ben) == texts(anna))
 
+        checked(service, anna, ben)
+        with contextlib.closing(Page(service.url, "body")) as laptop:
+            two_devices(service, push, anna, ben, laptop)
         scroll_back(anna, long_chat)
 
         # What did not work is told, and the chat goes on.
-        ben.press("anna (online)")
-        ben.press("Mute")
-        ben.see("Unmute")
         ben.network(False)
         ben.press("Leave")
         ben.see("You are still in the chat")
@@ -86,31 +95,129 @@ def chat(service, long_chat):
         ben.network(True)
         ben.press(MARKUP)
         write(anna, "you are still here")
-        ben.see("you are still here")
+        receive(ben, "you are still here")
         ben.press("Leave")
         anna.see("only you")
-        wait_until("the chat leaves the list", 15, lambda: ben.count("#chats li") == 0)
+        list_is(ben, ("anna", "anna: are you there?", None))
         ben.press("Log out")
         ben.see("Log in")
 
 
+def checked(service: Service, anna: Page, ben: Page) -> None:
+    """The page shows the reason of a denial, and retries a message until the service can check it."""
+    write(anna, "x" * 4001)
+    anna.see("a message is a text of 1 to 4,000 characters")
+    anna.press("Close")
+    service.programs[0].kill()
+    try:
+        write(anna, "checked later")
+        nodes = service.cluster.nodes
+        wait_until("a check has failed", 15, lambda: any(FAILED_CHECKS.search(http(node.http, "/metrics")[1]) for node in nodes))
+        check("checked later" not in texts(ben), "a message is delivered without its check")
+    finally:
+        service.programs[0].start()
+    receive(ben, "checked later")
+    wait_until("both pages show the same", 15, lambda: texts(anna) == texts(ben))
+
+
+def two_devices(service: Service, push: PushService, anna: Page, phone: Page, laptop: Page) -> None:
+    """Ben's devices share the chat list, read markers and mutes. Anna sees his receipts. In the end, both have the group open again."""
+
+    def lists_are(*rows: Row) -> None:
+        for page in (phone, laptop):
+            list_is(page, *rows)
+
+    def notified() -> list[tuple[str, str]]:
+        return [(one["title"], one["body"]) for one in push.shown if one["to"] == "bens-phone" and one["collapse_id"] == "chat/anna:ben"]
+
+    laptop.open("")
+    laptop.fill("Name", "ben")
+    laptop.fill("Password", PASSWORD)
+    laptop.press("Log in")
+    phone.press("All chats")
+    group = (MARKUP, "anna: checked later", None)
+    lists_are(group)
+    Person(service, "ben", "/api/login").ask("PUT", "/api/push", address="bens-phone")
+
+    # A new one-to-one chat appears on both devices, first in the list. Unread messages are pushed, although Ben has no session.
+    anna.fill("Name of a new chat", "@ben")
+    anna.key("Enter")
+    wait_until("the chat is open", 15, lambda: anna.lines("#title") == ["ben"])
+    for text in ("one", MARKUP):
+        write(anna, text)
+    lists_are(("anna", f"anna: {MARKUP}", "2"), group)
+    list_is(anna, ("ben", f"anna: {MARKUP}", None), group)
+    wait_until("the phone is notified", 30, lambda: ("anna", f"anna: {MARKUP}") in notified())
+    check(anna.contents(".receipt") == ["", ""], f"unread messages have the receipts {anna.contents('.receipt')}")
+
+    # Reading on the laptop clears the count on the phone, and gives Anna receipts for those messages only.
+    laptop.press("anna")
+    lists_are(("anna", f"anna: {MARKUP}", None), group)
+    laptop.press(MARKUP)
+    write(anna, "are you there?")
+    lists_are(("anna", "anna: are you there?", "1"), group)
+    wait_until("two messages have receipts", 15, lambda: anna.contents(".receipt") == [", read by ben", ", read by ben", ""])
+
+    # A device that was offline meanwhile catches up. Ben's own message moves the group up, and is not unread.
+    phone.network(False)
+    laptop.press("anna")
+    wait_until("all messages have receipts", 15, lambda: anna.contents(".receipt") == [", read by ben"] * 3)
+    laptop.press(MARKUP)
+    write(laptop, "from the laptop")
+    phone.network(True)
+    lists_are((MARKUP, "ben: from the laptop", None), ("anna", "anna: are you there?", None))
+
+    phone.press(MARKUP)
+    phone.press("anna (online)")
+    laptop.press("anna (online)")
+    phone.press("Mute for a day")
+    laptop.press("Unmute")
+    wait_until("the mute has ended", 15, lambda: not any(row["muted_until_ms"] for row in call(service.cluster.nodes[0], "GET", "/users/ben/chats")["chats"]))
+    phone.see("Mute for a day")
+    anna.press(MARKUP)
+    for page in (anna, phone, laptop):
+        check(page.count("img") == 0, "a preview became markup")
+        check(page.errors() == [], f"the page says {page.errors()}")
+
+
+def list_is(page: Page, *rows: Row) -> None:
+    try:
+        wait_until(f"the list is {rows}", 15, lambda: chat_list(page) == list(rows))
+    except Failure as error:
+        raise Failure(f"{error}; it is {chat_list(page)}") from error
+
+
+def chat_list(page: Page) -> list[Row]:
+    """Parses one snapshot of the page, since the list can change between two commands."""
+    markup = page.markup().partition('<ul id="chats">')[2].partition("</ul>")[0]
+    buttons = re.findall(r'<button((?: [\w-]+="[^"]*")*)>([^<]*)(?:<small>([^<]*))?', markup)
+    return [(html.unescape(name), html.unescape(preview), dict(re.findall(r'([\w-]+)="([^"]*)"', tag)).get("data-unread")) for tag, name, preview in buttons]
+
+
 def scroll_back(page, long_chat):
-    """Anna joins a long chat, reads it, and then has unread messages in it."""
+    """Anna joins a long chat, has unread messages in it, and reads it."""
 
     def unread():
         return page.attribute("#chats li:first-child button", "data-unread")
 
     long_chat.owner.ask("POST", f"/api/chats/{long_chat.id}/members", names=["anna"])
+    wait_until("messages before the join are not unread", 15, lambda: ("long chat", f"chronicler: {long_chat.messages[-1][2]}", None) in chat_list(page))
+    long_chat.write(120)
     wait_until("the chat is unread", 15, lambda: unread() == "99+")
     page.press("long chat")
     for shown in (50, 100):
         wait_until(f"{shown} messages are shown", 15, lambda shown=shown: texts(page) == [text for *_, text in long_chat.messages[-shown:]])
         page.press("Earlier messages")
-    check(unread() is None, "the open chat is unread")
+    wait_until("the open chat is read", 15, lambda: unread() is None)
     page.press(MARKUP)
     long_chat.write(3)
     wait_until("three messages are unread", 15, lambda: unread() == "3")
     check(page.errors() == [], f"the page says {page.errors()}")
+
+
+def receive(page: Page, text: str) -> None:
+    """Waits for the message in the open chat; the list has it too, as a preview."""
+    wait_until(f"the chat shows {text}", 15, lambda: text in texts(page))
 
 
 def texts(page):

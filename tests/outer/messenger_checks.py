@@ -32,7 +32,7 @@ class Observer:
     def __init__(self, service, node, version):
         self.name = f"observer-{node.name}"
         self.got = defaultdict(list)  # topic -> (sender, key) as they came
-        self.client = Patient(self.name, [node.mqtt], ["chat/g/+"], version, self.received, user=(self.name, token(service, self.name, "chat/g/+")))
+        self.client = Patient(self.name, [node.mqtt], ["chat/+"], version, self.received, user=(self.name, token(service, self.name, "chat/+")))
 
     def received(self, _client, message, _at):
         sender, _, key = message.payload.decode().partition(" says ")
@@ -101,22 +101,28 @@ def observed(said, observers):
 
 
 def pushes(world):
-    """Events name only devices that may have the message. Notifications have its preview, and skip the sender and muted chats."""
+    """Events name only members, and skip the sender and muted chats. Notifications have the message's preview."""
     names = {(name[0], stamp): name for name, (stamp, _, _) in world.said.items()}
     topics, devices = {topic for topic, _ in names}, world.fleet.devices
-    skipped = Counter()
+    muted_topics, in_muted, named = {topic for _, topic in world.muted}, 0, set()
     for event in [event for event in world.events.pushes if event["topic"] in topics]:
         name = names[event["topic"], event["id"]]
         check((event["sender"], event["payload"]) == (name[1], text_of(name)), f"the event for {name} is {event}")
-        for client, user in event["clients"].items():
-            check(devices[client].user == user and world.oracle.allows(devices[client], name), f"an event names {world.oracle.describe(devices[client], name)}")
-            skipped.update(sender=user == name[1], muted=(user, name[0]) in world.muted)
+        _, first, done = world.said[name]
+        in_muted += name[0] in muted_topics
+        for user in event["users"]:
+            stays = world.oracle.stays[user][name[0]]
+            check(any(stay.joining <= done and first <= stay.left for stay in stays), f"the event for {name} names {user}, who was no member: {stays}")
+            check(user != name[1] and (user, name[0]) not in world.muted, f"{user} is the sender or has muted the chat: {event}")
     for shown in world.push.shown:
-        name, user = names[shown["collapse_id"], shown["id"]], devices[shown["to"]].user
-        check(shown["body"] == f"{name[1]}: {text_of(name)}", f"the notification for {name} is {shown}")
-        check(user != name[1] and (user, name[0]) not in world.muted, f"{user} is the sender or has muted the chat: {shown}")
-    check(world.push.shown and skipped["muted"], f"the run proves too little: {len(world.push.shown)} notifications, skipped {skipped}")
-    return f"{len(world.push.shown)} notifications; skipped {skipped['sender']} for the sender and {skipped['muted']} in muted chats"
+        if shown["collapse_id"] in topics:
+            name, user = names[shown["collapse_id"], shown["id"]], devices[shown["to"]].user
+            title = f"chat of {world.owners[name[0].removeprefix('chat/')]}"
+            check((shown["title"], shown["body"]) == (title, f"{name[1]}: {text_of(name)}"), f"the notification for {name} is {shown}")
+            check(user != name[1] and (user, name[0]) not in world.muted, f"{user} is the sender or has muted the chat: {shown}")
+            named.add(user)
+    check(named and in_muted, f"the run proves too little: {len(named)} users notified, {in_muted} events in muted chats")
+    return f"{len(world.push.shown)} notifications, {in_muted} events in muted chats"
 
 
 def presence(devices, events, kills, now):

@@ -1,4 +1,4 @@
-"""The messenger's history: on every node and in its own files, on a new device, and after an erasure."""
+"""The messenger's history: on every node and in its own files, in chat lists, on a new device, and after an erasure."""
 
 import contextlib
 import itertools
@@ -10,13 +10,18 @@ import urllib.request
 import uuid
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 import packets
 from messenger_checks import token
+from messenger_members import NEVER
 from messenger_phones import text_of, user_properties
 from messenger_service import Person
 from report import Failure, check, wait_until
+
+if TYPE_CHECKING:
+    from messenger import World
 
 ON_DISK_WITHIN_S = 60
 SHOWN = 50
@@ -39,7 +44,7 @@ class LongChat:
     def __init__(self, service):
         self.service, self.owner = service, Person(service, "chronicler")
         self.id = self.owner.ask("POST", "/api/chats", name="long chat")["id"]
-        self.topic, self.messages = f"chat/g/{self.id}", []
+        self.topic, self.messages = f"chat/{self.id}", []
 
     def write(self, count):
         end = len(self.messages) + count
@@ -67,7 +72,7 @@ class LongChat:
 
 
 def acknowledged(world):
-    chats = {f"chat/g/{chat}": [] for chat in world.members}
+    chats = {f"chat/{chat}": [] for chat in world.members}
     for name, (stamp, _, _) in sorted(world.said.copy().items(), key=lambda item: item[1]):
         chats[name[0]].append((stamp, name[1], text_of(name)))
     return {**chats, world.long_chat.topic: list(world.long_chat.messages)}
@@ -93,6 +98,25 @@ def pages(world):
             start = page["next"] and f"after={page['next']}"
         check_same(f"{topic} on {node.name}", found, wanted)
     return f"{sum(map(len, chats.values()))} messages of {len(chats)} chats"
+
+
+def chat_lists(world: "World") -> str:
+    """The markers and mutes were set before the faults."""
+    chats, nodes, rows_checked = acknowledged(world), itertools.cycle(world.service.cluster.nodes), 0
+    for user in world.people:
+        rows = {row["topic"]: row for row in call(next(nodes), "GET", f"/users/{user}/chats?count_max=99")["chats"]}
+        joined = {topic for topic, stays in world.oracle.stays[user].items() if stays and stays[-1].left == NEVER}
+        check(rows.keys() == joined, f"{user} is in {joined}, but has the list {list(rows)}")
+        times = [row["newest"]["published_ms"] for row in rows.values() if row["newest"]]
+        check(times == sorted(times, reverse=True), f"the list of {user} is out of order: {times}")
+        for topic in [f"chat/{chat}" for chat, members in world.members.items() if user in members]:
+            row, read = rows[topic], world.read.get((user, topic))
+            unread = sum(stamp > (read or "") and sender != user for stamp, sender, _ in chats[topic])
+            found = (row["newest"] and row["newest"]["id"], read and row["read"], row["unread"], bool(row["muted_until_ms"]))
+            wanted = (chats[topic][-1][0] if chats[topic] else None, read, min(unread, 99), (user, topic) in world.muted)
+            check(found == wanted, f"{user} has {row} in place of {wanted}")
+            rows_checked += 1
+    return f"{rows_checked} rows"
 
 
 def files(world):
@@ -123,7 +147,9 @@ def read_files(node):
     for path in [path for path in node.directory.glob("history/*/*.run") if int(path.name.partition("-")[0], 16) < 1 << 63]:
         content = path.read_bytes()
         index_bytes, senders_bytes = (int.from_bytes(content[at : at + 8], "little") for at in (-72, -56))
-        blocks, index = Reader(content), Reader(content[: -72 - senders_bytes][len(content) - 72 - senders_bytes - index_bytes :])
+        topics_bytes = 8 + int.from_bytes(content[-80:-72], "little") if content[-16:-8] == b"MAGPIEH2" else 0
+        index_end = len(content) - 72 - topics_bytes - senders_bytes
+        blocks, index = Reader(content), Reader(content[index_end - index_bytes : index_end])
         while not index.is_empty():
             block, position = Reader(blocks.take(index.number())), 0
             _crc, _first_topic, *_bounds = index.number(), index.text(), *(index.number() for _ in range(4))
@@ -176,7 +202,7 @@ class Device:
             return None
         end = 2 + int.from_bytes(body[:2])
         topic = body[2:end].decode()
-        if topic.startswith("$history/"):
+        if topic.startswith(("$history/", "$chats/")):
             return json.loads(body[body.index(b'{"', end) :])
         self.raw.send(packets.packet(packets.PUBACK, body[end : end + 2]))
         properties, payload = user_properties(body[end + 2 :])
@@ -263,7 +289,7 @@ def erasure(world):
     chat = people["regretful"].ask("POST", "/api/chats", name="chat")["id"]
     people["regretful"].ask("POST", f"/api/chats/{chat}/members", names=["absent"])
     access = {name: person.ask("POST", "/api/token", client=None) for name, person in people.items()}
-    topic, secret, kept = f"chat/g/{chat}", f"secret {uuid.uuid4()}", f"harmless {uuid.uuid4()}"
+    topic, secret, kept = f"chat/{chat}", f"secret {uuid.uuid4()}", f"harmless {uuid.uuid4()}"
 
     def connect(name):
         options = {"clean": False, "properties": packets.session_expiry(3600) + WANTS, "username": name, "password": access[name]["token"]}
@@ -274,8 +300,7 @@ def erasure(world):
         done = subprocess.run(["grep", "-rlF", text, "."], cwd=node.directory, capture_output=True, text=True, timeout=60, check=False)
         return done.stdout.split() if done.returncode < 2 else found_in(node, text)
 
-    people["absent"].ask("PUT", f"/api/devices/{access['absent']['client']}/push", address="absent")
-    world.push.wake = lambda _address: None
+    people["absent"].ask("PUT", "/api/push", address="absent")
     connect("absent").close(in_order=True)
     with contextlib.closing(connect("regretful")) as device:
         for text in (kept, secret):
@@ -294,13 +319,15 @@ def erasure(world):
     check(len(call(nodes[0], "GET", f"/messages/{quote(topic, safe='')}")["messages"]) == 2, "another member has deleted the message")
     people["regretful"].ask("DELETE", path)
     for node in nodes:
-        check_same(f"the chat on {node.name}", [text for *_, text in messages_of(call(node, "GET", f"/messages/{quote(topic, safe='')}"))], [kept])
+        check_same(f"the chat on {node.name}", [text for *_, text in messages_of(call(node, "GET", f"/messages/{quote(topic, safe='')}"))], [stamp, kept])
+        [row] = call(node, "GET", "/users/absent/chats")["chats"]
+        check((row["newest"]["payload"], row["unread"]) == (kept, 1), f"the deleted message or its notice counts in {row}")
     service.ctl("erasure", "flush")
     for node in nodes:
         check(not (left := found_in(node, secret)), f"{node.name} still has the text in {left}")
         check(found_in(node, kept), f"{node.name} has lost the other message")
     with contextlib.closing(connect("absent")) as device:
         device.send(packets.publish(topic, b"last", 1))
-        queue = [device.expect(packets.PUBLISH) for _ in range(2)]
-    check(queue[0].endswith(kept.encode()) and queue[1].endswith(b"last"), f"the phone got {queue}")
+        queue = [device.expect(packets.PUBLISH) for _ in range(3)]
+    check(all(one.endswith(text.encode()) for one, text in zip(queue, (kept, stamp, "last"), strict=True)), f"the phone got {queue}")
     return f"it was in {', '.join(places)}"

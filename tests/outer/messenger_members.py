@@ -88,13 +88,13 @@ def churn(world, random, users, is_over):
     changes = 0
     while not is_over.is_set():
         user, chat = random.choice(pairs)
-        stays = world.oracle.stays[user][f"chat/g/{chat}"]
+        stays = world.oracle.stays[user][f"chat/{chat}"]
         is_joining = not stays or stays[-1].left < NEVER
         if is_joining:
             world.join(chat, [user])
         else:
             if random.random() < 0.5:
-                drain(world, user, f"chat/g/{chat}", stays[-1])
+                drain(world, user, f"chat/{chat}", stays[-1])
             world.leave(chat, user)
         changes += 1
         # The owner has a tablet, so this message follows the response at once.

@@ -261,7 +261,8 @@ class Fleet:
             self.errors.append(repr(task.exception()))
 
     def push(self, address):
-        self.loop.call_soon_threadsafe(self.devices[address].push)
+        if address in self.devices:
+            self.loop.call_soon_threadsafe(self.devices[address].push)
 
     def close(self):
         self.is_over = True

@@ -54,7 +54,7 @@ class Service:
         self.home = self.cluster.home / "messenger"
         shutil.copytree(EXAMPLE, self.home, ignore=shutil.ignore_patterns("__pycache__", "node_modules"))
         (self.home / "node_modules").symlink_to(os.environ["NODE_PATH"])
-        for key in ("token", "session", "webhook"):
+        for key in ("token", "session", "webhook", "check"):
             (self.home / f"{key}.key").write_bytes(base64.b64encode(os.urandom(32)))
         self.port, self.push_port = free_ports(1), free_ports(1)
         self.url = f"http://127.0.0.1:{self.port}"
@@ -68,6 +68,8 @@ class Service:
             node.environment = {"MAGPIE_AUTH__JWT_SECRET_FILE": str(self.home / "token.key"), "MAGPIE_CLUSTER__EVENTS": "true"}
             # History moves from the log into its files within seconds, and a node that was down has holes to fill.
             node.environment["MAGPIE_CLUSTER__LOG_RETAIN"] = "4s"
+            node.environment["MAGPIE_PUBLISH_CHECK__URL"] = f"{self.url}/check"
+            node.environment["MAGPIE_PUBLISH_CHECK__TOKEN_FILE"] = str(self.home / "check.key")
         self.disks = None if disks.why_not() else disks.Disks(self.cluster)
         self.programs = []
 
@@ -76,8 +78,8 @@ class Service:
             ends.enter_context(self.cluster.keeping_home())
             ends.enter_context(self.disks or contextlib.nullcontext())
             ends.enter_context(self.cluster)
-            self.ctl("acl", "add", "--file", "acl.txt")
-            self.ctl("history", "set", "chat/g/+", "--for", "365d", "--bytes", "1GiB")
+            self.ctl("acl", "add", "allow", "subscribe", "user/%u")
+            self.ctl("history", "set", "chat/+", "--for", "365d", "--bytes", "1GiB")
             (self.home / "api.key").write_text(self.ctl("api-key", "add", "messenger", "--scope", "backend"))
             self.phones = ends.enter_context(balancer(self.cluster.nodes))
             self.browsers = ends.enter_context(balancer(self.websockets))
@@ -119,10 +121,10 @@ class Service:
 class Person:
     """Somebody who is logged in."""
 
-    def __init__(self, service, name):
+    def __init__(self, service: Service, name: str, path: str = "/api/users") -> None:
         self.service, self.name = service, name
         self.opener = urllib.request.build_opener(urllib.request.HTTPCookieProcessor(CookieJar()))
-        self.ask("POST", "/api/users", name=name, password=PASSWORD)
+        self.ask("POST", path, name=name, password=PASSWORD)
 
     def ask(self, method, path, **body):
         request = urllib.request.Request(f"{self.service.url}{path}", json.dumps(body).encode(), {"Content-Type": "application/json"}, method=method)

@@ -8,6 +8,7 @@ import time
 import urllib.error
 import urllib.request
 from pathlib import Path
+from typing import Any
 
 import jwt
 
@@ -28,16 +29,16 @@ class Refused(Exception):
 
 
 def token(user: str, client: str, valid_s: int) -> str:
-    """The MQTT password of one client. Its permissions come from memberships and acl.txt."""
+    """The MQTT password of one client. Its permissions come from memberships."""
     return jwt.encode({"sub": user, "client": client, "aud": "messenger", "exp": int(time.time()) + valid_s}, KEY, "HS256")
 
 
-def call(method: str, path: str, body: dict | None = None) -> dict:
+def call(method: str, path: str, body: dict[str, Any] | None = None) -> Any:
     """Sends a request to one node after the other, until one succeeds."""
     until = time.monotonic() + RETRY_S
     headers = {"Content-Type": "application/json", "Authorization": f"Bearer {API_KEY.read_text().strip()}"}
     for node in itertools.cycle(random.sample(API, len(API))):
-        request = urllib.request.Request(f"{node}/api/v1{path}", body and json.dumps(body).encode(), headers, method=method)
+        request = urllib.request.Request(f"{node}/api/v1{path}", json.dumps(body).encode() if body else None, headers, method=method)
         try:
             with urllib.request.urlopen(request, timeout=RETRY_S / 2) as response:
                 return json.loads(response.read() or b"{}")
@@ -46,7 +47,7 @@ def call(method: str, path: str, body: dict | None = None) -> dict:
             if refusal.code < 500:
                 raise Refused(f"{method} {path}: {error}", refusal.code) from refusal
         except OSError as gone:
-            error = gone
+            error = str(gone)
         if time.monotonic() > until:
             raise TimeoutError(f"{method} {path}: {error}")
         time.sleep(0.1)

@@ -1,4 +1,4 @@
-"""The database. SQLite needs no installation; for several machines, use a database server. The broker stores the members and messages of each chat."""
+"""The database. SQLite needs no installation; for several machines, use a database server. The broker stores members, messages, read markers and mutes."""
 
 import os
 import sqlite3
@@ -7,14 +7,9 @@ FILE = os.environ.get("DATABASE", "messenger.db")
 
 TABLES = """
 CREATE TABLE IF NOT EXISTS users (name TEXT PRIMARY KEY, password TEXT NOT NULL);
-CREATE TABLE IF NOT EXISTS devices (
-    client TEXT PRIMARY KEY, -- Its MQTT client id.
-    user TEXT NOT NULL REFERENCES users,
-    push TEXT -- Its address at the push service.
-);
-CREATE INDEX IF NOT EXISTS devices_of_push ON devices (push);
-CREATE TABLE IF NOT EXISTS chats (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT NOT NULL);
-CREATE TABLE IF NOT EXISTS muted (chat INTEGER NOT NULL REFERENCES chats, user TEXT NOT NULL REFERENCES users, PRIMARY KEY (chat, user));
+CREATE TABLE IF NOT EXISTS phones (address TEXT PRIMARY KEY, user TEXT NOT NULL REFERENCES users); -- Addresses at the push service.
+CREATE INDEX IF NOT EXISTS phones_of_user ON phones (user);
+CREATE TABLE IF NOT EXISTS groups (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT NOT NULL);
 """
 
 

@@ -1,4 +1,4 @@
-"""Notifies phones of messages that they have not received. A sink of the broker posts the push events here, and repeats a request that fails.
+"""Notifies phones of messages that their users have not read. A sink of the broker posts the push events here, and repeats a request that fails.
 
 python push.py
 """
@@ -11,6 +11,7 @@ import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import database
 import waitress
@@ -27,7 +28,7 @@ app = Flask(__name__, static_folder=None)
 app.config["MAX_CONTENT_LENGTH"] = 4 << 20
 
 
-def notify(notification: dict) -> bool:
+def notify(notification: dict[str, str]) -> bool:
     """Returns False if the push service no longer knows the phone. Raises if a retry may help."""
     if not PUSH_URL:
         print(f"would send {notification}", flush=True)
@@ -42,21 +43,17 @@ def notify(notification: dict) -> bool:
     return True
 
 
-def notifications_for(event: dict, db: sqlite3.Connection) -> list[dict]:
-    # The sender's other devices and users who muted the chat get the message when they next connect.
-    phones = db.execute(
-        """SELECT push, name FROM devices, chats WHERE chats.id = ? AND push IS NOT NULL AND client IN (SELECT key FROM json_each(?))
-           AND user IS NOT ? AND user NOT IN (SELECT user FROM muted WHERE chat = chats.id)""",
-        [event["topic"].rpartition("/")[2], json.dumps(event["clients"]), event["sender"]],
-    )
+def notifications_for(event: dict[str, Any], db: sqlite3.Connection) -> list[dict[str, str]]:
+    phones = db.execute("SELECT address FROM phones WHERE user IN (SELECT value FROM json_each(?))", [json.dumps(event["users"])])
+    group = db.execute("SELECT name FROM groups WHERE id = ?", [event["topic"].removeprefix("chat/")]).fetchone()
     preview = event.get("payload", "") + ("…" if event.get("truncated") else "")
     # A phone shows only the newest notification of each collapse id, so a repeated one does no harm.
     content = {"collapse_id": event["topic"], "id": event["id"], "body": f"{event['sender']}: {preview}"}
-    return [{"to": phone["push"], "title": phone["name"], **content} for phone in phones]
+    return [{"to": phone["address"], "title": group["name"] if group else event["sender"], **content} for phone in phones]
 
 
 @app.post("/")
-def receive():
+def receive() -> tuple[str, int]:
     try:
         batch = WEBHOOK.verify(request.get_data(), dict(request.headers))
     except (WebhookVerificationError, ValueError):
@@ -64,7 +61,7 @@ def receive():
     with contextlib.closing(database.connect()) as db, db:
         notifications = [one for event in batch for one in notifications_for(event["data"], db)]
         gone = [[one["to"]] for one, is_known in zip(notifications, POOL.map(notify, notifications), strict=True) if not is_known]
-        db.executemany("UPDATE devices SET push = NULL WHERE push = ?", gone)
+        db.executemany("DELETE FROM phones WHERE address = ?", gone)
     return "", 204
 
 

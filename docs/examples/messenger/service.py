@@ -1,4 +1,4 @@
-"""The service: it logs users in, issues tokens to their devices, manages chats, and deletes messages.
+"""The service: it logs users in, issues tokens to their devices, manages members, and checks and deletes messages.
 
 python service.py
 """
@@ -9,6 +9,7 @@ import re
 import secrets
 import sqlite3
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote
 
 import broker
@@ -21,48 +22,52 @@ from werkzeug.security import check_password_hash, generate_password_hash
 # Where people open the page, and where it finds the broker.
 ORIGIN = os.environ.get("ORIGIN", "http://127.0.0.1:8000")
 WEBSOCKET = os.environ.get("BROKER_WEBSOCKET", "ws://127.0.0.1:8083/mqtt")
+CHECK_KEY = Path(os.environ.get("CHECK_KEY", "check.key")).read_text().strip()
 HERE = Path(__file__).parent
 TOKEN_S = 3600
 MEMBERS_SHOWN = 100
+TEXT_MAX = 4000
 NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
 # For names that do not exist, so that an answer does not tell whether one does.
 NO_PASSWORD = generate_password_hash(secrets.token_hex())
+Json = dict[str, Any]
 
 app = Flask(__name__, static_folder=None)
 app.config.update(
     SECRET_KEY=Path(os.environ.get("SESSION_KEY", "session.key")).read_text().strip(),
     SESSION_COOKIE_SAMESITE="Strict",
     SESSION_COOKIE_SECURE=ORIGIN.startswith("https:"),
-    MAX_CONTENT_LENGTH=64 * 1024,
+    MAX_CONTENT_LENGTH=512 * 1024,  # The largest packet, escaped as JSON, must fit into a check.
 )
 
 
 def db() -> sqlite3.Connection:
     if "database" not in g:
         g.database = database.connect()
-    return g.database
+    connection: sqlite3.Connection = g.database
+    return connection
 
 
 @app.teardown_appcontext
-def close(_error) -> None:
+def close(_error: BaseException | None) -> None:
     if "database" in g:
         g.pop("database").close()
 
 
 @app.errorhandler(HTTPException)
-def refuse(error: HTTPException):
-    return {"error": error.description}, error.code
+def refuse(error: HTTPException) -> tuple[Json, int]:
+    return {"error": error.description}, error.code or 500
 
 
 @app.errorhandler(broker.Refused)
 @app.errorhandler(TimeoutError)
-def not_done(error: Exception):
-    """Whoever asked can do nothing about it but ask again, and whoever runs the service finds the reason in its log."""
+def not_done(error: Exception) -> tuple[Json, int]:
+    """The client can only retry, so the reason goes to the log."""
     app.logger.error("%s", error)
     return {"error": "this does not work at the moment: try again"}, 503
 
 
-def given(name: str):
+def given(name: str) -> Any:
     """A field of the request's body, which has to be JSON: no form of another page can send that."""
     body = request.get_json()
     if not isinstance(body, dict):
@@ -82,29 +87,29 @@ def field(name: str, length: int) -> str:
 
 
 def me() -> str:
-    return session.get("user") or abort(401, "log in first")
+    return str(session.get("user") or abort(401, "log in first"))
 
 
-def my_chats() -> list[int]:
-    """The user's memberships at the broker are the only record of them."""
+def my_chats() -> list[str]:
+    """The ids of the user's chats. The memberships at the broker are the only record of them."""
     found, after = [], ""
     while after is not None:
         page = broker.call("GET", f"/users/{me()}/memberships?limit=1000" + (after and f"&after={quote(after, safe='')}"))
-        found += [int(one["filter"].removeprefix("chat/g/")) for one in page["memberships"]]
+        found += [one["filter"].removeprefix("chat/") for one in page["memberships"]]
         after = page["next"]
     return found
 
 
-def require_member(chat: int) -> None:
+def require_member(chat: str) -> None:
     if chat not in my_chats():
         abort(404, "there is no such chat")
 
 
-# Logging in
+# Login and devices
 
 
 @app.post("/api/users")
-def sign_up():
+def sign_up() -> Json:
     name, password = field("name", 32), field("password", 200)
     if not NAME.fullmatch(name):
         abort(400, "a name has small letters, digits, - and _")
@@ -120,7 +125,7 @@ def sign_up():
 
 
 @app.post("/api/login")
-def log_in():
+def log_in() -> Json:
     name, password = field("name", 32), field("password", 200)
     user = db().execute("SELECT password FROM users WHERE name = ?", [name]).fetchone()
     if not check_password_hash(user["password"] if user else NO_PASSWORD, password) or not user:
@@ -131,125 +136,109 @@ def log_in():
 
 
 @app.post("/api/logout")
-def log_out():
-    """The device gets no messages any more, and is not woken for them."""
-    user, client = me(), str(given("client"))
-    if db().execute("SELECT 1 FROM devices WHERE client = ? AND user = ?", [client, user]).fetchone():
-        try:
-            broker.call("DELETE", f"/sessions/{client}")
-        except broker.Refused as error:
-            if error.status != 404:  # It has never connected.
-                raise
-        # Last, so that all of it is done again if the broker did not answer.
-        with db():
-            db().execute("DELETE FROM devices WHERE client = ?", [client])
+def log_out() -> Json:
+    """A phone sends its push address, so that it gets no more notifications."""
+    with db():
+        db().execute("DELETE FROM phones WHERE address = ? AND user = ?", [str(given("address")), me()])
     session.clear()
     return {}
 
 
-# Devices
-
-
 @app.post("/api/token")
-def token():
-    """What a device needs to connect to the broker. It tells its client id, or gets one if it has none."""
+def token() -> Json:
+    """Returns a device's credentials for the broker. The device keeps its client id, or gets one if it has none of this user."""
     user, client = me(), str(given("client"))
-    if not db().execute("SELECT 1 FROM devices WHERE client = ? AND user = ?", [client, user]).fetchone():
+    if not re.fullmatch(user + "-[0-9a-f]{16}", client):
         client = f"{user}-{secrets.token_hex(8)}"
-        with db():
-            db().execute("INSERT INTO devices (client, user) VALUES (?, ?)", [client, user])
     return {"user": user, "client": client, "token": broker.token(user, client, TOKEN_S), "url": WEBSOCKET}
 
 
-@app.put("/api/devices/<client>/push")
-def set_push(client: str):
-    """What the push service of a phone's system knows it by."""
-    address = field("address", 4096)
+@app.put("/api/push")
+def set_push() -> Json:
+    """Registers a phone's address at the push service, and takes it from any previous user of the phone."""
     with db():
-        # Somebody else may have used the phone before.
-        db().execute("UPDATE devices SET push = NULL WHERE push = ?", [address])
-        changed = db().execute("UPDATE devices SET push = ? WHERE client = ? AND user = ?", [address, client, me()])
-    return {} if changed.rowcount else abort(404, "there is no such device")
+        db().execute("INSERT OR REPLACE INTO phones VALUES (?, ?)", [field("address", 4096), me()])
+    return {}
 
 
-# Chats
+# Chats: the topic is chat/42 for a group, and chat/anna:ben for a one-to-one chat.
 
 
-@app.get("/api/chats")
-def chats():
-    mine = db().execute(
-        """SELECT id, name, EXISTS (SELECT 1 FROM muted WHERE chat = chats.id AND user = ?) AS muted
-           FROM chats WHERE id IN (SELECT value FROM json_each(?)) ORDER BY id""",
-        [me(), json.dumps(my_chats())],
-    )
-    return {"chats": [dict(chat) for chat in mine]}
+@app.get("/api/names")
+def group_names() -> Json:
+    mine = db().execute("SELECT id, name FROM groups WHERE id IN (SELECT value FROM json_each(?))", [json.dumps(my_chats())])
+    return {f"chat/{group['id']}": group["name"] for group in mine}
 
 
 @app.post("/api/chats")
-def begin_chat():
-    user, name = me(), field("name", 100)
-    with db():
-        chat = db().execute("INSERT INTO chats (name) VALUES (?)", [name]).lastrowid
-    change_members(add=[membership(user, chat)])
+def begin_chat() -> Json:
+    """Creates a group, or for the name @USER a one-to-one chat. Both users get the same topic, whichever of them begins."""
+    users, name = [me()], field("name", 100)
+    if name.startswith("@"):
+        users = sorted([*users, name[1:]])
+        chat = ":".join(users)
+    else:
+        with db():
+            chat = str(db().execute("INSERT INTO groups (name) VALUES (?)", [name]).lastrowid)
+    join(chat, users)
     return {"id": chat}
 
 
-@app.get("/api/chats/<int:chat>/members")
-def members(chat: int):
+@app.get("/api/chats/<chat>/members")
+def members(chat: str) -> Json:
     require_member(chat)
-    page = broker.call("GET", f"/memberships?filter=chat%2Fg%2F{chat}&limit={MEMBERS_SHOWN}")
+    page = broker.call("GET", f"/memberships?filter=chat%2F{chat}&limit={MEMBERS_SHOWN}")
     names = sorted(one["user"] for one in page["memberships"])
     return {"members": names, "more": page["next"] is not None, "online": broker.call("POST", "/online", {"users": names})["online"]}
 
 
-@app.post("/api/chats/<int:chat>/members")
-def add_members(chat: int):
-    require_member(chat)
+@app.post("/api/chats/<int:group>/members")
+def add_members(group: int) -> Json:
+    require_member(str(group))
     names = given("names")
     if not isinstance(names, list) or not 0 < len(names) <= 1000 or not all(isinstance(name, str) for name in names):
         abort(400, "names: a list of 1 to 1,000 users")
-    known = {row["name"] for row in db().execute("SELECT name FROM users WHERE name IN (SELECT value FROM json_each(?))", [json.dumps(names)])}
-    if unknown := set(names) - known:
+    join(str(group), names)
+    return {}
+
+
+def join(chat: str, users: list[str]) -> None:
+    """One request subscribes all devices of the users, and grants their permissions."""
+    known = {row["name"] for row in db().execute("SELECT name FROM users WHERE name IN (SELECT value FROM json_each(?))", [json.dumps(users)])}
+    if unknown := set(users) - known:
         abort(404, f"there is nobody called {min(unknown)}")
-    change_members(add=[membership(name, chat) for name in known])
-    return {}
-
-
-@app.delete("/api/chats/<int:chat>/members/me")
-def leave(chat: int):
-    change_members(remove=[{"user": me(), "filter": f"chat/g/{chat}"}])
-    return {}
-
-
-def membership(user: str, chat: int) -> dict:
-    return {"user": user, "filter": f"chat/g/{chat}", "publish": True, "history": "all"}
-
-
-def change_members(**changes: list[dict]) -> None:
-    """One request subscribes or unsubscribes all devices of the users, connected or offline, and changes their permissions."""
-    result = broker.call("POST", "/memberships", changes)
+    options = {"filter": f"chat/{chat}", "publish": True, "history": "all", "receipts": True}
+    result = broker.call("POST", "/memberships", {"add": [{"user": user, **options} for user in known]})
     if result["warning"]:
         app.logger.warning("%s", result["warning"])
-    # Open pages then reload their list of chats.
-    notices = [{"topic": f"chat/u/{one['user']}", "qos": 0} for change in changes.values() for one in change]
-    broker.call("POST", "/publish", {"messages": notices})
     for one in result["refused"]:
         abort(409, f"{one['user']}: {one['error']}")
 
 
-@app.route("/api/chats/<int:chat>/mute", methods=["PUT", "DELETE"])
-def mute(chat: int):
-    require_member(chat)
-    statement = "INSERT OR IGNORE INTO muted VALUES (?, ?)" if request.method == "PUT" else "DELETE FROM muted WHERE chat = ? AND user = ?"
-    with db():
-        db().execute(statement, [chat, me()])
+@app.delete("/api/chats/<chat>/members/me")
+def leave(chat: str) -> Json:
+    broker.call("POST", "/memberships", {"remove": [{"user": me(), "filter": f"chat/{chat}"}]})
     return {}
 
 
-@app.delete("/api/chats/<int:chat>/messages/<message>")
-def delete_message(chat: int, message: str):
+# Messages
+
+
+@app.post("/check")
+def check_message() -> Json:
+    """The broker asks here before it publishes a device's message."""
+    if not secrets.compare_digest(request.headers.get("Authorization", "").encode(), f"Bearer {CHECK_KEY}".encode()):
+        abort(401)
+    message = request.get_json()
+    if message["qos"] == 0 or message["retain"] or not 0 < len(message.get("payload", "")) <= TEXT_MAX:
+        return {"result": "deny", "reason": f"a message is a text of 1 to {TEXT_MAX:,} characters, at QoS 1 or 2, and not retained"}
+    return {"result": "allow"}
+
+
+@app.delete("/api/chats/<chat>/messages/<message>")
+def delete_message(chat: str, message: str) -> Json:
     require_member(chat)
-    path = f"/messages/chat%2Fg%2F{chat}/{quote(message, safe='')}"
+    path = f"/messages/chat%2F{chat}/{quote(message, safe='')}"
     try:
         sender = broker.call("GET", path)["sender"]
     except broker.Refused as error:
@@ -259,8 +248,9 @@ def delete_message(chat: int, message: str):
     if sender != me():
         abort(403, "only its sender can delete a message")
     broker.call("DELETE", path)
-    # For open pages. At QoS 0, it is neither stored nor pushed. Users cannot sign up with a colon in their name.
-    broker.call("POST", "/publish", {"topic": f"chat/g/{chat}", "qos": 0, "sender": "service:deleted", "payload": message})
+    # Pages that show the message remove it at this notice. Users cannot sign up with a colon in their name.
+    notice = {"topic": f"chat/{chat}", "qos": 1, "sender": "service:deleted", "payload": message, "user_properties": {"magpie-quiet": "1"}}
+    broker.call("POST", "/publish", notice)
     return {}
 
 
@@ -268,7 +258,7 @@ def delete_message(chat: int, message: str):
 
 
 @app.get("/")
-def page():
+def page() -> Response:
     nonce = secrets.token_urlsafe()
     policy = (
         f"default-src 'none'; script-src 'self' 'nonce-{nonce}'; style-src 'nonce-{nonce}'; connect-src 'self' {WEBSOCKET}; "
@@ -279,7 +269,7 @@ def page():
 
 
 @app.get("/mqtt.js")
-def library():
+def library() -> Response:
     return Response((HERE / "node_modules/mqtt/dist/mqtt.esm.js").read_text(), mimetype="text/javascript", headers={"Cache-Control": "max-age=3600"})
 
 
