@@ -331,6 +331,7 @@ def main():
     nodes = doors.cluster.nodes
     for number, node in enumerate(nodes, 1):
         node.arguments += ["--zone", f"zone-{number}"]
+        node.environment["MAGPIE_CLUSTER__CHATS"] = "true"
     nodes[0].arguments += ["--https-listen", f"127.0.0.1:{free_ports(1)}"]
     with doors, contextlib.closing(Page(f"http://127.0.0.1:{nodes[0].http}/")) as page:
         if not suite.step("the page asks for the token", token, page, nodes):

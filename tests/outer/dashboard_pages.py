@@ -98,3 +98,7 @@ def groups(page, nodes):
     page.press("Remove")
     page.see("This user is in no group.")
     check(stored() == [("anna", True, 2)], f"the members are {stored()}")
+    page.see("This user is in no chat.")
+    http(nodes[1].http, "/api/v1/users/cleo/memberships/chat%2F7", "PUT", token=nodes[1].token, seconds=15)
+    page.open("user/cleo")
+    wait_until("the chat is shown", 15, lambda: page.lines("main section tbody td")[:2] == ["chat/7", "0"])

@@ -5,6 +5,7 @@ import { linkTo } from './clients.js';
 import { make } from './dom.js';
 import { memberships } from './groups.js';
 import { list } from './list.js';
+import { isAdmin } from './login.js';
 import { ago, bytes, count, moment, some } from './words.js';
 
 /** The end of the year 9999. Clients mute a chat for ever with a larger time. */
@@ -30,11 +31,11 @@ export function show(main, { id, query, signal }) {
     },
   });
   main.append(make('h1', {}, `User ${id}`), make('h2', {}, 'Devices'), make('p', { class: 'soft' }, 'The queued messages exclude shared subscriptions.'), devices.element,
-    make('h2', {}, 'Groups'), memberships({ query, signal }, id), chats({ query, signal }, id));
+    make('h2', {}, 'Groups'), memberships({ query, signal }, id), isAdmin() ? chats({ query, signal }, id) : '');
 }
 
 /**
- * It is hidden unless chats are enabled, and the credential may read messages.
+ * It is hidden unless chats are enabled.
  * @param {{ query: URLSearchParams, signal: AbortSignal }} view
  * @param {string} user
  * @returns {HTMLElement}
@@ -58,7 +59,7 @@ function chats(view, user) {
         section.hidden = false;
         return { rows: page.chats, next: page.next };
       } catch (error) {
-        section.hidden = [403, 409].includes(error.status);
+        section.hidden = error.status === 409;
         throw error;
       }
     },
