@@ -271,6 +271,13 @@ impl ControlPlane {
     /// Writes the founding record and starts the control group. Does nothing if the node is already in that cluster, and fails if it is in
     /// another.
     pub(super) async fn take_on_founding(&self, founding: Founding) -> Result<(), String> {
+        // The founder's call may time out while the disk is slow. The node would then have the record, and never start the group.
+        let this = self.clone();
+        let task = magpie_task::spawn(async move { this.adopt(founding).await });
+        task.await.map_err(|error| error.to_string())?
+    }
+
+    async fn adopt(&self, founding: Founding) -> Result<(), String> {
         let _one = self.inner.adoption_lock.lock().await;
         match self.inner.file.cluster() {
             Some(cluster) if cluster == founding.cluster => return Ok(()),

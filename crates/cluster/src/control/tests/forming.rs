@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use magpie_state::control::Settings;
+use magpie_state::{ClusterId, Version};
+
 use super::harness::{Nodes, eventually};
+use crate::control::identity_file::Founding;
 
 #[test]
 fn a_node_without_seeds_is_a_cluster_of_one() {
@@ -15,6 +20,26 @@ fn a_node_without_seeds_is_a_cluster_of_one() {
     nodes.start(1);
     nodes.all_ready();
     assert_eq!(nodes.node(1).state(|state| state.cluster()), Some(cluster));
+}
+
+#[test]
+fn a_founder_starts_its_control_group_although_the_call_was_cancelled() {
+    let mut nodes = Nodes::new(&[1, 2]);
+    nodes.start(1);
+    let node = nodes.node(1);
+    let founding = Founding {
+        cluster: ClusterId(7),
+        settings: Settings {
+            partitions: 1,
+            replication_factor: 1,
+            direct_filters: Vec::new(),
+        },
+        members: vec![node.control.member()],
+        version: Version::NEWEST,
+    };
+    let cancelled = node.block_on(async { node.control.take_on_founding(founding).now_or_never() });
+    assert_eq!(cancelled, None);
+    eventually(|| node.why_not(), || node.groups.control().map(drop));
 }
 
 #[test]
