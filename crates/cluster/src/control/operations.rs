@@ -167,6 +167,14 @@ impl ControlPlane {
         }
     }
 
+    /// Whether this node's wall clock is so far from the others' that the node is not ready.
+    pub(crate) fn has_wrong_clock(&self) -> bool {
+        self.inner
+            .peers
+            .clock_off(self.inner.config.quorum_lost_after)
+            > CLOCK_DIFFERENCE_MAX
+    }
+
     pub(crate) fn store_usage(&self) -> magpie_storage::StoreUsage {
         self.inner.stores.rows.usage()
     }
@@ -303,12 +311,15 @@ impl ControlPlane {
         self.inner.is_draining.store(true, Ordering::Relaxed);
         self.set_readiness(Readiness::NotReady(super::readiness::DRAINING.into()));
         let partitions = self.inner.groups.partitions();
-        let moves = partitions.iter().map(|(_, group)| self.give_away(group));
+        let moves =
+            || futures::future::join_all(partitions.iter().map(|(_, group)| self.give_away(group)));
         let all = async {
-            futures::future::join_all(moves).await;
+            moves().await;
             if let Some(control) = self.inner.groups.control() {
                 self.give_away(control).await;
             }
+            // An election that had begun before the drain may have been won meanwhile.
+            moves().await;
         };
         if tokio::time::timeout(deadline, all).await.is_err() {
             tracing::info!("not all leaderships were handed over in time");

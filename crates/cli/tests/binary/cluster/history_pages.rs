@@ -37,12 +37,17 @@ async fn an_acknowledged_message_is_in_the_next_page_of_every_node() {
     for round in 0..30 {
         let message = json!({"topic": "chat/a", "payload": round.to_string(), "sender": "ben"});
         let id = api(&nodes[round % 3], "POST", "/publish", &message).await.1["id"].take();
-        let (_, page) = get(&nodes[(round + 1) % 3], "chat%2Fa?limit=1").await;
+        let (_, mut page) = get(&nodes[(round + 1) % 3], "chat%2Fa?limit=1").await;
         assert_eq!(
             [&page["messages"][0]["id"], &page["messages"][0]["sender"]],
             [&id, &message["sender"]]
         );
-        assert_eq!(request(&mut ann, "chat/a", r#"{"limit": 1}"#).await, page);
+        let mut over_mqtt = request(&mut ann, "chat/a", r#"{"limit": 1}"#).await;
+        // Any entry of the log moves `upto`, and the nodes apply it at different times.
+        for upto in [page["upto"].take(), over_mqtt["upto"].take()] {
+            assert!(upto.as_str() >= id.as_str(), "{upto} {id}");
+        }
+        assert_eq!(over_mqtt, page);
         ids.push(id.as_str().unwrap().to_owned());
     }
     for topic in ["$history/chat/a", "$from/gap"] {
