@@ -10,6 +10,7 @@ pub mod backup;
 pub mod bans;
 pub mod chats;
 pub mod clients;
+mod delayed;
 pub mod devices;
 pub mod disconnects;
 pub mod drain;
@@ -86,6 +87,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
             join(&[
                 publish::routes,
                 messages::routes,
+                delayed::routes,
                 retained::routes,
                 erasures::routes,
                 topics::routes,

@@ -133,6 +133,10 @@ fn describe_access() {
 
 fn describe_erasures() {
     count(
+        "magpie_amendments_total",
+        "Edits and deletes that this node has checked against their originals, by the result: verified, refused, gone (a delete of a message that does not exist), or failed to read.",
+    );
+    count(
         "magpie_erasures_total",
         "Erasures of a message, a topic or a sender that were requested on this node.",
     );
@@ -238,7 +242,19 @@ fn describe_push() {
 fn describe_messages() {
     describe_counter!(
         "magpie_publishes_refused_total",
-        "Publishes refused because the disk is nearly full (disk_full), or because of a limit on retained messages or idempotency keys (retained)."
+        "Publishes refused because the disk is nearly full (disk_full), or because of a limit on retained messages or idempotency keys (retained), pending deletes (deletes) or scheduled messages (delayed)."
+    );
+    describe_gauge!(
+        "magpie_delayed_messages",
+        "Scheduled messages of a partition that this node leads."
+    );
+    describe_gauge!(
+        "magpie_delayed_bytes",
+        "Size of the scheduled messages of a partition that this node leads."
+    );
+    describe_counter!(
+        "magpie_delayed_due_total",
+        "Scheduled messages that became due in a partition that this node led: published, or denied because the publisher was banned, deleted or no longer allowed."
     );
     describe_counter!(
         "magpie_messages_lost_total",

@@ -57,7 +57,7 @@ pub(crate) struct NodeContext {
     pub(crate) last_seen: LastSeen,
     pub(crate) shares: Arc<ShareGroups>,
     pub(crate) history: history::Reader,
-    pub(crate) checker: Arc<Checker>,
+    pub(crate) checker: Checker,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) dropped_publishes: DroppedPublishes,
     pub(crate) rates: ConnectRates,
@@ -107,7 +107,7 @@ impl NodeContext {
             last_seen: LastSeen::default(),
             shares: ShareGroups::start(&cluster, &subscribers, &metrics, &stop),
             history: history::Reader::new(cluster.clone(), config.history.concurrent_reads),
-            checker: Arc::new(checker),
+            checker,
             metrics,
             dropped_publishes: DroppedPublishes::register(),
             rates: ConnectRates::new(
@@ -146,9 +146,10 @@ impl NodeContext {
             self.cluster.has_chats(),
             sorted(self.cluster.member_push_filters()),
         );
-        match check.is_some() || chats || !push.is_empty() {
+        let delayed = self.cluster.delay_max().is_some();
+        match check.is_some() || chats || !push.is_empty() || delayed {
             true => crc32fast::hash(
-                serde_json::json!([check, chats, push])
+                serde_json::json!([check, chats, push, delayed])
                     .to_string()
                     .as_bytes(),
             )

@@ -75,12 +75,12 @@ impl Node {
         }
         let policy = cluster.policy();
         let access = Access::new(Authenticator::new(&config.auth)?, audit, &cluster);
-        let checker = crate::publish::check::Checker::new(&config, cluster.clone())
-            .map_err(Error::PublishCheck)?;
+        let checker = crate::publish::check::Checker::new(&config).map_err(Error::PublishCheck)?;
         let context = Arc::new(NodeContext::new(config, cluster, access, checker));
         for partition in 0..context.cluster.partitions() {
             task::spawn(tail::run(
                 context.cluster.take_tail(PartitionId(partition)),
+                context.cluster.clone(),
                 Arc::clone(&context.subscribers),
                 Arc::clone(&context.registry),
                 Arc::clone(&context.metrics),
@@ -441,6 +441,12 @@ impl Node {
     #[must_use]
     pub fn history(&self) -> &crate::delivery::history::Reader {
         &self.context.history
+    }
+
+    /// The cluster that it belongs to.
+    #[must_use]
+    pub fn cluster(&self) -> &Cluster {
+        &self.context.cluster
     }
 
     /// The configuration in use.

@@ -13,10 +13,13 @@
 //! decision to the session, which builds the packet. A message that the ACL denies is answered earlier, in `connection::auth`. This module knows
 //! nothing of sockets or Raft.
 
+pub(crate) mod amendment;
 mod batch;
 pub(crate) mod check;
+pub(crate) mod delayed;
 mod http_api;
 mod packet_ids;
+pub(crate) mod refusal;
 mod retained;
 mod strict_order;
 
@@ -30,7 +33,10 @@ use magpie_codec::{Message, PacketId, QoS, ReasonCode, Text};
 use magpie_inbox::SLICE_BYTES_MIN;
 use magpie_session::{Answer, Ticket};
 use magpie_state::partition::retry_digest;
-use magpie_state::{ClientId, Dedup, Epoch, PartitionId, PublishHead, PublishKey, Version};
+use magpie_state::{
+    ClientId, Condition, Dedup, Epoch, PartitionId, Position, Publish, PublishHead, PublishKey,
+    ScheduleRecord, Version,
+};
 
 use crate::clock;
 use crate::delivery::fan_out::{Deliverer, Published};
@@ -39,9 +45,11 @@ use crate::handle::Handle;
 use crate::mailbox::{Mailbox, MailboxEvent};
 use batch::PartitionBatch;
 use check::{Check, Subject};
+use delayed::Delay;
 pub(crate) use http_api::publish as publish_by_api;
 pub use http_api::{NewMessage, NotPublished};
 pub(crate) use packet_ids::InheritedIds;
+use refusal::Refusal;
 use retained::DeferredRetained;
 use strict_order::StrictOrder;
 
@@ -111,9 +119,26 @@ pub(crate) struct Outgoing {
     pub(crate) check: Option<Box<Check>>,
     /// The message as the client sent it, if the check has replaced the payload.
     pub(crate) original: Option<Arc<Message>>,
+    pub(crate) purpose: Purpose,
+}
+
+/// What the partition does with a message.
+#[derive(Debug)]
+pub(crate) enum Purpose {
+    Plain,
+    /// It edits or deletes a message that existed at this position of the log.
+    Amends(Position),
+    /// It is stored, and published later.
+    Delayed(Box<Delay>),
 }
 
 impl Outgoing {
+    /// Whether it is of the direct class. A scheduled message is stored, whatever its class.
+    fn is_direct(&self, cluster: &Cluster) -> bool {
+        !matches!(self.purpose, Purpose::Delayed(_))
+            && (self.qos == QoS::AtMostOnce || cluster.is_direct(&self.message.topic))
+    }
+
     /// Copies the message out of the read buffer, so that it can be held without pinning the buffer.
     pub(crate) fn compact(self) -> Self {
         Self {
@@ -209,9 +234,13 @@ impl Publisher {
         let dedup = self
             .dedup_of(outgoing)
             .map(|it| (it, retry_digest(message)));
-        let key = key_of(message).map(|key| self.stored_key(key, *retain, message));
+        let key = outgoing
+            .key
+            .as_deref()
+            .or_else(|| key_of(message))
+            .map(|key| self.stored_key(key, *retain, message));
         let has_mark = *qos > QoS::AtMostOnce && (dedup.is_some() || key.is_some());
-        let retry = (has_mark && !cluster.is_direct(&message.topic)).then(|| Retry {
+        let retry = (has_mark && !outgoing.is_direct(cluster)).then(|| Retry {
             client: self.client.clone(),
             partition: cluster.partition_of(&message.topic),
             dedup,
@@ -274,11 +303,9 @@ impl Publisher {
         if outgoing.original.is_some() && !cluster.allows(Version::FIFTH) {
             outgoing.original = None;
         }
-        let is_direct =
-            outgoing.qos == QoS::AtMostOnce || cluster.is_direct(&outgoing.message.topic);
-        if !is_direct {
+        if !outgoing.is_direct(cluster) {
             let partition = cluster.partition_of(&outgoing.message.topic);
-            if outgoing.retain {
+            if outgoing.retain && !matches!(outgoing.purpose, Purpose::Delayed(_)) {
                 self.retain_behind(cluster, partition, &outgoing.message.topic);
             }
             return self.publish_replicated(partition, &outgoing, false);
@@ -314,6 +341,7 @@ impl Publisher {
             mut message,
             check: _,
             original: _,
+            purpose: _,
         } = outgoing;
         let found = self.deliverer.find(&message.topic);
         compact(&mut message, &found);
@@ -365,7 +393,7 @@ impl Publisher {
         let batch = match self
             .replicated
             .iter_mut()
-            .rposition(|it| it.has_room_for(partition))
+            .rposition(|it| it.has_room_for(partition, outgoing.ticket))
         {
             Some(at) => &mut self.replicated[at],
             None => self.replicated.push_mut(PartitionBatch::new(partition)),
@@ -384,8 +412,35 @@ impl Publisher {
                 .filter(|_| dedup.is_some() || key.is_some())
                 .map(retry_digest),
             published_ms: self.published_ms,
+            condition: match outgoing.purpose {
+                Purpose::Amends(upto) => Some(Condition::Verified(upto)),
+                Purpose::Plain | Purpose::Delayed(_) => None,
+            },
         };
-        batch.records.push_publish(&head, &outgoing.message);
+        match &outgoing.purpose {
+            Purpose::Plain | Purpose::Amends(_) => {
+                batch.records.push_publish(&head, &outgoing.message)
+            }
+            Purpose::Delayed(delay) => {
+                let Delay {
+                    seconds,
+                    authority,
+                    limits,
+                } = **delay;
+                // The clock's fraction of a millisecond must not make the message early.
+                let due_ms = clock::wall_ms() + 1 + u64::from(seconds) * 1000;
+                let publish = Publish::new(&head, Arc::clone(&outgoing.message));
+                batch.records.push(
+                    &ScheduleRecord::Add {
+                        due_ms,
+                        authority,
+                        limits,
+                        publish,
+                    }
+                    .into(),
+                );
+            }
+        }
         batch.tickets.extend(outgoing.ticket);
     }
 
@@ -461,6 +516,13 @@ pub(crate) fn ack_for_submission(
             Ok(None) => Some(Answer::Published(Ok(ReasonCode::Success))),
             Err(Exception::Refused) => None,
             Err(Exception::Full) => Some(Answer::Published(Err(ReasonCode::QuotaExceeded))),
+            Err(Exception::Rejected(rejection)) => {
+                let Refusal { cause, why } = rejection.into();
+                Some(Answer::PublishDenied(
+                    cause.reason(),
+                    Some(Text::from_static(why)),
+                ))
+            }
             Err(_) => Some(Answer::Published(Err(
                 ReasonCode::ImplementationSpecificError,
             ))),

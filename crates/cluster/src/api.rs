@@ -6,10 +6,12 @@
 
 pub(crate) mod backup_slot;
 pub(crate) mod erasure;
+mod erasure_batches;
 pub(crate) mod history;
 pub(crate) mod query_handler;
 mod queued;
 mod retained;
+mod scheduled;
 mod sessions;
 mod share;
 pub(crate) mod sinks;
@@ -44,12 +46,12 @@ use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
 use crate::partitions::query::{QueryContext, ReadContext};
 use crate::partitions::read_index::ReadIndexes;
-use crate::retained::write_behind::WriteBehind;
 use crate::sessions::takeover::Takeover;
 use crate::sessions::topic_memberships::TopicMemberships;
 use crate::stream::{Records, Stream, answer_with};
 use crate::tail::barrier::TailBarrier;
 use crate::tail::{Feeds, Interest, TailParts};
+use crate::topics::retained::write_behind::WriteBehind;
 use crate::{
     Config, ConfigError, Direct, DirectOutcome, Error, Fatal, Load, NodeLoad, Readiness,
     ShareTarget, Status, Submission, Submitted, Tail, Upgrade, Watch,

@@ -82,6 +82,8 @@ pub struct Config {
     pub message_hold_age: Duration,
     /// The time within which erased messages are removed from all disks. Default 1 h.
     pub erase_within: Duration,
+    /// The same for expired messages. It also bounds `erase_within`. Default 24 h.
+    pub expire_within: Duration,
     /// Age and size limits on the queued messages of particular topics; at most 64 rules. Default none.
     pub retention: Vec<RetentionRule>,
     /// The limit on persistent sessions in the cluster, divided evenly among the partitions. Default 5,000,000.
@@ -104,6 +106,18 @@ pub struct Config {
     pub member_push_filters: Vec<String>,
     /// Whether `$chats/` is reserved, and `magpie-quiet` has its meaning. Default false.
     pub chats: bool,
+    /// Whether `$delayed/` schedules messages. Default false.
+    pub delayed: bool,
+    /// The longest delay of a scheduled message. Default 365 days.
+    pub delay_max: Duration,
+    /// The limit on scheduled messages in the cluster, divided evenly among the partitions. Default 2,000,000.
+    pub delayed_max: u64,
+    /// The same for the bytes of their records. Default 512 MiB.
+    pub delayed_bytes_max: u64,
+    /// The limit on one user's scheduled messages in each partition. Default 10,000.
+    pub user_delayed_max: u64,
+    /// The same for the bytes of their records. Default 4 MiB.
+    pub user_delayed_bytes_max: u64,
     /// The least time between two push events for one client and topic. Default 5 s.
     pub push_interval: Duration,
     /// The time that a client has to acknowledge a message before a push event names it. Default 3 s.
@@ -195,6 +209,7 @@ impl Default for Config {
             message_hold_bytes: 4 << 30,
             message_hold_age: Duration::ZERO,
             erase_within: Duration::from_secs(3600),
+            expire_within: Duration::from_secs(86_400),
             retention: Vec::new(),
             sessions_max: 5_000_000,
             user_sessions_max: 0,
@@ -208,6 +223,12 @@ impl Default for Config {
             push_filters: Vec::new(),
             member_push_filters: Vec::new(),
             chats: false,
+            delayed: false,
+            delay_max: Duration::from_secs(365 * 86_400),
+            delayed_max: 2_000_000,
+            delayed_bytes_max: 512 << 20,
+            user_delayed_max: 10_000,
+            user_delayed_bytes_max: 4 << 20,
             push_interval: Duration::from_secs(5),
             push_delay: Duration::from_secs(3),
             push_payload_bytes: 0,
@@ -337,8 +358,14 @@ impl Config {
         if !(1..=USER_MEMBERSHIPS_MAX).contains(&self.user_memberships_max) {
             problem("user_memberships_max", "must be 1 to 25000");
         }
-        if self.erase_within < Duration::from_secs(1) {
-            problem("erase_within", "must be at least 1s");
+        for (key, time) in [
+            ("erase_within", self.erase_within),
+            ("history.expire_within", self.expire_within),
+            ("delay_max", self.delay_max),
+        ] {
+            if time < Duration::from_secs(1) {
+                problem(key, "must be at least 1s");
+            }
         }
         if !(Duration::from_millis(10)..=Duration::from_secs(60)).contains(&self.will_wait) {
             problem("will_wait", "must be 10ms to 1m");

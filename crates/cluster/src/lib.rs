@@ -12,7 +12,7 @@
 //! | `services`, `operator`, `backup` | gRPC servers for other nodes; operators' queries; backups |
 //! | `api` | the [`Cluster`] handle, which no module below names |
 //! | `erasure` | the removal of erased messages from logs, stores and files |
-//! | `sessions`, `share`, `queued`, `retained`, `direct` | takeovers and wills; share groups; queued messages; retained messages; the direct class |
+//! | `sessions`, `share`, `queued`, `topics`, `direct` | takeovers and wills; share groups; queued messages; retained and scheduled messages; the direct class |
 //! | `sinks` | the delivery of messages to webhooks and Kafka |
 //! | `history` | message history: floors, merges, repair and reads |
 //! | `tail` | committed messages on their way out of a partition |
@@ -43,7 +43,7 @@ mod partitions;
 #[path = "../../../tests/ports.rs"]
 mod ports;
 mod queued;
-mod retained;
+
 mod services;
 mod sessions;
 mod share;
@@ -51,6 +51,7 @@ mod sinks;
 mod start;
 mod stream;
 mod tail;
+mod topics;
 
 pub use api::Cluster;
 pub use api::erasure::PendingErasures;
@@ -83,16 +84,17 @@ pub use magpie_task::OpaqueArc;
 pub use operator::fan_out::NodeReply;
 pub use operator::inspect::WaitingMessages;
 pub use operator::scan::OfflineSubscription;
-pub use partitions::archive::{entry_of, erasure_filter, history_dir};
+pub use partitions::archive::{entry_of, erasure_filter, expiry_of, history_dir};
 pub use queued::fetch::{Fetch, Fetched};
-pub use retained::read::{RetainedItem, RetainedPage};
-pub use retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
 pub use sessions::first_attempt::Retry;
 pub use sessions::topic_memberships::MembershipOutcome;
+pub use topics::retained::read::{RetainedItem, RetainedPage};
+pub use topics::retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
 
 pub use share::{AssignedMessage, AssignmentTail};
 pub use sinks::status::SinkStatus;
 pub use tail::{Tail, TailBatch, TailLost, Tailed};
+pub use topics::scheduled::list::{ScheduledAt, ScheduledPage, ScheduledQuery};
 
 /// Messages and services of `/proto/cluster.proto`.
 mod proto {

@@ -40,8 +40,6 @@ use crate::partitions::leaders::Leaders;
 use crate::partitions::read_index::{self, ReadIndexParts, ReadIndexes};
 use crate::proto;
 use crate::queued::retention::Retention;
-use crate::retained::expiry;
-use crate::retained::write_behind::WriteBehind;
 use crate::services::backups::BackupService;
 use crate::services::links::LinkService;
 use crate::services::operators::serve_operators;
@@ -57,6 +55,9 @@ use crate::sinks::Sinks;
 use crate::stream::{Stream, StreamParts};
 use crate::tail::barrier::{AdaptiveTimeout, TailBarrier};
 use crate::tail::{Feeds, Interest, TailParts};
+use crate::topics::retained::expiry;
+use crate::topics::retained::write_behind::WriteBehind;
+use crate::topics::scheduled::Scheduler;
 use crate::{Config, Event, Events, Fatal, StartError};
 
 impl Cluster {
@@ -534,12 +535,22 @@ async fn run(
                 .inner
                 .formed
                 .set(parts.form(known, &cluster.inner.log));
-            groups.lead(&stop, Arc::new(parts.outbox(&cluster)), outbox::lead);
+            let outbox = Arc::new(parts.outbox(&cluster));
+            groups.lead(&stop, Arc::clone(&outbox), outbox::lead);
+            let scheduler = Scheduler {
+                control: control.clone(),
+                streams: cluster.parts().streams.clone(),
+                memberships: Arc::clone(&cluster.parts().topic_memberships),
+                outbox,
+                log: cluster.inner.log.clone(),
+            };
+            groups.lead(&stop, Arc::new(scheduler), Scheduler::lead);
             cluster.inner.is_formed.send_replace(true);
         }
         tokio::join!(
             follow_control(&cluster, &parts),
-            cluster.spread_erasure_batches()
+            cluster.spread_erasure_batches(),
+            cluster.erase_expired_messages()
         );
     };
     tokio::select! {

@@ -16,6 +16,7 @@ use std::time::Duration;
 use magpie_raft::ClusterFormat;
 use magpie_rpc::Channels;
 use magpie_state::partition::Attached;
+use magpie_state::partition::Rejection;
 use magpie_state::{ClientId, EncodedRecords, NodeIncarnation, PartitionId, Record};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
@@ -272,11 +273,17 @@ pub(crate) fn answer_with(done: Box<dyn FnOnce(Submitted) + Send>) -> OnDone {
     Box::new(move |outcome| {
         done(match outcome {
             Done::Taken { committed, .. } => {
-                let is_full = |(_, it): &&(u32, Exception)| *it == Exception::Full;
-                let full = committed.exceptions.iter().filter(is_full).count();
-                if full > 0 {
-                    metrics::counter!("magpie_publishes_refused_total", "reason" => "retained")
-                        .increment(full as u64);
+                for (_, exception) in &committed.exceptions {
+                    let reason = match exception {
+                        Exception::Full => "retained",
+                        Exception::Rejected(Rejection::ErasuresFull) => "deletes",
+                        Exception::Rejected(
+                            Rejection::ScheduleFull | Rejection::UserScheduleFull,
+                        ) => "delayed",
+                        _ => continue,
+                    };
+                    metrics::counter!("magpie_publishes_refused_total", "reason" => reason)
+                        .increment(1);
                 }
                 Submitted::Committed(committed)
             }

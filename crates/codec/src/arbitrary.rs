@@ -92,6 +92,7 @@ pub fn message_properties() -> impl Strategy<Value = Option<Box<MessagePropertie
                     response_topic,
                     correlation_data,
                     user_properties,
+                    amendment: None,
                 }
             },
         );

@@ -5,6 +5,7 @@
 //! session: whether a packet may arrive *now* is the session's question. On the data path it is the first step
 //! (bytes to packet) and the last (packet to bytes).
 
+mod amendment;
 #[cfg(any(test, feature = "arbitrary"))]
 pub mod arbitrary;
 mod decoder;
@@ -31,6 +32,7 @@ mod version;
 #[cfg(test)]
 mod tests;
 
+pub use amendment::{Amendment, AmendmentKind};
 pub use decoder::{Decoder, Limits};
 pub use encoder::{encode, encode_publish, encode_publish_head, publish_bytes};
 pub use error::{DecodeError, EncodeError};

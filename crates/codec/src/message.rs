@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use crate::error::Fault;
 use crate::property::{Detail, Properties, PropertyId, PropertyReader, PutProperty};
 use crate::sink::Sink;
-use crate::{DeliveryMark, PacketId, QoS, Stamp, Text, TopicName, UserProperties};
+use crate::{Amendment, DeliveryMark, PacketId, QoS, Stamp, Text, TopicName, UserProperties};
 
 /// An Application Message as it is routed: what is the same for every subscriber, shared by `Arc<Message>`.
 ///
@@ -43,6 +43,8 @@ pub struct MessageProperties {
     pub correlation_data: Option<Bytes>,
     /// User properties, in order [MQTT-3.3.2-18].
     pub user_properties: UserProperties,
+    /// Present in a verified edit or delete. Only the broker sets it, and no packet has it.
+    pub amendment: Option<Amendment>,
 }
 
 /// What a payload claims to be (section 3.3.2.3.2).
@@ -123,6 +125,13 @@ impl Message {
         }
     }
 
+    /// The Message Expiry Interval in seconds, if it has one.
+    #[inline]
+    #[must_use]
+    pub fn expiry_interval_s(&self) -> Option<u32> {
+        self.properties.as_ref()?.expiry_interval_s
+    }
+
     /// About how many bytes of memory it keeps: topic, payload and properties, each of which a publisher can make large.
     #[must_use]
     #[inline]
@@ -174,6 +183,7 @@ impl MessageProperties {
                 .iter()
                 .map(|(name, value)| (name.compact(), value.compact()))
                 .collect(),
+            amendment: self.amendment,
         }
     }
 

@@ -25,6 +25,9 @@ impl<'a> Entry<'a> {
     }
 }
 
+/// Returns when an entry expires, in Unix milliseconds.
+pub type ExpiryOf = fn(&Entry<'_>) -> Option<u64>;
+
 /// A range of positions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Span {

@@ -27,11 +27,11 @@ mod store;
 mod view;
 
 pub use block::{BlockWriter, entries};
-pub use entry::{Entry, Order, Selection, Span, Topics};
+pub use entry::{Entry, ExpiryOf, Order, Selection, Span, Topics};
 pub use error::Error;
 pub use filter::Found;
 pub use run::Summary;
-pub use series::{Fill, MergeLimits, Series, Suspects};
+pub use series::{Fill, MergeLimits, Rewrites, Series, Suspects};
 pub use store::{Store, StoreFiles};
 pub use view::{View, newest_first, scan, scan_damaged};
 

@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! name    = SERIES-ABOVE-UPTO.run                      hexadecimal
-//! file    = block* index senders (topics topics_bytes)? trailer
+//! file    = block* index senders (topics expires_ms topics_bytes)? trailer
 //! index   = (bytes crc topic position lowest highest latest_ms)*     for each block, in LEB128; topic and position are of its first entry
 //! senders = u32*                                       the CRC-32 of each sender, ascending
 //! trailer = index_bytes index_crc senders_bytes senders_crc messages earliest_ms latest_ms MAGIC crc      u64 each, little-endian
 //! ```
 //! The trailer's checksum covers the span too, so a file under a wrong name is refused. A file with `MAGIC_WITH_TOPICS`, from data format 5 on,
-//! has a [Bloom filter](topics) of its topics. The checksum then also covers `topics_bytes`.
+//! has a [Bloom filter](topics) of its topics, and its earliest expiry. The checksum then also covers `expires_ms` and `topics_bytes`.
 
 mod topics;
 mod writer;
@@ -50,6 +50,8 @@ pub struct Summary {
     pub earliest_ms: u64,
     /// The latest time of an entry; 0 if there is none.
     pub latest_ms: u64,
+    /// The earliest expiry of an entry; `u64::MAX` if none expires. `None` for a file from before data format 5.
+    pub expires_ms: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -58,6 +60,8 @@ pub(crate) struct Run {
     pub(crate) summary: Summary,
     is_damaged: AtomicBool,
     last_position: OnceLock<u64>,
+    /// The earliest expiry of a run whose summary has none, once it has been read.
+    pub(crate) scanned_expiry_ms: OnceLock<u64>,
     /// The open file, and whether it was used since the last [`close_if_idle`](Self::close_if_idle).
     opened: Mutex<Option<(Arc<Opened>, bool)>>,
 }
@@ -111,6 +115,7 @@ impl Run {
             summary,
             is_damaged: AtomicBool::new(false),
             last_position: OnceLock::new(),
+            scanned_expiry_ms: OnceLock::new(),
             opened: Mutex::new(None),
         }
     }
@@ -176,6 +181,26 @@ impl Run {
         }
         let last = self.open()?.blocks.iter().map(|it| it.span.upto).max();
         Ok(*self.last_position.get_or_init(|| last.unwrap_or(0)))
+    }
+
+    /// The earliest expiry of an entry, if that is known without reading the file.
+    pub(crate) fn expires_ms(&self) -> Option<u64> {
+        self.summary
+            .expires_ms
+            .or_else(|| self.scanned_expiry_ms.get().copied())
+    }
+
+    /// Positions that divide the run into at most `parts` spans of similar size, ascending. Each has all bits of `mask` set.
+    pub(crate) fn cuts(&self, parts: usize, mask: u64) -> Result<Vec<u64>, Error> {
+        // The first entries of the blocks are a sample that is weighted by size.
+        let mut sample = Vec::from_iter(self.open()?.blocks.iter().map(|it| it.position | mask));
+        sample.sort_unstable();
+        let mut cuts = Vec::from_iter(
+            (1..parts).filter_map(|part| sample.get(part * sample.len() / parts).copied()),
+        );
+        cuts.dedup();
+        cuts.retain(|it| *it < self.summary.span.upto);
+        Ok(cuts)
     }
 
     /// Whether it may have an entry of one of these senders.
@@ -250,14 +275,14 @@ impl Run {
             crc,
         ] = std::array::from_fn(|at| u64::from_le_bytes(fields[at]));
         let span = self.summary.span;
-        let mut length = [0; 8];
-        let length = &mut length[..if magic == MAGIC_WITH_TOPICS { 8 } else { 0 }];
+        let mut added = [0; 16];
+        let added = &mut added[..if magic == MAGIC_WITH_TOPICS { 16 } else { 0 }];
         let offset = offset
-            .checked_sub(length.len() as u64)
+            .checked_sub(added.len() as u64)
             .ok_or_else(too_short)?;
-        file.read_exact_at(length, offset)
+        file.read_exact_at(added, offset)
             .map_err(|error| self.failed(error))?;
-        let covered = [length, &trailer[..TRAILER_BYTES - 8]].concat();
+        let covered = [added, &trailer[..TRAILER_BYTES - 8]].concat();
         if !matches!(magic, MAGIC | MAGIC_WITH_TOPICS)
             || !is_match(trailer_crc(&covered, span), crc)
         {
@@ -269,7 +294,7 @@ impl Run {
         };
         let topics = before(
             offset,
-            length.first_chunk().map_or(0, |it| u64::from_le_bytes(*it)),
+            added.last_chunk().map_or(0, |it| u64::from_le_bytes(*it)),
             0,
         )?;
         let senders = before(topics.offset, senders_bytes, senders_crc)?;
@@ -280,6 +305,7 @@ impl Run {
             messages,
             earliest_ms,
             latest_ms,
+            expires_ms: added.first_chunk().map(|it| u64::from_le_bytes(*it)),
         };
         Ok((file, summary, [index, senders, topics]))
     }

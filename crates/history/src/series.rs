@@ -3,19 +3,21 @@
 //! Two callers may write at the same time. One follows the log: it appends, flushes and moves the floor. The other does the
 //! maintenance. Neither touches a run that the other may replace.
 
+mod expiry;
 mod maintenance;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
 use crate::filter::FilterSource;
 use crate::memtable::Memtable;
 use crate::run::{Run, RunWriter};
-use crate::{Entry, Error, Selection, Span, View};
+use crate::{Entry, Error, ExpiryOf, Selection, Span, View};
+pub use expiry::Rewrites;
 pub use maintenance::{Fill, MergeLimits, Suspects};
 
 /// The history of one rule on one replica.
@@ -27,8 +29,8 @@ pub struct Series {
     /// Numbers the temporary files.
     writers: AtomicU64,
     is_closed: AtomicBool,
-    /// Whether new runs get a Bloom filter of their topics. The store's series share it.
-    has_topics: Arc<AtomicBool>,
+    /// Set once new runs are written in data format 5. The store's series share it.
+    expiry_of: Arc<OnceLock<ExpiryOf>>,
 }
 
 struct Contents {
@@ -45,7 +47,7 @@ impl Series {
         dir: &Path,
         runs: Vec<Arc<Run>>,
         filter: &FilterSource,
-        has_topics: &Arc<AtomicBool>,
+        expiry_of: &Arc<OnceLock<ExpiryOf>>,
     ) -> Arc<Self> {
         let end = runs.last().map_or(0, |run| run.summary.span.upto);
         let view = View {
@@ -64,7 +66,7 @@ impl Series {
             }),
             writers: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
-            has_topics: Arc::clone(has_topics),
+            expiry_of: Arc::clone(expiry_of),
         })
     }
 
@@ -170,12 +172,17 @@ impl Series {
         create_dir(&self.dir)?;
         let number = self.writers.fetch_add(1, Ordering::Relaxed);
         let path = self.dir.join(format!("{:x}-{number}.tmp", self.id));
-        RunWriter::create(path, span, self.has_topics.load(Ordering::Relaxed))
+        RunWriter::create(path, span, self.expiry_of.get().copied())
     }
 
     /// Makes a run durable, in place of the runs that it covers and, for a flush, of the memtable. After a crash in between, the store
     /// deletes the covered runs when it opens.
-    fn install(&self, mut writer: RunWriter, memtable: Option<Memtable>) -> Result<(), Error> {
+    fn install(&self, writer: RunWriter, memtable: Option<Memtable>) -> Result<(), Error> {
+        let run = self.make_durable(writer)?;
+        self.replace(vec![run], memtable)
+    }
+
+    fn make_durable(&self, mut writer: RunWriter) -> Result<Arc<Run>, Error> {
         let summary = writer.finish()?;
         let run = Arc::new(Run::new(
             self.dir.join(Run::file_name(self.id, summary.span)),
@@ -187,23 +194,32 @@ impl Series {
             self.check_open()?;
             writer.rename(&run.path)?;
         }
-        sync_dir(&self.dir)?;
+        sync_dir(&self.dir).map(|()| run)
+    }
+
+    /// Makes adjacent runs visible in place of those that they cover together.
+    fn replace(&self, runs: Vec<Arc<Run>>, memtable: Option<Memtable>) -> Result<(), Error> {
+        let span = Span {
+            above: runs[0].summary.span.above,
+            upto: runs[runs.len() - 1].summary.span.upto,
+        };
+        let is_overwritten = |old: &Arc<Run>| runs.iter().any(|run| run.path == old.path);
         let mut contents = self.contents.lock();
-        contents.damaged.retain(|old| old.path != run.path);
+        contents.damaged.retain(|old| !is_overwritten(old));
         let view = &mut contents.view;
-        let is_covered = |old: &mut Arc<Run>| summary.span.covers(old.summary.span);
+        let is_covered = |old: &mut Arc<Run>| span.covers(old.summary.span);
         let covered: Vec<_> = view.runs.extract_if(.., is_covered).collect();
         let at = view
             .runs
-            .partition_point(|old| old.summary.span.upto <= summary.span.above);
-        view.runs.insert(at, Arc::clone(&run));
+            .partition_point(|old| old.summary.span.upto <= span.above);
+        view.runs.splice(at..at, runs.iter().cloned());
         if let Some(memtable) = memtable {
             view.memtable = Arc::new(memtable);
         }
         drop(contents);
         covered
             .iter()
-            .filter(|old| old.path != run.path)
+            .filter(|old| !is_overwritten(old))
             .try_for_each(|old| old.delete())
     }
 }

@@ -4,15 +4,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
 use crate::filter::FilterSource;
 use crate::run::{Run, remove_file};
 use crate::series::{create_dir, sync_dir};
-use crate::{Entry, Error, Series, Span};
+use crate::{Entry, Error, ExpiryOf, Series, Span};
 
 /// An open directory. It cannot be read until it has its filter:
 ///
@@ -38,7 +38,7 @@ pub struct Store {
     dir: PathBuf,
     series: Mutex<BTreeMap<u64, Arc<Series>>>,
     filter: FilterSource,
-    has_topics: Arc<AtomicBool>,
+    expiry_of: Arc<OnceLock<ExpiryOf>>,
     erased: Mark,
     discarded: Mark,
 }
@@ -88,13 +88,13 @@ impl StoreFiles {
     {
         let Self { dir, runs, names } = self;
         let filter: FilterSource = Arc::new(move || Arc::new(current()));
-        let has_topics = Arc::default();
-        let series = |(id, runs)| (id, Series::new(id, &dir, runs, &filter, &has_topics));
+        let expiry_of = Arc::default();
+        let series = |(id, runs)| (id, Series::new(id, &dir, runs, &filter, &expiry_of));
         Store {
             series: Mutex::new(runs.into_iter().map(series).collect()),
             dir,
             filter,
-            has_topics,
+            expiry_of,
             erased: Mark::find("erased-", &names),
             discarded: Mark::find("discarded-", &names),
         }
@@ -135,13 +135,13 @@ impl Store {
     /// The series with this id, which is empty if it is new.
     #[must_use]
     pub fn series(&self, id: u64) -> Arc<Series> {
-        let new = || Series::new(id, &self.dir, Vec::new(), &self.filter, &self.has_topics);
+        let new = || Series::new(id, &self.dir, Vec::new(), &self.filter, &self.expiry_of);
         Arc::clone(self.series.lock().entry(id).or_insert_with(new))
     }
 
-    /// Gives each new run a Bloom filter of its topics, which release 0.3.0 cannot read.
-    pub fn write_topic_filters(&self) {
-        self.has_topics.store(true, Ordering::Relaxed);
+    /// Gives each new run a Bloom filter of its topics and its earliest expiry, which release 0.3.0 cannot read.
+    pub fn use_fifth_format(&self, expiry_of: ExpiryOf) {
+        self.expiry_of.get_or_init(|| expiry_of);
     }
 
     /// The ids of all series.

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod expiry;
+
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -12,8 +14,8 @@ use proptest::test_runner::RngSeed;
 use tempfile::TempDir;
 
 use crate::{
-    BlockWriter, Entry, Error, Found, MergeLimits, Selection, Series, Span, Store, StoreFiles,
-    Suspects, Topics, View, entries, newest_first, scan,
+    BlockWriter, Entry, Error, Found, MergeLimits, Rewrites, Selection, Series, Span, Store,
+    StoreFiles, Suspects, Topics, View, entries, newest_first, scan,
 };
 
 const TOPICS: [&str; 6] = ["a", "a/1", "a/10", "a/2", "b", "b/1"];
@@ -21,6 +23,13 @@ const SENDERS: [&str; 3] = ["", "ann", "ben"];
 const UNLIMITED: MergeLimits = MergeLimits {
     bytes: u64::MAX,
     period_ms: u64::MAX,
+    rewrites: Rewrites {
+        now_ms: 0,
+        expire_every_ms: u64::MAX,
+        erase_every_ms: u64::MAX,
+        deletable_ms: 0,
+        end_mask: 0,
+    },
 };
 
 /// An owned entry. The fields are in the order in which entries are sorted.
@@ -137,7 +146,7 @@ impl Replica {
 fn open(dir: &TempDir) -> Store {
     let files = StoreFiles::open(dir.path().into()).unwrap();
     let store = files.filtered_by(|| |_| false);
-    store.write_topic_filters();
+    store.use_fifth_format(|_| None);
     store
 }
 
@@ -259,7 +268,7 @@ proptest! {
         std::fs::write(path, bytes).unwrap();
         replica.restart();
         let suspects = Suspects { senders: vec![b"ann"], ..Suspects::default() };
-        prop_assert!(replica.all().is_err() || replica.series.erase(&suspects).is_err() || replica.series.view().verify(|_| ()).is_err());
+        prop_assert!(replica.all().is_err() || replica.series.erase(&suspects, UNLIMITED.rewrites).is_err() || replica.series.view().verify(|_| ()).is_err());
         prop_assert!(matches!(replica.all(), Err(Error::Incomplete)));
         replica.copy_from(&donor);
         replica.restart();
@@ -285,7 +294,7 @@ fn the_file_format_never_changes() {
     // Without a filter of topics, and with one.
     for (replica, expected) in [
         (Replica { dir, series }, (236, 871_870_792)),
-        (Replica::new(), (756, 2_923_555_505)),
+        (Replica::new(), (764, 3_434_466_015)),
     ] {
         replica.append_upto(2);
         replica.flush();
@@ -433,8 +442,9 @@ fn erased_entries_are_hidden_and_leave_every_file() {
     let suspects = Suspects {
         topics: vec![b"a/1"],
         senders: vec![b"ben"],
+        expired_ms: None,
     };
-    replica.series.erase(&suspects).unwrap();
+    replica.series.erase(&suspects, UNLIMITED.rewrites).unwrap();
     replica.restart();
     assert_eq!(replica.all().unwrap(), kept);
     let on_disk: Vec<u8> = replica

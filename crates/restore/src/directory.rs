@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magpie_backup::Group;
-use magpie_cluster::{StoredIdentity, entry_of, erasure_filter, history_dir};
+use magpie_cluster::{StoredIdentity, entry_of, erasure_filter, expiry_of, history_dir};
 use magpie_history::{Entry, Span, Store, StoreFiles};
 use magpie_raft::{StoppedReplica, StoredRow, Stores};
 use magpie_state::partition::{PartitionCommand, PartitionState, Queueable, Skip, queueable};
@@ -285,7 +285,7 @@ pub(crate) fn filtered(files: StoreFiles, state: &PartitionState) -> Store {
     let is_erased = erasure_filter(state);
     let store = files.filtered_by(move || is_erased.clone());
     // A restored cluster has the newest data format.
-    store.write_topic_filters();
+    store.use_fifth_format(expiry_of);
     store
 }
 

@@ -355,6 +355,11 @@ impl Connection {
         self.settle(Err(CloseCause::Evicted(why)), now);
     }
 
+    /// Closes the connection because of a QoS 0 message that the node refuses. `what` becomes the Reason String.
+    pub fn handle_violation(&mut self, reason: ReasonCode, what: &'static str, now: Instant) {
+        self.settle(Err(CloseCause::Violation { reason, what }), now);
+    }
+
     /// Handles a closed or broken socket. Call it after feeding all packets that preceded the end of the stream. With a persistent session, the
     /// connection closes only once its pending SUBSCRIBE and UNSUBSCRIBE requests are answered, as it does after a DISCONNECT.
     pub fn handle_disconnected(&mut self, now: Instant) {

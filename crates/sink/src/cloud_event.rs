@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use magpie_codec::AmendmentKind;
 use magpie_codec::{Message, MessageProperties, PayloadFormat};
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 
@@ -86,6 +87,8 @@ fn write_texts(event: &Event, out: &mut Vec<u8>) -> io::Result<()> {
         ("subject", Some(message.topic.as_text())),
         ("sender", message.sender.as_ref()),
         ("clientid", event.client_id.as_ref()),
+        ("edits", message.amended_id(AmendmentKind::Edit)),
+        ("deletes", message.amended_id(AmendmentKind::Delete)),
         // The publisher's Content Type is any text, so it cannot be `datacontenttype`, which tells parsers how to read `data`.
         (
             "mqttcontenttype",

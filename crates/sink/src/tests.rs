@@ -58,6 +58,7 @@ fn full_event() -> Event {
         response_topic: Some("replies".try_into().unwrap()),
         correlation_data: Some(Bytes::from_static(b"\xff\0")),
         user_properties: pairs.map(|(name, value)| (text(name), text(value))).into(),
+        amendment: None,
     }));
     event
 }

@@ -2,7 +2,7 @@
 //! log. Since data format 4.
 
 use bytes::{BufMut, Bytes};
-use magpie_codec::TopicFilter;
+use magpie_codec::{TopicFilter, TopicName};
 use serde::{Deserialize, Serialize};
 
 use crate::DecodeError;
@@ -10,6 +10,9 @@ use crate::wire::{put_list, put_text, read_filter, read_list, read_u64};
 
 /// The most rules in a cluster. Each has its own files in every partition.
 pub const HISTORY_RULES_MAX: usize = 32;
+
+/// Set in a stored retention period if an edit window follows it.
+const HAS_EDITS: u64 = 1 << 63;
 
 /// All rules, at one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -33,6 +36,21 @@ pub struct HistoryRule {
     pub bytes_max: u64,
     /// When it was created, in Unix milliseconds.
     pub created_ms: u64,
+    /// How long a sender may edit or delete a message, in seconds; 0 if the rule enables no edits. Since data format 5.
+    pub edit_within_s: u64,
+}
+
+impl HistoryRule {
+    /// The longest edit window of a topic, in seconds; `None` if none of the rules enables edits there.
+    pub fn edit_window_s<'a>(
+        rules: impl IntoIterator<Item = &'a Self>,
+        topic: &TopicName,
+    ) -> Option<u64> {
+        let enabling = rules
+            .into_iter()
+            .filter(|it| it.edit_within_s > 0 && it.filter.matches(topic));
+        enabling.map(|it| it.edit_within_s).max()
+    }
 }
 
 /// A change of the rules. Changes are idempotent.
@@ -46,6 +64,9 @@ pub enum HistoryChange {
         retention_s: u64,
         /// See [`HistoryRule::bytes_max`].
         bytes_max: u64,
+        /// See [`HistoryRule::edit_within_s`].
+        #[serde(default, skip_serializing_if = "is_zero")]
+        edit_within_s: u64,
         /// The proposer's wall clock.
         now_ms: u64,
     },
@@ -71,11 +92,14 @@ impl HistoryRules {
                 HistoryChange::Set {
                     retention_s,
                     bytes_max,
+                    edit_within_s,
                     ..
                 },
                 Some(at),
             ) => {
-                (self.rules[at].retention_s, self.rules[at].bytes_max) = (retention_s, bytes_max);
+                let rule = &mut self.rules[at];
+                (rule.retention_s, rule.bytes_max, rule.edit_within_s) =
+                    (retention_s, bytes_max, edit_within_s);
             }
             (HistoryChange::Set { .. }, None) if self.rules.len() >= HISTORY_RULES_MAX => {
                 return Err(format!(
@@ -87,6 +111,7 @@ impl HistoryRules {
                     filter,
                     retention_s,
                     bytes_max,
+                    edit_within_s,
                     now_ms,
                 },
                 None,
@@ -100,6 +125,7 @@ impl HistoryRules {
                     retention_s,
                     bytes_max,
                     created_ms: now_ms,
+                    edit_within_s,
                 });
             }
         }
@@ -112,7 +138,13 @@ impl HistoryRules {
         put_list(out, &self.rules, |out, rule| {
             out.put_u64_le(rule.id);
             put_text(out, rule.filter.as_str());
-            out.put_u64_le(rule.retention_s);
+            match rule.edit_within_s {
+                0 => out.put_u64_le(rule.retention_s),
+                seconds => {
+                    out.put_u64_le(rule.retention_s | HAS_EDITS);
+                    out.put_u64_le(seconds);
+                }
+            }
             out.put_u64_le(rule.bytes_max);
             out.put_u64_le(rule.created_ms);
         });
@@ -121,14 +153,26 @@ impl HistoryRules {
     pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
         let revision = read_u64(buf, "revision of the history rules")?;
         let rules = read_list(buf, "history rules", |buf| {
+            let id = read_u64(buf, "history rule")?;
+            let filter = read_filter(buf, "history rule")?.compact();
+            let retention = read_u64(buf, "history rule")?;
             Ok(HistoryRule {
-                id: read_u64(buf, "history rule")?,
-                filter: read_filter(buf, "history rule")?.compact(),
-                retention_s: read_u64(buf, "history rule")?,
+                id,
+                filter,
+                retention_s: retention & !HAS_EDITS,
+                edit_within_s: if retention & HAS_EDITS == 0 {
+                    0
+                } else {
+                    read_u64(buf, "history rule")?
+                },
                 bytes_max: read_u64(buf, "history rule")?,
                 created_ms: read_u64(buf, "history rule")?,
             })
         })?;
         Ok(Self { revision, rules })
     }
+}
+
+const fn is_zero(number: &u64) -> bool {
+    *number == 0
 }

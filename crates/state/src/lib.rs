@@ -26,10 +26,11 @@ pub use ident::{
 pub use log_message::LogMessage;
 pub use machine::{LogExcerpt, RecordSummary, RecordTable, Row, RowValue, StateMachine};
 pub use record::{
-    Archived, Basis, Binding, CloseKind, Cursor, Dedup, EncodedRecords, Erasure, Erasures,
-    Inflight, Laggard, LostTopic, Marker, MembershipChange, MembershipLimits, MembershipOptions,
-    MembershipStart, NOWHERE, Publish, PublishHead, PublishKey, RECORDS_PER_BATCH_MAX, REPLAYED,
-    Record, Replay, ReplayChange, ReplayCursor, ReplayRecord, SessionProgress, ShareSession, Stage,
+    Archived, Authority, Basis, Binding, CloseKind, Condition, Cursor, Dedup, EncodedRecords,
+    Erasure, Erasures, Inflight, Laggard, LostTopic, Marker, MembershipChange, MembershipLimits,
+    MembershipOptions, MembershipStart, NOWHERE, Publish, PublishHead, PublishKey,
+    RECORDS_PER_BATCH_MAX, REPLAYED, Record, Replay, ReplayChange, ReplayCursor, ReplayRecord,
+    ScheduleLimits, ScheduleRecord, ScheduleSize, SessionProgress, ShareSession, Stage,
     StoredReplays, StoredSubscription, StoredWill, TopicMembership, TopicMembershipRecord,
     VisibleHistory, encode_publish, published_ms,
 };

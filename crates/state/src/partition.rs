@@ -1,7 +1,7 @@
 //! The replicated state machine of one partition. Every replica applies the partition's committed commands here, in log order.
 //!
 //! The state holds the sequence numbers of the streams that write to the partition, and the sessions of its client ids. For its topics it
-//! holds retained messages, inbound QoS 2 Packet Identifiers, idempotency keys, fences and share groups. Applying is deterministic: it uses
+//! holds retained and scheduled messages, inbound QoS 2 Packet Identifiers, idempotency keys, fences and share groups. Applying is deterministic: it uses
 //! no clock, no I/O and nothing specific to the node.
 //!
 //! Other messages are not in the state. They stay in the log, from which tails deliver them. The state records only which of them a reader
@@ -14,6 +14,7 @@ mod digest;
 mod effects;
 mod erasures;
 mod events;
+mod expiries;
 mod fences;
 mod history;
 mod kept;
@@ -22,12 +23,14 @@ mod limits;
 mod outbox;
 mod outbox_numbers;
 mod predecessors;
+mod publish;
 mod push;
 mod queueable;
 mod received;
 mod restore;
 mod retained;
 mod rows;
+mod scheduled;
 mod series;
 mod sessions;
 mod share_groups;
@@ -42,7 +45,7 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 
-pub use answer::{AppendAnswer, Attached, Outcome, PartitionAnswer, Superseded};
+pub use answer::{AppendAnswer, Attached, Outcome, PartitionAnswer, Rejection, Superseded};
 pub use append::Append;
 pub use command::{
     Assignment, GroupAssignments, OrderedAssignments, PartitionCommand, TopicAssignments,
@@ -58,6 +61,7 @@ pub use queueable::{LogMessages, Queueable, queueable};
 pub use received::retry_digest;
 pub use restore::Restore;
 pub use retained::Retained;
+pub use scheduled::Scheduled;
 pub use series::SeriesSpec;
 pub use sessions::{Loss, NewestMessage, QueuedMessage, Recipient, TICK_MS_MAX};
 pub use share_groups::{Assigned, ShareGroup, ShareMember, ShareMemberId};
@@ -88,6 +92,8 @@ pub struct PartitionState {
     share_groups: share_groups::ShareGroups,
     skipped: skipped::Skipped,
     retained: retained::RetainedMessages,
+    scheduled: scheduled::Schedule,
+    expiries: expiries::Expiries,
     outbox: outbox::Outbox,
     kept: kept::Kept,
     erasures: erasures::Pending,
@@ -129,6 +135,8 @@ mod table {
     pub(super) const SHARE_GROUP: u8 = b'g';
     pub(super) const SKIPPED: u8 = b'k';
     pub(super) const RETAINED: u8 = b'r';
+    pub(super) const SCHEDULED: u8 = b'D';
+    pub(super) const EXPIRIES: u8 = b'X';
     pub(super) const OUTBOX: u8 = b'o';
     /// The rows of kept messages. Snapshots also carry messages from the log as rows of this table.
     pub(super) const KEPT: u8 = b'm';

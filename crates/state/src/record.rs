@@ -8,6 +8,7 @@ mod lost;
 mod progress;
 mod publish;
 mod replay;
+mod scheduled;
 mod session;
 mod share;
 mod subscription;
@@ -29,9 +30,10 @@ pub use progress::{Binding, Cursor, Inflight, Laggard, NOWHERE, SessionProgress,
 pub(crate) use progress::{
     put_cursors, put_inflight, put_places, read_cursors, read_inflight, read_places,
 };
-pub use publish::{Dedup, Publish, PublishHead, encode_publish, published_ms};
+pub use publish::{Condition, Dedup, Publish, PublishHead, encode_publish, published_ms};
 pub(crate) use publish::{is_publish, skim, stamp};
 pub use replay::{REPLAYED, Replay, ReplayChange, ReplayCursor, ReplayRecord, StoredReplays};
+pub use scheduled::{Authority, ScheduleLimits, ScheduleRecord, ScheduleSize};
 pub use share::ShareSession;
 pub(crate) use share::{
     put_positions, put_session, read_join_id, read_position, read_positions, read_session,
@@ -315,6 +317,8 @@ pub enum Record {
     },
     /// Performs one step in the change of a topic membership.
     TopicMembership(Box<TopicMembershipRecord>),
+    /// Schedules a message, or cancels scheduled ones.
+    Schedule(Box<ScheduleRecord>),
     /// Starts, advances or ends the replays of a session.
     Replay(Box<ReplayRecord>),
     /// Counts the queued messages that a session gives up because its client has connected without permission for them.
@@ -363,14 +367,15 @@ mod kind {
     pub(super) const COUNT_LOST: u8 = 31;
     pub(super) const ERASE: u8 = 61;
     pub(super) const REPLAY: u8 = 70;
+    pub(super) const SCHEDULE: u8 = 71;
 }
 
 impl Record {
     /// Whether the partition must decode the record to apply it. If so, its batch [has control](crate::partition::Append::has_control).
     #[must_use]
-    pub const fn must_read(&self) -> bool {
+    pub fn must_read(&self) -> bool {
         match self {
-            Self::Publish(publish) => publish.head().must_read(),
+            Self::Publish(publish) => publish.head().must_read(&publish.message),
             _ => true,
         }
     }
@@ -396,6 +401,10 @@ impl Record {
                 out.put_u8(kind::ERASE);
                 erasure.encode(out);
                 out.put_u64_le(*at_ms);
+            }
+            Self::Schedule(record) => {
+                out.put_u8(kind::SCHEDULE);
+                record.encode(out);
             }
             Self::Replay(record) => {
                 out.put_u8(kind::REPLAY);
@@ -432,6 +441,7 @@ impl Record {
                 erasure: Erasure::decode(buf)?,
                 at_ms: read_u64(buf, "time of an erasure")?,
             }),
+            kind::SCHEDULE => ScheduleRecord::decode(buf).map(Self::from),
             kind::REPLAY => ReplayRecord::decode(buf).map(|it| Self::Replay(Box::new(it))),
             kind::TOPIC_MEMBERSHIP => {
                 TopicMembershipRecord::decode(buf).map(|it| Self::TopicMembership(Box::new(it)))

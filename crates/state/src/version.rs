@@ -43,7 +43,8 @@ impl Version {
     pub const FOURTH: Self = Self(4);
 
     /// Release 0.4.0: ACL rules for prefixes, gaps in history, the terms of replays, conditional attaches, shortened keys in the store,
-    /// bridges, client ids in the backlogs of sinks, read markers, replaced payloads, and topic filters in history files.
+    /// bridges, client ids in the backlogs of sinks, read markers, replaced payloads, topic filters and expiry times in history files, edits,
+    /// deletes, and scheduled messages.
     pub const FIFTH: Self = Self(5);
 
     /// The newest format that this release reads and writes.

@@ -74,7 +74,7 @@ pub(crate) fn of_settings(loads: &[magpie_cluster::NodeLoad]) -> Option<Alarm> {
         severity: Severity::Critical,
         node: Some(this.name.clone()),
         text: format!(
-            "differs from {} in publish_check (filters, on_failure), cluster.chats or cluster.member_push_filters: give all nodes the same settings",
+            "differs from {} in publish_check (filters, on_failure), cluster.chats, cluster.delayed or cluster.member_push_filters: give all nodes the same settings",
             list(&others)
         ),
     })

@@ -152,6 +152,8 @@ mod schema {
         more: bool,
         /// The newest message that is not quiet; null if history has none that the user may read.
         newest: Option<HistoryMessage>,
+        /// The latest edit of `newest`; null if it has none.
+        newest_edit: Option<HistoryMessage>,
         /// An id to resume the topic from; null without history.
         upto: Option<String>,
     }

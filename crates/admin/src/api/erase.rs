@@ -40,7 +40,7 @@ pub(super) fn routes() -> Vec<Route> {
             .audited("user.erase")
             .doc(
                 "eraseUserData",
-                "Erase a user's memberships, sessions, connections and retained messages. A user who can still authenticate can reconnect with a new session: remove \
+                "Erase a user's memberships, sessions, connections, and retained and scheduled messages. A user who can still authenticate can reconnect with a new session: remove \
                  or ban the user first.",
             )
             .parameter("name", "The user name.")
@@ -179,6 +179,9 @@ async fn erase_all(state: SharedState, user: String, params: Params) -> Result<E
     // Last: an end may have published a will.
     let retained = clear_retained(&state, &user).await?;
     let (cluster, mut messages) = (state.formed_cluster()?, None);
+    if let Ok(user) = Text::try_from(user.as_str()) {
+        cluster.cancel_scheduled_of(&user).await?;
+    }
     if params.messages {
         let sender = Text::try_from(user.as_str());
         let sender = sender.map_err(|_| ApiError::bad_request(&"not a user name").field("name"))?;

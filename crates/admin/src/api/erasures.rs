@@ -31,7 +31,7 @@ pub(super) fn routes() -> Vec<Route> {
             .scopes(&[Backend])
             .with_query()
             .audited("message.erase")
-            .doc("eraseMessage", "Erase a message from history, queues and retained messages")
+            .doc("eraseMessage", "Erase a message and its edits from history, queues and retained messages")
             .parameter("topic", "The topic name.")
             .parameter("id", "The message id.")
             .response(200, "The message is hidden, or did not exist.")
@@ -53,8 +53,8 @@ pub(super) fn routes() -> Vec<Route> {
         Route::post("/erasures/flush", flush_all)
             .scopes(&[Backend])
             .audited("erasures.flush")
-            .doc("flushErasures", "Remove all erased messages from the disks now, and wait for it. Every node copies its log and its store.")
-            .response(200, "No disk has a message that was erased before the request.")
+            .doc("flushErasures", "Remove all erased and expired messages from the disks now, and wait for it. Every node copies its log and its store.")
+            .response(200, "No disk has a message that was erased or had expired before the request.")
             .response(409, OLD_FORMAT)
             .response(503, UNFINISHED),
     ]

@@ -41,7 +41,7 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .parameter("filter", "The topic filter.")
             .response(200, "The rule is in force: history keeps the matching QoS 1 and 2 messages from now on, except those in `direct_filters`.")
-            .response(409, "The cluster has 32 rules, or its data format is below 4."),
+            .response(409, "The cluster has 32 rules, or its data format is below 4, or below 5 for `edit_within_s`."),
         Route::delete("/history-rules/{filter}", remove)
             .scopes(&[Admin])
             .audited("history.remove")
@@ -70,6 +70,9 @@ pub struct HistoryRule {
     pub for_s: u64,
     /// The budget of one copy of the history. Each partition has an equal share, and drops its oldest messages beyond that.
     pub bytes_max: u64,
+    /// How long a sender may edit or delete a message, in seconds; 0 if edits are not enabled.
+    #[serde(default)]
+    pub edit_within_s: u64,
     /// When the rule was created, as Unix time in milliseconds.
     pub created_ms: u64,
     /// The size of one copy of the history; null if a partition does not respond, and in the response to a change.
@@ -88,6 +91,9 @@ struct HistoryLimits {
     for_s: u64,
     /// The budget of one copy of the history, 4 KiB to 1 PiB. By default 10 GiB for a new rule, and unchanged for an existing one.
     bytes_max: Option<u64>,
+    /// Enables edits and deletes: how long a sender may make them, in seconds; 0 disables them. By default 0 for a new rule, and unchanged for an
+    /// existing one.
+    edit_within_s: Option<u64>,
 }
 
 async fn list(State(state): State<SharedState>) -> Result<Json<HistoryRuleList>, ApiError> {
@@ -115,18 +121,25 @@ async fn set(
     stored_filter(&filter).map_err(|error| error.field("filter"))?;
     limits.check()?;
     let cluster = state.current_cluster().await?;
-    let known = find(cluster, &filter).map(|rule| rule.bytes_max);
-    let bytes_max = limits.bytes_max.or(known).unwrap_or(BYTES_DEFAULT);
+    let known = find(cluster, &filter).map_or((BYTES_DEFAULT, 0), |rule| {
+        (rule.bytes_max, rule.edit_within_s)
+    });
+    let (bytes_max, edit_within_s) = (
+        limits.bytes_max.unwrap_or(known.0),
+        limits.edit_within_s.unwrap_or(known.1),
+    );
     let change = HistoryChange::Set {
         filter: filter.clone(),
         retention_s: limits.for_s,
         bytes_max,
+        edit_within_s,
         now_ms: wall_ms(),
     };
     cluster.change_history(change).await?;
     let rule = find(cluster, &filter)
         .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, "another request removed the rule"))?;
-    let details = json!({ "for_s": limits.for_s, "bytes_max": bytes_max });
+    let details =
+        json!({ "for_s": limits.for_s, "bytes_max": bytes_max, "edit_within_s": edit_within_s });
     Ok((Extension(Details(details)), Json(describe(cluster, &rule))))
 }
 
@@ -149,6 +162,12 @@ impl HistoryLimits {
         if !(1..=FOR_S_MAX).contains(&self.for_s) {
             let what = "the retention period must be between 1 second and 100 years";
             return Err(ApiError::bad_request(&what).field("for_s"));
+        }
+        if self.edit_within_s > Some(FOR_S_MAX) {
+            return Err(
+                ApiError::bad_request(&"the edit window must be at most 100 years")
+                    .field("edit_within_s"),
+            );
         }
         match self.bytes_max {
             Some(bytes) if !(BYTES_MIN..=BYTES_MAX).contains(&bytes) => {
@@ -181,11 +200,15 @@ fn describe(cluster: &Cluster, rule: &magpie_state::HistoryRule) -> HistoryRule 
             "the budget gives each of the {partitions} partitions less than 8 MiB; history is dropped in whole files, so even recent messages may be dropped"
         ));
     }
+    if rule.edit_within_s > rule.retention_s {
+        warnings.push("the edit window is longer than the retention period, and only messages in history can be edited or deleted".to_owned());
+    }
     warnings.extend(disk_warning(cluster));
     HistoryRule {
         filter: rule.filter.as_str().to_owned(),
         for_s: rule.retention_s,
         bytes_max: rule.bytes_max,
+        edit_within_s: rule.edit_within_s,
         created_ms: rule.created_ms,
         bytes: None,
         complete_from_ms: None,

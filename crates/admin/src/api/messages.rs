@@ -151,6 +151,10 @@ pub(super) mod schema {
         qos: u8,
         /// Its RETAIN flag.
         retain: bool,
+        /// For a verified edit: the id of the original.
+        edits: Option<String>,
+        /// For a verified delete: the id of the original.
+        deletes: Option<String>,
         /// The payload, if it is valid UTF-8.
         #[cfg_attr(test, serde(skip_serializing_if = "Option::is_none"))]
         payload: Option<String>,

@@ -13,11 +13,10 @@ use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use magpie_access::Scope::{Backend, Publish};
-use magpie_broker::{Node, NotPublished};
-use magpie_cluster::Cluster;
+use magpie_broker::{Node, NotPublished, RefusalCause, is_delayed};
 use magpie_codec::{
-    Message, MessageId, MessageProperties, ProtocolVersion, PublishHeader, QoS, Text, TopicName,
-    publish_bytes,
+    AmendmentKind, Message, MessageId, MessageProperties, ProtocolVersion, PublishHeader, QoS,
+    Text, TopicName, publish_bytes,
 };
 use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -56,10 +55,11 @@ pub(super) fn routes() -> Vec<Route> {
             .request_of::<PublishRequest<'_>>()
             .response_of::<PublishResponse>(200, "The message is published, or all messages of the batch are.")
             .response_of::<BatchResults>(207, "Some messages of the batch are not published.")
-            .response(409, "The idempotency key belongs to another message of the last ten minutes, or keys or senders need a newer data format.")
+            .response(404, "The original of an edit does not exist.")
+            .response(409, "The idempotency key belongs to another message of the last ten minutes, or a field needs a setting, a history rule or a newer data format.")
             .response(413, "The message is too large, or the batch has too many messages.")
             .response(503, "The node is starting, or the partition of the topic does not respond. Retry with the same idempotency key.")
-            .response(507, "The disk is nearly full, or a limit on retained messages or idempotency keys is reached."),
+            .response(507, "The disk is nearly full, or a limit on retained or scheduled messages, idempotency keys or deletes is reached."),
     ]
 }
 
@@ -128,6 +128,13 @@ struct NewMessage {
     /// The user name that subscribers receive as the verified sender, 1 to 1,024 bytes. It needs no account. Only the scopes `backend` and `admin`
     /// may set it.
     sender: Option<String>,
+    /// Schedules the message: it is published after this many seconds. Needs `cluster.delayed`.
+    delay_s: Option<u64>,
+    /// The id of the message that this one edits, as the user property `magpie-edits`. Needs the scope `backend` or `admin`, and a history rule
+    /// with `edit_within_s`.
+    edits: Option<String>,
+    /// Likewise, the id of the message that this one deletes.
+    deletes: Option<String>,
     /// The Message Expiry Interval in seconds.
     expiry_s: Option<u32>,
     /// The Content Type.
@@ -157,7 +164,8 @@ enum PublishResponse {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 struct Published {
-    /// The message id; later messages to a topic have higher ids. Null at QoS 0, for topics of the direct class, and before data format 2.
+    /// The message id; later messages to a topic have higher ids. Null at QoS 0, for topics of the direct class, before data format 2,
+    /// and for a delete of a message that is already gone. For a scheduled message, it is the id by which to cancel it.
     id: Option<String>,
 }
 
@@ -189,7 +197,7 @@ async fn publish(
     body: RawBody,
 ) -> Result<Response, ApiError> {
     let node = state.node()?;
-    if state.cluster().is_ok_and(Cluster::is_split_off) {
+    if node.cluster().is_split_off() {
         let why = "a seed of this node belongs to another cluster; /readyz says how to resolve it";
         return Err(ApiError::unavailable(&why));
     }
@@ -307,7 +315,7 @@ impl NewMessage {
         node: &Node,
         identity: &Identity,
     ) -> Result<magpie_broker::NewMessage, ApiError> {
-        let limits = &node.config().session;
+        let (limits, cluster) = (&node.config().session, node.cluster());
         let topic = TopicName::try_from(self.topic).map_err(|_| {
             ApiError::bad_request(&"\"topic\" is not a valid topic name").field("topic")
         })?;
@@ -320,6 +328,12 @@ impl NewMessage {
         if node.history().reserves(topic.as_str()) {
             let error = "$history/ and $chats/ are for requests of MQTT clients: use GET /api/v1/messages/{topic}, or /api/v1/users/{name}/chats";
             return Err(ApiError::bad_request(&error).field("topic"));
+        }
+        if is_delayed(cluster, &topic) {
+            return Err(ApiError::bad_request(
+                &"$delayed/ is for MQTT clients: give the real topic, and \"delay_s\"",
+            )
+            .field("topic"));
         }
         if topic.as_str().split('/').count() > usize::from(limits.topic_levels) {
             let error = format!("the topic has more than {} levels", limits.topic_levels);
@@ -360,7 +374,15 @@ impl NewMessage {
             return Err(ApiError::bad_request(&error).field("sender"));
         }
         let response_topic = self.response_topic.map(TopicName::try_from).transpose();
-        let pairs = self.user_properties.into_iter();
+        let amendments = [
+            ("edits", AmendmentKind::Edit, self.edits),
+            ("deletes", AmendmentKind::Delete, self.deletes),
+        ];
+        let field = amendments.iter().find(|it| it.2.is_some()).map(|it| it.0);
+        let pairs = amendments
+            .into_iter()
+            .filter_map(|(_, kind, id)| Some((kind.property().to_owned(), id?)))
+            .chain(self.user_properties);
         let pairs = pairs.map(|(name, value)| {
             if name == magpie_codec::ID_PROPERTY || name == magpie_codec::TIME_PROPERTY {
                 let error = format!("the user property {name} is reserved for the broker");
@@ -384,6 +406,7 @@ impl NewMessage {
             })?,
             correlation_data: self.correlation_data.map(Bytes::from),
             user_properties: pairs.collect::<Result<_, ApiError>>()?,
+            amendment: None,
         };
         let properties = (properties != MessageProperties::default()).then(|| Box::new(properties));
         let message = Message {
@@ -393,6 +416,14 @@ impl NewMessage {
             stamp: None,
             sender,
         };
+        if cluster.edit_window_s(&message).is_some() {
+            identity
+                .require(Backend, "an edit or a delete")
+                .map_err(|error| error.field(field.unwrap_or("user_properties")))?;
+        } else if let Some(field) = field {
+            let error = "no history rule enables edits for this topic; `magpie ctl history set --edit-within` does";
+            return Err(ApiError::new(StatusCode::CONFLICT, error).field(field));
+        }
         // The limit of an MQTT publisher: a message that fits into no packet would block its subscribers.
         let bytes = publish_bytes(ProtocolVersion::V5, &PublishHeader::default(), &message);
         if bytes.map_or(true, |bytes| bytes as u64 > limits.max_packet_size.as_u64()) {
@@ -404,6 +435,7 @@ impl NewMessage {
             qos,
             retain: self.retain,
             key,
+            delay_s: self.delay_s,
         })
     }
 }
@@ -423,6 +455,15 @@ impl From<NotPublished> for ApiError {
                 StatusCode::CONFLICT
             }
             NotPublished::KeyUnknown => StatusCode::BAD_REQUEST,
+            NotPublished::Refused(refusal) => match refusal.cause {
+                RefusalCause::InvalidDelay => return Self::bad_request(&why).field("delay_s"),
+                RefusalCause::InvalidMessage => StatusCode::BAD_REQUEST,
+                RefusalCause::Forbidden => StatusCode::FORBIDDEN,
+                RefusalCause::Missing => StatusCode::NOT_FOUND,
+                RefusalCause::NotEnabled => StatusCode::CONFLICT,
+                RefusalCause::Full => StatusCode::INSUFFICIENT_STORAGE,
+                RefusalCause::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            },
         };
         Self::new(status, why.to_string())
     }

@@ -17,6 +17,6 @@ pub(super) fn describe() {
     );
     describe_gauge!(
         "magpie_settings_digest",
-        "A digest of the settings of the publish check and of chats, which must be equal on all nodes; 0 if none is set."
+        "A digest of the settings of the publish check, of chats and of scheduled messages, which must be equal on all nodes; 0 if none is set."
     );
 }

@@ -1,10 +1,12 @@
-//! Settings for reading message history.
+//! Settings for message history.
+
+use std::time::Duration;
 
 use bytesize::ByteSize;
 use magpie_config::Problem;
 use serde::{Deserialize, Serialize};
 
-/// Limits on reading message history.
+/// Limits on reading message history, and the removal of expired messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct HistoryConfig {
@@ -23,6 +25,11 @@ pub struct HistoryConfig {
     pub replays_per_client: u16,
     /// The most concurrent reads for replays on this node. Further replays wait for their turn. Default 16.
     pub concurrent_replay_reads: u16,
+    /// The time within which a message leaves the history, the queues and the logs on all disks after its Message Expiry Interval has passed;
+    /// it is hidden at once. Deleted and erased messages take no longer either. Twice in this time, if a message has expired, every node copies
+    /// its log and its store, and reads its queued messages. Use the same value on all nodes. Default 24h.
+    #[serde(with = "humantime_serde")]
+    pub expire_within: Duration,
 }
 
 impl Default for HistoryConfig {
@@ -34,6 +41,7 @@ impl Default for HistoryConfig {
             concurrent_reads: 32,
             replays_per_client: 2048,
             concurrent_replay_reads: 16,
+            expire_within: magpie_cluster::Config::default().expire_within,
         }
     }
 }

@@ -44,6 +44,13 @@ impl Driver {
         };
         let access = &self.node.access;
         let will = wanted.will.as_ref();
+        if let Some(reason) =
+            will.and_then(|it| crate::publish::check::refusal_of_will(&self.node.cluster, it))
+        {
+            return self
+                .session
+                .handle_answer(ticket, Answer::AttachRefused(reason), now);
+        }
         let denied = will.filter(|will| {
             !permissions.authorize_will(access, will)
                 || self.node.history.reserves(will.topic.as_str())

@@ -8,23 +8,93 @@ use std::task::Context;
 use std::time::Instant;
 
 use magpie_audit::What;
-use magpie_codec::ReasonCode;
+use magpie_codec::{ReasonCode, Text};
 use magpie_session::Answer;
 
 use super::Driver;
-use crate::publish::Outgoing;
+use crate::publish::amendment::Claim;
 use crate::publish::check::{Check, Checked, replaced};
+use crate::publish::delayed;
+use crate::publish::refusal::{Cause, Refusal};
+use crate::publish::{Outgoing, Purpose};
 
 impl Driver {
+    /// Gives a message to `$delayed/` its real topic, to which permissions and checks apply.
+    #[cold]
+    pub(super) fn take_delay(&self, outgoing: &mut Outgoing) -> Result<(), Refusal> {
+        let (seconds, topic) = delayed::split(&self.node.cluster, &outgoing.message.topic)?;
+        Arc::make_mut(&mut outgoing.message).topic = topic;
+        if self.node.history.reserves(outgoing.message.topic.as_str()) {
+            return Err(Cause::InvalidDelay
+                .because("a request to $history/ or $chats/ cannot be scheduled"));
+        }
+        // Without permissions, the message is denied next.
+        if let Some(permissions) = &self.permissions {
+            let authority = delayed::authority(permissions.identity(), outgoing);
+            outgoing.purpose = Purpose::delayed(&self.node.cluster, seconds, authority);
+        }
+        Ok(())
+    }
+
+    /// Reports a refusal, as far as the protocol version and the QoS allow.
+    #[cold]
+    pub(super) fn refuse(
+        &mut self,
+        outgoing: &Outgoing,
+        Refusal { cause, why }: Refusal,
+        now: Instant,
+    ) {
+        let (Some(publisher), is_v5) =
+            (&mut self.publisher, self.session.version().has_properties())
+        else {
+            return;
+        };
+        let is_bridge = publisher.strict_order.is_some();
+        if cause == Cause::Forbidden {
+            self.node.access.refused(
+                What::Publish,
+                why,
+                &self.handle,
+                Some(outgoing.message.topic.as_str()),
+            );
+        }
+        let denied = |reason| Answer::PublishDenied(reason, Some(Text::from_static(why)));
+        let answer = match (cause.is_permanent(), is_v5) {
+            // MQTT 3 has no negative acknowledgement, and a client would retry for ever after a close.
+            (true, false) => {
+                if let Some(client) = self.handle.client() {
+                    self.node.dropped_publishes.note_delay(client, why);
+                }
+                Answer::Published(Ok(ReasonCode::Success))
+            }
+            (true, true) if outgoing.ticket.is_none() => {
+                return self.session.handle_violation(cause.reason(), why, now);
+            }
+            // A bridge retries all other codes.
+            (true, true) if is_bridge => denied(ReasonCode::PayloadFormatInvalid),
+            (true, true) => denied(cause.reason()),
+            (false, _) => {
+                // An MQTT 3 client learns of no later message's fate, and a bridge sends them all again.
+                if outgoing.ticket.is_some() && (!is_v5 || is_bridge) {
+                    publisher.hold_back();
+                }
+                denied(cause.reason())
+            }
+        };
+        if let Some(ticket) = outgoing.ticket {
+            self.session.handle_answer(ticket, answer, now);
+        }
+    }
+
     /// Starts the check of an authorized message, and queues it.
     #[cold]
-    pub(super) fn check(&mut self, outgoing: Outgoing) {
+    pub(super) fn check(&mut self, outgoing: Outgoing, claim: Option<Claim>) {
         let Some(publisher) = &self.publisher else {
             return;
         };
         let mut outgoing = outgoing.compact();
         let (subject, retry) = publisher.to_check(&self.node.cluster, &outgoing);
-        outgoing.check = Some(Box::new(self.node.checker.start(subject, retry)));
+        outgoing.check = Some(Box::new(Check::start(&self.node, subject, claim, retry)));
         self.subscribing.hold(outgoing);
     }
 
@@ -78,12 +148,17 @@ impl Driver {
             }
             _ if is_held_back => Answer::Published(Err(ReasonCode::ImplementationSpecificError)),
             None => return self.publish(outgoing),
-            Some(Checked::Allowed) => return self.publish_checked(outgoing, now),
-            Some(Checked::Replaced(payload)) => {
-                let message = Arc::new(replaced(&outgoing.message, payload));
-                outgoing.original = Some(std::mem::replace(&mut outgoing.message, message));
+            Some(Checked::Allowed { payload, verified }) => {
+                if let Some(payload) = payload {
+                    let message = Arc::new(replaced(&outgoing.message, payload));
+                    outgoing.original = Some(std::mem::replace(&mut outgoing.message, message));
+                }
+                if let Some(verified) = verified {
+                    verified.mark(&mut outgoing);
+                }
                 return self.publish_checked(outgoing, now);
             }
+            Some(Checked::Needless) => Answer::Published(Ok(ReasonCode::Success)),
             Some(Checked::Denied(reason)) => {
                 let topic = Some(outgoing.message.topic.as_str());
                 self.node.access.refused(
@@ -102,16 +177,7 @@ impl Driver {
                     (true, None) => Answer::PublishDenied(ReasonCode::NotAuthorized, reason),
                 }
             }
-            Some(Checked::Failed) => {
-                // An MQTT 3 client learns of no later message's fate, and a bridge sends them all again.
-                if outgoing.ticket.is_some() && (!is_v5 || order.is_some()) {
-                    publisher.hold_back();
-                }
-                let reason = magpie_codec::Text::from_static(
-                    "the publish check is unavailable: retry later",
-                );
-                Answer::PublishDenied(ReasonCode::ImplementationSpecificError, Some(reason))
-            }
+            Some(Checked::Refused(refusal)) => return self.refuse(&outgoing, refusal, now),
         };
         if let Some(ticket) = outgoing.ticket {
             self.session.handle_answer(ticket, answer, now);

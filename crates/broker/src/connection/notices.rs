@@ -29,7 +29,7 @@ impl Driver {
     pub(super) fn hint_at_foreign_prefix(&self, what: What, topic: &str) {
         let why = match what {
             What::Publish if topic.starts_with("$delayed/") => {
-                "$delayed/ is not implemented: the message is published at once, to this literal topic"
+                "$delayed/ needs cluster.delayed: the message is published at once, to this literal topic"
             }
             What::Subscribe if topic.starts_with("$queue/") => {
                 "$queue/ is not implemented and matches only literally: subscribe to $share/GROUP/FILTER instead"

@@ -17,7 +17,9 @@ use tracing::{debug, trace};
 use super::{Driver, End};
 use crate::metrics::DropCause;
 use crate::packet_trace::{From, Head};
-use crate::publish::Outgoing;
+use crate::publish::amendment::Claim;
+use crate::publish::delayed::is_delayed;
+use crate::publish::{Outgoing, Purpose};
 use crate::sessions::persistent::{Holders, PersistentSession};
 use crate::subscribe::SubscribeContext;
 use crate::task;
@@ -74,7 +76,7 @@ impl Driver {
                     };
                     traces.message(&self.handle, From::Client, head, &message);
                 }
-                let outgoing = Outgoing {
+                let mut outgoing = Outgoing {
                     ticket,
                     qos,
                     retain,
@@ -83,12 +85,18 @@ impl Driver {
                     message,
                     check: None,
                     original: None,
+                    purpose: Purpose::Plain,
                 };
-                self.hint_at_foreign_prefix(What::Publish, outgoing.message.topic.as_str());
                 if self.node.history.reserves(outgoing.message.topic.as_str()) {
-                    self.request_history(&outgoing, now);
-                } else if self.may_publish(&outgoing, now) {
-                    self.publish_in_turn(outgoing);
+                    return self.request_history(&outgoing, now);
+                }
+                if !is_delayed(&self.node.cluster, &outgoing.message.topic) {
+                    self.hint_at_foreign_prefix(What::Publish, outgoing.message.topic.as_str());
+                } else if let Err(refusal) = self.take_delay(&mut outgoing) {
+                    return self.refuse(&outgoing, refusal, now);
+                }
+                if self.may_publish(&outgoing, now) {
+                    self.publish_in_turn(outgoing, now);
                 }
             }
             Output::Release {
@@ -198,6 +206,9 @@ impl Driver {
     }
 
     pub(super) fn send_message(&mut self, header: &PublishHeader, message: &Message) {
+        if self.node.cluster.edit_window_s(message).is_some() {
+            return self.send_message(header, &message.without_amendment());
+        }
         let traces = &self.node.access.traces;
         if traces.is_on() {
             let head = Head {
@@ -230,9 +241,13 @@ impl Driver {
         }
     }
 
-    fn publish_in_turn(&mut self, outgoing: Outgoing) {
-        if self.node.checker.covers(&outgoing.message.topic) {
-            self.check(outgoing);
+    fn publish_in_turn(&mut self, outgoing: Outgoing, now: Instant) {
+        let claim = match Claim::of(&self.node.cluster, &outgoing).transpose() {
+            Ok(claim) => claim,
+            Err(refusal) => return self.refuse(&outgoing, refusal, now),
+        };
+        if claim.is_some() || self.node.checker.covers(&outgoing.message.topic) {
+            self.check(outgoing, claim);
         } else if self.subscribing.holds_publishes() {
             self.subscribing.hold(outgoing.compact());
         } else {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use magpie_cluster::{Tail, TailBatch, TailLost, Tailed};
+use magpie_cluster::{Cluster, Tail, TailBatch, TailLost, Tailed};
 use magpie_inbox::Offered;
 use magpie_router::CacheLimits;
 use magpie_session::Eviction;
@@ -27,6 +27,7 @@ const CACHE: CacheLimits = CacheLimits {
 /// Delivers a partition's committed messages in log order, until the node stops.
 pub(crate) async fn run(
     mut tail: Tail,
+    cluster: Cluster,
     subscribers: Arc<Subscribers>,
     registry: Arc<Registry>,
     metrics: Arc<Metrics>,
@@ -35,6 +36,10 @@ pub(crate) async fn run(
     while let Some(tailed) = tail.next().await {
         let index = match tailed {
             Tailed::Batch(batch) => {
+                batch
+                    .items
+                    .iter()
+                    .for_each(|it| cluster.note_delete(batch.partition, it));
                 deliver_all(&mut deliverer, &subscribers, &batch);
                 batch.index
             }

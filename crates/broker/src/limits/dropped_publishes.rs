@@ -18,6 +18,7 @@ const CLIENTS_MAX: usize = 1024;
 pub(crate) struct DroppedPublishes {
     too_large: Counter,
     invalid_topic: Counter,
+    invalid_delay: Counter,
     logged: Mutex<HashSet<ClientId>>,
 }
 
@@ -27,6 +28,7 @@ impl DroppedPublishes {
         Self {
             too_large: dropped("too_large"),
             invalid_topic: dropped("topic_levels"),
+            invalid_delay: dropped("delay"),
             logged: Mutex::default(),
         }
     }
@@ -39,6 +41,16 @@ impl DroppedPublishes {
             self.invalid_topic.increment(1);
             "its topic has more levels than session.topic_levels"
         };
+        self.log(client, why);
+    }
+
+    /// Counts a message to `$delayed/`.
+    pub(crate) fn note_delay(&self, client: &ClientId, why: &str) {
+        self.invalid_delay.increment(1);
+        self.log(client, why);
+    }
+
+    fn log(&self, client: &ClientId, why: &str) {
         if self.is_new(client) {
             // `?` escapes control characters, so that a client id cannot send commands to a terminal.
             info!(

@@ -34,8 +34,11 @@ impl PartitionBatch {
         }
     }
 
-    pub(super) fn has_room_for(&self, partition: PartitionId) -> bool {
-        self.partition == partition && self.records.size() < SUBMISSION_BYTES_MAX.get()
+    /// Tickets are answered by their ordinals, so scheduled messages at QoS 0, which have none, need batches of their own.
+    pub(super) fn has_room_for(&self, partition: PartitionId, ticket: Option<Ticket>) -> bool {
+        self.partition == partition
+            && self.tickets.is_empty() == ticket.is_none()
+            && self.records.size() < SUBMISSION_BYTES_MAX.get()
     }
 
     pub(super) fn into_submission(

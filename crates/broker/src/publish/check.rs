@@ -1,4 +1,5 @@
-//! The check before publish: asks the operator's service about a message, in a task of its own. `connection::check` applies the results in order.
+//! The checks before publish: verifies an edit or a delete, and asks the operator's service about a message, in a task of its own.
+//! `connection::check` applies the results in order.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -14,6 +15,10 @@ use magpie_state::{ClientId, PartitionId, Position};
 use metrics::{Counter, Gauge, counter, gauge, histogram};
 use tokio::sync::oneshot;
 
+use super::amendment::{Claim, Editor, Verified};
+use super::delayed::is_delayed;
+use super::refusal::{Cause, Refusal};
+use crate::context::NodeContext;
 use crate::{Config, task};
 
 /// A node's publish check.
@@ -21,7 +26,6 @@ pub(crate) struct Checker {
     service: Option<PublishCheck>,
     on_failure: OnFailure,
     packet_bytes_max: usize,
-    cluster: Cluster,
     /// In the order of allowed, replaced, denied and failed.
     results: [Counter; 4],
     pending: Gauge,
@@ -37,11 +41,16 @@ pub(crate) enum Check {
 /// The outcome of a check.
 #[derive(Debug)]
 pub(crate) enum Checked {
-    Allowed,
-    Replaced(Bytes),
+    Allowed {
+        /// The service's replacement.
+        payload: Option<Bytes>,
+        verified: Option<Verified>,
+    },
+    /// The service has denied it.
     Denied(Option<Text>),
-    /// The service has failed, and the message is not stored.
-    Failed,
+    Refused(Refusal),
+    /// It deletes a message that is already gone.
+    Needless,
     /// It would be refused, but it is the retry of the message at this place.
     Repeated(PartitionId, Position),
     /// It would be refused, and its partition does not say whether it is a retry.
@@ -58,14 +67,13 @@ pub(crate) struct Subject {
 }
 
 impl Checker {
-    pub(crate) fn new(config: &Config, cluster: Cluster) -> Result<Self, Problem> {
+    pub(crate) fn new(config: &Config) -> Result<Self, Problem> {
         let result =
             |result: &'static str| counter!("magpie_publish_checks_total", "result" => result);
         Ok(Self {
             service: PublishCheck::new(&config.publish_check)?,
             on_failure: config.publish_check.on_failure,
             packet_bytes_max: config.session.decoder_limits().packet_bytes_max,
-            cluster,
             results: ["allowed", "replaced", "denied", "failed"].map(result),
             pending: gauge!("magpie_publish_checks_pending"),
         })
@@ -78,24 +86,6 @@ impl Checker {
     #[inline]
     pub(crate) fn covers(&self, topic: &TopicName) -> bool {
         self.service.as_ref().is_some_and(|it| it.covers(topic))
-    }
-
-    /// Starts the check of a PUBLISH. `retry` is how its partition would recognize it.
-    pub(crate) fn start(self: &Arc<Self>, subject: Subject, retry: Option<Retry>) -> Check {
-        let (this, (reply_to, reply)) = (Arc::clone(self), oneshot::channel());
-        task::spawn(async move {
-            let mut checked = this.decide(&subject, false).await;
-            if let (Checked::Denied(_) | Checked::Failed, Some(retry)) = (&checked, retry) {
-                checked = match this.cluster.first_attempt(&retry).await {
-                    Ok(None) => checked,
-                    Ok(Some(position)) => Checked::Repeated(retry.partition, position),
-                    Err(_) => Checked::Unknown,
-                };
-            }
-            // The connection may have been evicted.
-            let _ = reply_to.send(checked);
-        });
-        Check::Waiting(reply)
     }
 
     /// Checks a Will Message at CONNECT, and replaces its payload if the service says so.
@@ -113,18 +103,15 @@ impl Checker {
             user: user.cloned(),
             qos: will.qos,
             retain: will.retain,
-            message: Arc::new(Message {
-                topic: will.topic.clone(),
-                payload: will.payload.clone(),
-                properties: will.properties.clone(),
-                stamp: None,
-                sender: None,
-            }),
+            message: Arc::new(message_of(will)),
         };
-        match self.decide(&subject, true).await {
-            Checked::Allowed => Ok(()),
+        match self.decide(&subject, true, None).await {
+            Checked::Allowed { payload: None, .. } => Ok(()),
             // The payload of a will has a length of 16 bits.
-            Checked::Replaced(payload) if payload.len() <= u16::MAX.into() => {
+            Checked::Allowed {
+                payload: Some(payload),
+                ..
+            } if payload.len() <= u16::MAX.into() => {
                 let message = replaced(&subject.message, payload);
                 (will.payload, will.properties) = (message.payload, message.properties);
                 Ok(())
@@ -134,9 +121,19 @@ impl Checker {
         }
     }
 
-    async fn decide(&self, subject: &Subject, is_will: bool) -> Checked {
-        let Some(service) = &self.service else {
-            return Checked::Allowed;
+    async fn decide(
+        &self,
+        subject: &Subject,
+        is_will: bool,
+        verified: Option<Verified>,
+    ) -> Checked {
+        let allow = |payload| Checked::Allowed { payload, verified };
+        let Some(service) = self
+            .service
+            .as_ref()
+            .filter(|it| it.covers(&subject.message.topic))
+        else {
+            return allow(None);
         };
         let message = &*subject.message;
         let room = self.packet_bytes_max.saturating_sub(message.bytes());
@@ -156,11 +153,16 @@ impl Checker {
         histogram!("magpie_publish_check_seconds").record(began.elapsed());
         let [allowed, replaced, denied, failed] = &self.results;
         let (counter, checked) = match verdict {
-            Some(Verdict::Allow) => (allowed, Checked::Allowed),
-            Some(Verdict::Replace(payload)) => (replaced, Checked::Replaced(payload)),
+            Some(Verdict::Allow) => (allowed, allow(None)),
+            Some(Verdict::Replace(payload)) => (replaced, allow(Some(payload))),
             Some(Verdict::Deny(reason)) => (denied, Checked::Denied(reason)),
-            None if self.on_failure == OnFailure::Allow => (failed, Checked::Allowed),
-            None => (failed, Checked::Failed),
+            None if self.on_failure == OnFailure::Allow => (failed, allow(None)),
+            None => (
+                failed,
+                Checked::Refused(
+                    Cause::Unavailable.because("the publish check is unavailable: retry later"),
+                ),
+            ),
         };
         counter.increment(1);
         checked
@@ -168,12 +170,57 @@ impl Checker {
 }
 
 impl Check {
+    /// Starts the check of a PUBLISH. `retry` is how its partition would recognize it.
+    pub(crate) fn start(
+        node: &Arc<NodeContext>,
+        subject: Subject,
+        claim: Option<Claim>,
+        retry: Option<Retry>,
+    ) -> Self {
+        let (node, (reply_to, reply)) = (Arc::clone(node), oneshot::channel());
+        task::spawn(async move {
+            let verified = match claim {
+                Some(claim) => {
+                    Box::pin(claim.verify(
+                        &node,
+                        &subject.message,
+                        Editor::Client(subject.user.as_ref()),
+                    ))
+                    .await
+                }
+                None => Ok(None),
+            };
+            let checked = match verified {
+                Ok(None) if claim.is_some() => Checked::Needless,
+                Ok(verified) => node.checker.decide(&subject, false, verified).await,
+                Err(refusal) => Checked::Refused(refusal),
+            };
+            // The connection may have been evicted.
+            let _ = reply_to.send(checked.unless_repeated(&node, retry).await);
+        });
+        Self::Waiting(reply)
+    }
+
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if let Self::Waiting(reply) = self {
             // The task is dropped only when the node stops.
             *self = Self::Done(std::task::ready!(reply.poll_unpin(cx)).unwrap_or(Checked::Unknown));
         }
         Poll::Ready(())
+    }
+}
+
+impl Checked {
+    /// A retry gets the answer of its first attempt, even if the check would not allow that now.
+    pub(super) async fn unless_repeated(self, node: &NodeContext, retry: Option<Retry>) -> Self {
+        let Some(retry) = retry.filter(|_| !matches!(self, Self::Allowed { .. })) else {
+            return self;
+        };
+        match node.cluster.first_attempt(&retry).await {
+            Ok(None) => self,
+            Ok(Some(position)) => Self::Repeated(retry.partition, position),
+            Err(_) => Self::Unknown,
+        }
     }
 }
 
@@ -190,4 +237,24 @@ pub(crate) fn replaced(original: &Message, payload: Bytes) -> Message {
         properties.payload_format = Some(PayloadFormat::Unspecified);
     }
     message
+}
+
+/// The reason code for CONNACK if a Will Message is an edit, a delete or a scheduled message.
+pub(crate) fn refusal_of_will(cluster: &Cluster, will: &Will) -> Option<ReasonCode> {
+    if is_delayed(cluster, &will.topic) {
+        return Some(ReasonCode::TopicNameInvalid);
+    }
+    cluster
+        .edit_window_s(&message_of(will))
+        .map(|_| ReasonCode::ImplementationSpecificError)
+}
+
+fn message_of(will: &Will) -> Message {
+    Message {
+        topic: will.topic.clone(),
+        payload: will.payload.clone(),
+        properties: will.properties.clone(),
+        stamp: None,
+        sender: None,
+    }
 }

@@ -6,14 +6,19 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 
+use futures::{StreamExt as _, stream};
 use magpie_cluster::{Exception, Submitted};
 use magpie_codec::{Message, MessageId, QoS, ReasonCode, Text};
 use magpie_router::CacheLimits;
 use magpie_session::{Answer, Ticket};
-use magpie_state::{ClientId, Epoch, PartitionId, Version};
+use magpie_state::{Authority, ClientId, Epoch, PartitionId, Version};
 use magpie_transport::Peer;
 
-use super::{Outgoing, Publisher, ack_for_forward, ack_for_submission};
+use super::amendment::{Claim, Editor};
+use super::check::Checked;
+use super::delayed;
+use super::refusal::Refusal;
+use super::{Outgoing, Publisher, Purpose, ack_for_forward, ack_for_submission};
 use crate::context::NodeContext;
 use crate::delivery::fan_out::Deliverer;
 use crate::handle::Handle;
@@ -24,6 +29,9 @@ const CACHE: CacheLimits = CacheLimits {
     entries_max: 1024,
     bytes_max: 256 << 10,
 };
+
+/// The most edits and deletes of one request that are verified at a time.
+const VERIFYING: usize = 8;
 
 /// A message to publish through the HTTP API.
 #[derive(Debug, Clone)]
@@ -36,6 +44,8 @@ pub struct NewMessage {
     pub retain: bool,
     /// The idempotency key, by which a retry is recognized for ten minutes.
     pub key: Option<Text>,
+    /// Schedules the message. The call then waits for the commit at any QoS.
+    pub delay_s: Option<u64>,
 }
 
 /// Why a message was not published.
@@ -73,6 +83,16 @@ pub enum NotPublished {
         "a sender needs data format 4: run `magpie ctl upgrade` once all nodes have this version"
     )]
     SenderTooEarly,
+    /// An edit, a delete or a scheduled message was neither stored nor delivered.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
+/// A message that has passed its checks.
+enum Prepared {
+    Publish(Outgoing),
+    /// There is nothing to publish: it is a retry of the message with this id, or deletes one that is gone.
+    Done(Option<MessageId>),
 }
 
 /// Publishes messages in order. Returns each message's id, if it has one, or its error.
@@ -89,35 +109,22 @@ pub(crate) async fn publish(
     let deliverer = Deliverer::new(subscribers, CACHE, Arc::clone(&node.metrics));
     let nobody = ClientId(Text::from_static(""));
     let mut publisher = Publisher::new(nobody, Epoch::default(), None, &handle, deliverer);
-    let mut results: Vec<Result<Option<MessageId>, NotPublished>> = vec![Ok(None); messages.len()];
+    let preparing = Vec::from_iter(
+        (0..)
+            .zip(messages)
+            .map(|(ordinal, new)| prepare(node, &publisher, ordinal, new)),
+    );
+    let prepared: Vec<_> = stream::iter(preparing).buffered(VERIFYING).collect().await;
     let mut open = 0;
-    for (ordinal, new) in (0..).zip(messages) {
-        let is_direct = new.qos == QoS::AtMostOnce || cluster.is_direct(&new.message.topic);
-        if new.key.is_some() && (is_direct || !allows_keys) {
-            results[ordinal as usize] = Err(match is_direct {
-                true => NotPublished::KeyUnknown,
-                false => NotPublished::TooEarly,
-            });
-            continue;
+    let submit = |prepared: Result<_, NotPublished>| match prepared? {
+        Prepared::Done(id) => Ok(id),
+        Prepared::Publish(outgoing) => {
+            open += usize::from(outgoing.ticket.is_some());
+            publisher.publish(cluster, outgoing);
+            Ok(None)
         }
-        if new.message.sender.is_some() && !cluster.allows(Version::FOURTH) {
-            results[ordinal as usize] = Err(NotPublished::SenderTooEarly);
-            continue;
-        }
-        let ticket = (new.qos > QoS::AtMostOnce).then(|| Ticket::of_publish(ordinal));
-        open += usize::from(ticket.is_some());
-        let outgoing = Outgoing {
-            ticket,
-            qos: new.qos,
-            retain: new.retain,
-            packet_id: None,
-            key: new.key,
-            message: Arc::new(new.message),
-            check: None,
-            original: None,
-        };
-        publisher.publish(cluster, outgoing);
-    }
+    };
+    let mut results = Vec::from_iter(prepared.into_iter().map(submit));
     if let Some(submitting) = publisher.end_burst(cluster) {
         submitting.await;
     }
@@ -151,6 +158,63 @@ pub(crate) async fn publish(
     results
 }
 
+async fn prepare(
+    node: &NodeContext,
+    publisher: &Publisher,
+    ordinal: u32,
+    new: NewMessage,
+) -> Result<Prepared, NotPublished> {
+    let cluster = &node.cluster;
+    let delay = new
+        .delay_s
+        .map(|it| delayed::check(cluster, it))
+        .transpose()?;
+    let mut outgoing = Outgoing {
+        ticket: (new.qos > QoS::AtMostOnce || delay.is_some()).then(|| Ticket::of_publish(ordinal)),
+        qos: new.qos,
+        retain: new.retain,
+        packet_id: None,
+        key: new.key,
+        message: Arc::new(new.message),
+        check: None,
+        original: None,
+        purpose: delay.map_or(Purpose::Plain, |seconds| {
+            Purpose::delayed(cluster, seconds, Authority::Unrestricted)
+        }),
+    };
+    if outgoing.key.is_some() && (new.qos == QoS::AtMostOnce || outgoing.is_direct(cluster)) {
+        return Err(NotPublished::KeyUnknown);
+    }
+    if outgoing.key.is_some() && !cluster.allows(Version::SECOND) {
+        return Err(NotPublished::TooEarly);
+    }
+    if outgoing.message.sender.is_some() && !cluster.allows(Version::FOURTH) {
+        return Err(NotPublished::SenderTooEarly);
+    }
+    let Some(claim) = Claim::of(cluster, &outgoing).transpose()? else {
+        return Ok(Prepared::Publish(outgoing));
+    };
+    let checked = match Box::pin(claim.verify(node, &outgoing.message, Editor::Backend)).await {
+        Ok(Some(verified)) => {
+            verified.mark(&mut outgoing);
+            return Ok(Prepared::Publish(outgoing));
+        }
+        Ok(None) => Checked::Needless,
+        Err(refusal) => Checked::Refused(refusal),
+    };
+    let (_, retry) = publisher.to_check(cluster, &outgoing);
+    match checked.unless_repeated(node, retry).await {
+        Checked::Needless => Ok(Prepared::Done(None)),
+        Checked::Repeated(partition, position) => Ok(Prepared::Done(Some(MessageId::new(
+            partition.0,
+            position.0,
+            cluster.mark(),
+        )))),
+        Checked::Refused(refusal) => Err(refusal.into()),
+        _ => Err(NotPublished::Unknown),
+    }
+}
+
 /// Converts an event into an answer per ticket, each with the error to report if that answer is a failure.
 fn answers(event: MailboxEvent) -> Vec<(Ticket, Answer, NotPublished)> {
     match event {
@@ -181,6 +245,7 @@ fn with_error(
         Submitted::Committed(committed) => match committed.place(ordinal) {
             Err(Exception::Conflicting) => NotPublished::KeyInUse,
             Err(Exception::Full) => NotPublished::Full,
+            Err(Exception::Rejected(rejection)) => NotPublished::Refused(rejection.into()),
             Ok(_) | Err(_) => NotPublished::Unknown,
         },
         Submitted::NotProposed => NotPublished::NoLeader,

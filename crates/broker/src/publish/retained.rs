@@ -24,6 +24,7 @@ impl Publisher {
             owner,
             published_ms: self.published_ms,
             original: None,
+            condition: None,
         };
         let mut record = EncodedRecords::default();
         record.push_publish(&head, &outgoing.message);

@@ -49,6 +49,7 @@ fn outgoing(topic: &'static str, payload: &'static [u8]) -> Outgoing {
         }),
         check: None,
         original: None,
+        purpose: Purpose::Plain,
     }
 }
 

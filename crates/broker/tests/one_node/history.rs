@@ -29,6 +29,7 @@ impl TestNode {
             retention_s,
             bytes_max: 1 << 30,
             now_ms: magpie_failpoint::wall_ms(),
+            edit_within_s: 0,
         };
         self.cluster.change_history(rule).await.unwrap();
     }
@@ -177,6 +178,7 @@ async fn a_message_keeps_its_properties_and_an_answer_repeats_the_correlation_da
         response_topic: Some(TopicName::from_static("replies")),
         correlation_data: Some(Bytes::from_static(b"c")),
         user_properties: [pair("1"), pair("2")].into_iter().collect(),
+        amendment: None,
     }));
     let binary = message("chat/a", QoS::ExactlyOnce, vec![0xff_u8, 0]);
     client

@@ -29,6 +29,7 @@ async fn keep(node: &TestNode, filter: &str) {
         retention_s: 3600,
         bytes_max: 1 << 30,
         now_ms: wall_ms(),
+        edit_within_s: 0,
     };
     node.cluster.change_history(change).await.unwrap();
 }

@@ -37,6 +37,9 @@ enum Command {
         /// Disk space for one copy of the history, such as 50GiB; by default 10GiB for a new rule, and unchanged for an existing one
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
         bytes: Option<u64>,
+        /// Let senders edit and delete their messages for this long, such as 48h; 0 disables that. By default off for a new rule, and unchanged for an existing one
+        #[arg(long = "edit-within", value_name = "TIME", value_parser = parse_window)]
+        edit_within_s: Option<u64>,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -62,12 +65,18 @@ impl HistoryArgs {
                 filter,
                 for_s,
                 bytes,
+                edit_within_s,
                 yes,
             } => {
                 if !yes && can_be_asked() {
                     confirm_lower_limits(node, filter, *for_s, *bytes)?;
                 }
-                set(node, filter, *for_s, *bytes, json)
+                let mut body = json!({ "for_s": for_s, "bytes_max": bytes });
+                // A node of release 0.3.0 refuses the field.
+                if let Some(seconds) = edit_within_s {
+                    body["edit_within_s"] = json!(seconds);
+                }
+                set(node, filter, &body, json)
             }
             Command::List => list(node, json),
             Command::Remove { filter, yes } => remove(node, filter, *yes, json),
@@ -93,15 +102,8 @@ fn confirm_lower_limits(
     }
 }
 
-fn set(
-    node: &NodeHttp,
-    filter: &str,
-    for_s: u64,
-    bytes: Option<u64>,
-    json: bool,
-) -> anyhow::Result<()> {
-    let body = json!({ "for_s": for_s, "bytes_max": bytes });
-    let response = node.send(Method::Put, &path(filter)?, &body)?;
+fn set(node: &NodeHttp, filter: &str, body: &Value, json: bool) -> anyhow::Result<()> {
+    let response = node.send(Method::Put, &path(filter)?, body)?;
     let rule: HistoryRule = serde_json::from_value(response.clone())?;
     warn(&rule.filter, &rule.warnings);
     match json {
@@ -120,7 +122,14 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
         println!("{:#}", node.get::<Value>("/history-rules")?);
         return Ok(());
     }
-    let mut table = Table::new(&["FILTER", "FOR", "BUDGET", "SIZE", "COMPLETE FROM"]);
+    let mut table = Table::new(&[
+        "FILTER",
+        "FOR",
+        "BUDGET",
+        "SIZE",
+        "COMPLETE FROM",
+        "EDIT WITHIN",
+    ]);
     for rule in node.get::<HistoryRuleList>("/history-rules")?.rules {
         warn(&rule.filter, &rule.warnings);
         table.row([
@@ -129,6 +138,7 @@ fn list(node: &NodeHttp, json: bool) -> anyhow::Result<()> {
             &ByteSize(rule.bytes_max),
             &or_dash(rule.bytes.map(ByteSize)),
             &last_seen(rule.complete_from_ms),
+            &or_dash(edit_window(&rule)),
         ]);
     }
     print!("{table}");
@@ -178,7 +188,16 @@ pub(super) fn warn(subject: &str, warnings: &[String]) {
 
 fn limits(rule: &HistoryRule) -> String {
     let budget = ByteSize(rule.bytes_max);
-    format!("for {}, up to {budget}", period(rule.for_s))
+    let edits = edit_window(rule).map(|it| format!(", and can be edited or deleted for {it}"));
+    format!(
+        "for {}, up to {budget}{}",
+        period(rule.for_s),
+        edits.unwrap_or_default()
+    )
+}
+
+fn edit_window(rule: &HistoryRule) -> Option<String> {
+    (rule.edit_within_s > 0).then(|| period(rule.edit_within_s))
 }
 
 /// A period in the largest unit that divides it. `humantime` would show 90 days as months, days and hours.
@@ -194,6 +213,14 @@ fn parse_period(text: &str) -> Result<u64, String> {
         Ok(period) if period >= Duration::from_secs(1) => Ok(period.as_secs()),
         Ok(_) => Err("the shortest period is 1s".to_owned()),
         Err(error) => Err(format!("{error}; give a period such as 30min, 12h or 90d")),
+    }
+}
+
+fn parse_window(text: &str) -> Result<u64, String> {
+    if matches!(text, "0" | "0s") {
+        Ok(0)
+    } else {
+        parse_period(text)
     }
 }
 

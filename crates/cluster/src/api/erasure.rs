@@ -1,18 +1,18 @@
 //! The [`Cluster`] methods for erasing messages. ADR 26 has the whole procedure.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all, try_join_all};
-use magpie_codec::{Message, TopicFilter};
+use magpie_codec::{AmendmentKind, Message, TopicFilter};
 use magpie_failpoint::wall_ms;
 use magpie_rpc::Purpose;
-use magpie_state::{Erasure, NodeId, PartitionId, Position, Record, Version};
+use magpie_state::{Erasure, LogMessage, NodeId, PartitionId, Position, Record, Version};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::Cluster;
 use crate::erasure::lead::{completed_by, measure};
+use crate::erasure::recent::Source;
 use crate::partitions::query::{RetryPause, partition_id};
 use crate::stream::Done;
 use crate::{Error, proto};
@@ -59,7 +59,7 @@ impl Cluster {
                     self.settle_retained(filter.as_slice()).await;
                     vec![self.partition_of(topic)]
                 }
-                Erasure::Sender(_) | Erasure::Leftovers { .. } => {
+                Erasure::Sender(_) | Erasure::Expired { .. } | Erasure::Leftovers { .. } => {
                     self.settle_retained(&[TopicFilter::from_static("#")]).await;
                     self.drain_outboxes().await?;
                     self.all_partitions()
@@ -87,7 +87,7 @@ impl Cluster {
         })
     }
 
-    /// Removes all erased messages from the disks now, and with them everything else that the partitions have deleted.
+    /// Removes all erased and expired messages from the disks now, and with them everything else that the partitions have deleted.
     ///
     /// Returns the partitions that are not done: after `within`, or as soon as they wait only for unreachable nodes. The work continues.
     ///
@@ -105,6 +105,12 @@ impl Cluster {
                 self.all_partitions(),
                 Erasure::Leftovers { is_urgent: true },
             );
+            if self.allows(Version::FIFTH)
+                && let Some(until_ms) = self.checked_wall_ms().await
+            {
+                self.commit_erasure(&partitions, &Erasure::Expired { until_ms }, until_ms)
+                    .await?;
+            }
             let positions = self.commit_erasure(&partitions, &flush, wall_ms()).await?;
             let target = |it: &Report| positions[usize::from(it.partition.0)].0;
             loop {
@@ -154,7 +160,7 @@ impl Cluster {
     /// The time within which erased messages are removed from the disks.
     #[must_use]
     pub fn erase_within(&self) -> Duration {
-        self.inner.config.erase_within
+        self.inner.config.erasure_deadline()
     }
 
     /// Whether a message that this node has in memory was erased since it was read. Check it before sending the message to a client.
@@ -166,6 +172,21 @@ impl Cluster {
             .hides(partition, position, message)
     }
 
+    /// Call for each message of a tail. If it is a delete, [`is_erased`](Self::is_erased) covers its original from now on.
+    #[inline]
+    pub fn note_delete(&self, partition: PartitionId, item: &LogMessage) {
+        if let Some(delete) = item
+            .message
+            .amendment()
+            .filter(|it| it.kind == AmendmentKind::Delete)
+        {
+            let erasure = Erasure::Message(item.message.topic.clone(), Position(delete.original));
+            self.inner
+                .recent_erasures
+                .insert(Source::Delete, partition, item.position, &erasure);
+        }
+    }
+
     /// Serves the node that has committed an erasure.
     pub(crate) async fn serve_hide(&self, mut request: proto::HideRequest) -> Result<(), Status> {
         let erasure = Erasure::decode(&mut request.erasure);
@@ -175,49 +196,13 @@ impl Cluster {
             let (partition, position) = (partition_id(partition)?, Position(position));
             self.inner
                 .recent_erasures
-                .insert(partition, position, &erasure);
+                .insert(Source::Request, partition, position, &erasure);
             let replica = self.inner.groups.current(partition);
             applying
                 .extend(replica.map(|it| async move { it.wait_applied(position.index()).await }));
         }
         let _ = timeout(APPLIED_WITHIN, join_all(applying)).await;
         Ok(())
-    }
-
-    /// At the end of each period with erasures, makes all partitions take part in its batch: they may have copies of the messages.
-    /// Never returns.
-    pub(crate) async fn spread_erasure_batches(&self) {
-        let (mut spread_ms, mut missing) = (0, Vec::new());
-        let leftovers = Erasure::Leftovers { is_urgent: false };
-        loop {
-            magpie_task::tick(LOOK_EVERY).await;
-            self.inner.recent_erasures.expire();
-            let end_ms = self.inner.config.erasure_period_at(wall_ms());
-            if end_ms != spread_ms && self.has_erasures_in(spread_ms..end_ms) {
-                missing = self.all_partitions();
-            }
-            spread_ms = end_ms;
-            if missing.is_empty() {
-                continue;
-            }
-            // Retry only where it failed: each further record is due at once, and would make the nodes scrub their disks again.
-            let commits: Vec<_> = missing
-                .chunks(1)
-                .map(|one| self.commit_erasure(one, &leftovers, end_ms.saturating_sub(1)))
-                .collect();
-            let mut results = join_all(commits).await.into_iter();
-            missing.retain(|_| results.next().is_some_and(|it| it.is_err()));
-        }
-    }
-
-    /// Whether a local replica has a pending erasure of messages from this period.
-    fn has_erasures_in(&self, period_ms: Range<u64>) -> bool {
-        self.inner.groups.partitions().iter().any(|(_, group)| {
-            group.with_state(|state| {
-                let mut all = state.erasures_above(Position::START);
-                all.any(|(_, it)| it.erasure.names_messages() && period_ms.contains(&it.at_ms))
-            })
-        })
     }
 
     /// Checks that the cluster can erase messages.
@@ -232,12 +217,12 @@ impl Cluster {
             .ok_or_else(|| Error::Refused(why.to_owned()))
     }
 
-    fn all_partitions(&self) -> Vec<PartitionId> {
+    pub(super) fn all_partitions(&self) -> Vec<PartitionId> {
         (0..self.partitions()).map(PartitionId).collect()
     }
 
     /// Returns its position in each of the partitions.
-    async fn commit_erasure(
+    pub(super) async fn commit_erasure(
         &self,
         partitions: &[PartitionId],
         erasure: &Erasure,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
-use magpie_codec::{MessageId, TopicFilter};
+use magpie_codec::{Message, MessageId, TopicFilter};
 use magpie_state::control::ControlCommand;
 use magpie_state::{HistoryChange, HistoryRule, PartitionId, Position};
 
@@ -78,6 +78,21 @@ impl Cluster {
         self.inner
             .control
             .state(|state| state.history().rules.clone())
+    }
+
+    /// For a message that claims to be an edit or a delete and is not verified: the edit window of its topic, in seconds. `None` means that
+    /// the message needs no verification, because it makes no claim or no rule enables edits.
+    ///
+    /// Such a message may have been stored before the rule. Receivers must then get it [without the claim](Message::without_amendment).
+    #[inline]
+    #[must_use]
+    pub fn edit_window_s(&self, message: &Message) -> Option<u64> {
+        let window = || {
+            self.inner
+                .control
+                .state(|state| HistoryRule::edit_window_s(&state.history().rules, &message.topic))
+        };
+        message.has_unverified_amendment().then(window)?
     }
 
     /// The filters of the direct class. Their messages bypass the logs, and so history and sinks.
@@ -179,9 +194,17 @@ impl Cluster {
             ))?;
             let reading = read::read(&self.inner.control, partition, index, selections);
             let pages = tokio::time::timeout(self.inner.publish_deadline, reading).await;
-            pages.map_err(|_| {
+            let mut pages = pages.map_err(|_| {
                 Error::NotProposed("history cannot be read: no reachable replica has this range")
-            })?
+            })??;
+            for it in pages
+                .iter_mut()
+                .flat_map(|it| &mut it.messages)
+                .filter(|it| self.edit_window_s(&it.message).is_some())
+            {
+                it.message = it.message.without_amendment().into();
+            }
+            Ok(pages)
         })
     }
 

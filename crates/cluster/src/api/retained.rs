@@ -1,5 +1,5 @@
 //! The [`Cluster`] methods for retained messages: reading them, storing those of QoS 0 after delivery, and the barriers that let a
-//! SUBSCRIBE find them. See [`write_behind`](crate::retained::write_behind).
+//! SUBSCRIBE find them. See [`write_behind`](crate::topics::retained::write_behind).
 
 use futures::future::BoxFuture;
 use futures::future::join_all;
@@ -10,7 +10,7 @@ use tonic::{Code, Request, Status};
 
 use super::Cluster;
 use crate::partitions::query::topic_filters;
-use crate::retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
+use crate::topics::retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
 use crate::{Error, RetainedPage, proto};
 
 impl Cluster {
@@ -29,7 +29,7 @@ impl Cluster {
         at_least: u64,
         after: Option<&'a TopicName>,
     ) -> BoxFuture<'a, Result<RetainedPage, Error>> {
-        Box::pin(crate::retained::read::read_page(
+        Box::pin(crate::topics::retained::read::read_page(
             self.read_context(),
             partition,
             filter,

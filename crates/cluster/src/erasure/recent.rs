@@ -20,7 +20,17 @@ const GENERATION_BYTES: usize = 16 << 20;
 pub(crate) struct RecentErasures {
     /// For each partition, the position of its newest erasure. A later message needs no lookup, and so no lock.
     newest: Box<[AtomicU64]>,
-    generations: RwLock<Generations>,
+    /// By [`Source`], so that the deletes of users cannot displace an operator's erasures.
+    generations: RwLock<[Generations; 2]>,
+}
+
+/// How a node learns of an erasure.
+#[derive(Clone, Copy)]
+pub(crate) enum Source {
+    /// The node that was asked to erase waits for all others.
+    Request,
+    /// A tail has passed a delete.
+    Delete,
 }
 
 struct Generations {
@@ -35,22 +45,28 @@ impl Default for RecentErasures {
     fn default() -> Self {
         Self {
             newest: (0..PARTITIONS_MAX).map(|_| AtomicU64::new(0)).collect(),
-            generations: RwLock::new(Generations {
+            generations: RwLock::new(std::array::from_fn(|_| Generations {
                 erasures: Default::default(),
                 bytes: 0,
                 since: Instant::now(),
-            }),
+            })),
         }
     }
 }
 
 impl RecentErasures {
-    pub(crate) fn insert(&self, partition: PartitionId, at: Position, erasure: &Erasure) {
+    pub(crate) fn insert(
+        &self,
+        source: Source,
+        partition: PartitionId,
+        at: Position,
+        erasure: &Erasure,
+    ) {
         let Some(newest) = self.newest.get(usize::from(partition.0)) else {
             return;
         };
         self.expire();
-        let mut generations = self.generations.write();
+        let generations = &mut self.generations.write()[source as usize];
         generations.bytes += erasure.bytes();
         generations.erasures[0]
             .entry(partition)
@@ -74,18 +90,19 @@ impl RecentErasures {
     fn look_up(&self, partition: PartitionId, position: Position, message: &Message) -> bool {
         let generations = self.generations.read();
         let mut known = generations
-            .erasures
             .iter()
+            .flat_map(|it| &it.erasures)
             .filter_map(|it| it.get(&partition));
         known.any(|it| it.hides_message(message, position))
     }
 
     /// Drops the older generation if the current one has ended.
     pub(crate) fn expire(&self) {
-        let mut generations = self.generations.write();
-        if generations.bytes >= GENERATION_BYTES || generations.since.elapsed() >= GENERATION {
-            generations.erasures[1] = std::mem::take(&mut generations.erasures[0]);
-            (generations.bytes, generations.since) = (0, Instant::now());
+        for generations in &mut *self.generations.write() {
+            if generations.bytes >= GENERATION_BYTES || generations.since.elapsed() >= GENERATION {
+                generations.erasures[1] = std::mem::take(&mut generations.erasures[0]);
+                (generations.bytes, generations.since) = (0, Instant::now());
+            }
         }
     }
 }

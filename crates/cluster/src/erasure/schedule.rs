@@ -2,9 +2,12 @@
 //!
 //! Wall clock time is cut into periods of half of `erase_within`, and the erasures of one period form a batch. So all partitions begin at
 //! the same time, and each node scrubs its disk once for all of them. A batch begins `log_retain` after its period, when the log has been
-//! trimmed past it anyway; that spares slow readers.
+//! trimmed past it anyway; that spares slow readers. Expired messages join the batch at the end of an expiry period, which is a multiple of that.
+
+use std::time::Duration;
 
 use magpie_failpoint::wall_ms;
+use magpie_history::Rewrites;
 use magpie_state::partition::{ERASURE_BYTES_MAX, PartitionState, PendingErasure};
 use magpie_state::{Erasure, Position};
 
@@ -14,6 +17,27 @@ impl Config {
     /// The start of the period that contains a time, in Unix milliseconds.
     pub(crate) fn erasure_period_at(&self, time_ms: u64) -> u64 {
         time_ms - time_ms % self.erasure_period_ms()
+    }
+
+    /// The start of the expiry period that contains a time.
+    pub(crate) fn expiry_period_at(&self, time_ms: u64) -> u64 {
+        time_ms - time_ms % self.expiry_period_ms()
+    }
+
+    /// The time within which erased and deleted messages leave the disks.
+    pub(crate) fn erasure_deadline(&self) -> Duration {
+        self.erase_within.min(self.expire_within)
+    }
+
+    /// When the batches rewrite the files of a series whose messages can be deleted for `edit_within_s`.
+    pub(crate) fn rewrites(&self, edit_within_s: u64) -> Rewrites {
+        Rewrites {
+            now_ms: wall_ms(),
+            expire_every_ms: self.expiry_period_ms(),
+            erase_every_ms: self.erasure_period_ms(),
+            deletable_ms: edit_within_s * 1000,
+            end_mask: Position::end_of(0).0,
+        }
     }
 
     /// The last erasure of the batch that a partition's leader should release now.
@@ -32,7 +56,7 @@ impl Config {
         let delay_ms = self.log_retain.as_millis().min(u128::from(period_ms / 2)) as u64;
         let end_ms = self.erasure_period_at(now_ms.saturating_sub(delay_ms));
         // Waiting would fill the list. While a batch is open, for example because a node is down, another one would free nothing.
-        let is_crowded = state.erasure_bytes() > ERASURE_BYTES_MAX / 2
+        let is_crowded = state.erasure_bytes() > ERASURE_BYTES_MAX / 4
             && progress.released == progress.forgotten;
         let is_due = |it: &PendingErasure| {
             // A time far in the future comes from a wrong clock.
@@ -44,8 +68,17 @@ impl Config {
     }
 
     fn erasure_period_ms(&self) -> u64 {
-        u64::try_from(self.erase_within.as_millis()).unwrap_or(u64::MAX) / 2
+        half_ms(self.erasure_deadline())
     }
+
+    fn expiry_period_ms(&self) -> u64 {
+        let half_ms = half_ms(self.expire_within);
+        half_ms - half_ms % self.erasure_period_ms()
+    }
+}
+
+fn half_ms(deadline: Duration) -> u64 {
+    u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX) / 2
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ impl Eraser {
             let permit = Arc::clone(&self.rewrites).acquire_owned().await;
             let owned = Arc::clone(&archive);
             let collected = blocking(move || collect_garbage(&owned)).await;
-            match collected.and(archive.erase(upto, permit).await) {
+            match collected.and(archive.erase(upto, self.config.rewrites(0), permit).await) {
                 Ok(()) => rewritten.push((archive, upto)),
                 Err(error) => result = Err(error.to_string()),
             }

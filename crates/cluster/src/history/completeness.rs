@@ -155,6 +155,7 @@ mod tests {
             retention_s: 1,
             bytes_max: 0,
             created_ms: 5,
+            edit_within_s: 0,
         };
         let extent = HistoryExtent {
             floor: HistoryFloor {

@@ -19,10 +19,7 @@ const RUN_PARTS: u64 = 8;
 /// Bounds the time of one merge, and of the repair of one damaged file.
 const RUN_BYTES_MAX: u64 = 1 << 30;
 /// The backlog of a sink is read once, so only its small runs are merged.
-const BACKLOG_LIMITS: MergeLimits = MergeLimits {
-    bytes: 4 << 20,
-    period_ms: u64::MAX,
-};
+const BACKLOG_RUN_BYTES_MAX: u64 = 4 << 20;
 
 /// Every replica reports these, unlike other gauges of a partition.
 const GAUGES: [&str; 5] = [
@@ -88,9 +85,18 @@ impl HistoryTasks {
                 self.repair(partition, archive, &it, hole).await?;
             }
             let rule = rules.iter().find(|rule| rule.rule.id == it.spec.id);
-            let mut limits = rule.map_or(BACKLOG_LIMITS, |it| MergeLimits {
+            let rewrites = self
+                .config
+                .rewrites(rule.map_or(0, |it| it.rule.edit_within_s));
+            let of_backlog = MergeLimits {
+                bytes: BACKLOG_RUN_BYTES_MAX,
+                period_ms: u64::MAX,
+                rewrites,
+            };
+            let mut limits = rule.map_or(of_backlog, |it| MergeLimits {
                 bytes: (self.share_of(it.rule.bytes_max) / RUN_PARTS).min(RUN_BYTES_MAX),
                 period_ms: it.rule.retention_s.saturating_mul(1000 / RUN_PARTS),
+                rewrites,
             });
             // A merge needs the space of its result, and must leave enough for the log.
             limits.bytes = limits.bytes.min(self.free_bytes() / 4);

@@ -62,11 +62,13 @@ pub struct HistorySelection {
     pub windows: Vec<HistoryWindow>,
     /// If not empty, only the rules with these ids count, and the page has their [`ranges`](HistoryPage::ranges).
     pub rules: Vec<u64>,
-    /// For a chat list: leaves out quiet messages, and ends after a few that are left out. Every replica knows this and the next field from data
+    /// For a chat list: leaves out quiet messages, and ends after a few that are left out. Every replica knows this and the next fields from data
     /// format 5 on.
     pub is_for_chats: bool,
     /// Leaves out the messages of this user.
     pub except_sender: Option<Text>,
+    /// Only the edits of the message at this position.
+    pub edits_of: Option<Position>,
 }
 
 /// The result of one selection.
@@ -90,6 +92,8 @@ pub struct HistoryPage {
     pub complete_from_ms: u64,
     /// For those of the selection's [`rules`](HistorySelection::rules) that are in force. A replica of release 0.3.0 sends none, and counts all rules.
     pub ranges: Vec<HistoryRange>,
+    /// Whether a selection for a chat list has left out an edit.
+    pub has_edits: bool,
 }
 
 impl HistorySelection {
@@ -110,6 +114,7 @@ impl HistorySelection {
             rules: Vec::new(),
             is_for_chats: false,
             except_sender: None,
+            edits_of: None,
         }
     }
 
@@ -134,6 +139,7 @@ impl HistorySelection {
             rules: self.rules.clone(),
             is_for_chats: self.is_for_chats,
             except_sender: self.except_sender.as_deref().map(str::to_owned),
+            edits_of: self.edits_of.map(|it| it.0),
         }
     }
 }
@@ -204,6 +210,7 @@ fn decode(partition: PartitionId, page: proto::HistoryPage, upto: Position) -> O
         upto,
         floor: page.floor.map(|floor| (Position(floor), page.floor_ms)),
         crosses_gap: page.crosses_gap,
+        has_edits: page.has_edits,
         ranges: page.ranges.iter().map(HistoryRange::decode).collect(),
         // Release 0.3.0 sends only the floor.
         complete_from_ms: page.complete_from_ms.max(page.floor_ms),
@@ -301,7 +308,7 @@ impl Reader {
             true => wanted.limit.min(HISTORY_LIMIT_MAX) + CHAT_SKIPS_MAX,
             false => VISITS_MAX.get(),
         };
-        let mut last = wanted.after.clone();
+        let (mut last, mut has_edits) = (wanted.after.clone(), false);
         let visit = |found: &Found<'_>| {
             visits += 1;
             let topic = std::str::from_utf8(found.topic).ok();
@@ -313,9 +320,12 @@ impl Reader {
                     .except_sender
                     .as_ref()
                     .is_some_and(|user| user.as_bytes() == it.sender);
-                !(is_own
-                    || archived.has_expired(self.now_ms)
-                    || (wanted.is_for_chats && archived.is_quiet()))
+                has_edits |= wanted.is_for_chats && archived.edits().is_some();
+                let is_left_out = match wanted.edits_of {
+                    Some(original) => archived.edits() != Some(Position(original)),
+                    None => wanted.is_for_chats && archived.is_quiet(),
+                };
+                !(is_own || is_left_out || archived.has_expired(self.now_ms))
             });
             if let Some((entry, topic)) = entry.zip(topic)
                 && is_kept(entry, topic)
@@ -389,6 +399,7 @@ impl Reader {
             crosses_gap: completeness.has_gap_in(span, wanted.from_ms, &windows),
             complete_from_ms: completeness.complete_from_ms(),
             ranges,
+            has_edits,
         })
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use magpie_codec::{Message, QoS, TopicFilter};
+use magpie_state::partition::Rejection;
 use magpie_state::{ClientId, EncodedRecords, NodeId, Position};
 
 /// Records for one partition, to be committed together and in this order.
@@ -49,6 +50,8 @@ pub enum Exception {
     Full,
     /// The publisher has already used the idempotency key for a different message. This one is never delivered.
     Conflicting,
+    /// An edit, a delete or a scheduled message was rejected. It is never delivered.
+    Rejected(Rejection),
 }
 
 impl Committed {

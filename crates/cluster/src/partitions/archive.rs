@@ -148,7 +148,7 @@ impl Archive {
             let guard = Arc::clone(&self.following).lock_owned().await;
             let guard = self.discard_if_stale(guard).await?;
             if self.group.with_state(PartitionState::version) >= Version::FIFTH {
-                self.store.write_topic_filters();
+                self.store.use_fifth_format(expiry_of);
             }
             let rules = self.all();
             for AnySeries { spec, series } in &rules {
@@ -249,7 +249,13 @@ pub fn history_dir(data_dir: &Path, partition: PartitionId) -> PathBuf {
 /// Tests whether one of the erasures that are pending now hides an entry.
 pub fn erasure_filter(state: &PartitionState) -> impl Fn(&Entry<'_>) -> bool + Clone + use<> {
     let erasures = state.erasures().clone();
-    move |entry| erasures.hides(entry.topic, entry.sender, Position(entry.position))
+    move |entry| erasures.hides(&archived_of(entry), Position(entry.position))
+}
+
+/// When an entry of history expires, in Unix milliseconds.
+#[must_use]
+pub fn expiry_of(entry: &Entry<'_>) -> Option<u64> {
+    archived_of(entry).expires_ms()
 }
 
 fn earliest(a: Span, b: Span) -> Span {

@@ -141,6 +141,13 @@ impl proto::partitions_server::Partitions for PartitionService {
         self.answer(request).await
     }
 
+    async fn scheduled(
+        &self,
+        request: Request<proto::ScheduledRequest>,
+    ) -> Result<Response<proto::ScheduledReply>, Status> {
+        self.answer(request).await
+    }
+
     async fn sink_skips(
         &self,
         request: Request<proto::SinkSkipsRequest>,

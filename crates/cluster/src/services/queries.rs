@@ -32,7 +32,8 @@ macro_rules! questions {
 questions! {
     ReadIndexRequest -> ReadIndexReply: read_index, crate::partitions::read_index::serve;
     FirstAttemptRequest -> FirstAttemptReply: first_attempt, crate::sessions::first_attempt::serve;
-    RetainedRequest -> RetainedReply: retained, crate::retained::read::serve;
+    ScheduledRequest -> ScheduledReply: scheduled, crate::topics::scheduled::list::serve;
+    RetainedRequest -> RetainedReply: retained, crate::topics::retained::read::serve;
     TopicMembershipsRequest -> TopicMembershipsReply: topic_memberships, crate::sessions::topic_memberships::serve;
     HistoryReadRequest -> HistoryReadReply: history_read, crate::history::read::serve;
     HistoryCopyRequest -> HistoryCopyReply: history_copy, crate::history::repair::serve;

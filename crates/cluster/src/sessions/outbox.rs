@@ -9,7 +9,7 @@
 //! Batches are numbered per source and target, and the target accepts each number once and in order. So a new leader of the source can
 //! resend whatever is still in the outbox without causing duplicates.
 
-mod at_most_once;
+pub(crate) mod at_most_once;
 mod pause;
 mod progress;
 

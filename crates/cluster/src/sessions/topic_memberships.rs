@@ -171,7 +171,9 @@ impl TopicMemberships {
                 let outcome = match exception.ok().map(|it| committed.exceptions[it].1) {
                     None => MembershipOutcome::Changed,
                     Some(Exception::Repeated(_)) => MembershipOutcome::Unchanged,
-                    Some(Exception::Refused) => MembershipOutcome::UserLimit,
+                    Some(Exception::Refused | Exception::Rejected(_)) => {
+                        MembershipOutcome::UserLimit
+                    }
                     Some(Exception::Full) => MembershipOutcome::ClusterLimit,
                     Some(Exception::Conflicting) => {
                         open.push(at);

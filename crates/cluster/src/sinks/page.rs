@@ -7,8 +7,8 @@ use magpie_codec::{ClusterMark, MessageId, TopicName};
 use magpie_failpoint::{Size, wall_ms};
 use magpie_history::{Entry, Error, Found, Selection, Span, Topics, View, scan};
 use magpie_sink::{BATCH_BYTES, Event};
-use magpie_state::partition::{SinkCursor, SinkWindow};
-use magpie_state::{PartitionId, Position, SinkStart};
+use magpie_state::partition::{PartitionState, SinkCursor, SinkWindow};
+use magpie_state::{HistoryRule, PartitionId, Position, SinkStart};
 
 use super::dead_letter;
 use super::outlet::Outlet;
@@ -199,7 +199,14 @@ impl PageReader {
 
     fn event_of(&self, entry: &Entry<'_>) -> Result<Event, Error> {
         let decoded = archived_of(entry).decode(self.partition, Position(entry.position));
-        let decoded = decoded.map_err(|_| Error::Malformed)?;
+        let mut decoded = decoded.map_err(|_| Error::Malformed)?;
+        let has_edits = |state: &PartitionState| {
+            HistoryRule::edit_window_s(state.history_rules().map(|it| it.0), &decoded.message.topic)
+                .is_some()
+        };
+        if decoded.message.has_unverified_amendment() && self.archive.group.with_state(has_edits) {
+            decoded.message = decoded.message.without_amendment().into();
+        }
         Ok(Event {
             id: MessageId::new(self.partition.0, entry.position, self.mark),
             published_ms: decoded.published_ms,

@@ -92,6 +92,7 @@ enum Link {
 
 type Answers = mpsc::Sender<(u64, LinkAnswer)>;
 
+#[expect(clippy::large_enum_variant, reason = "nearly every value is an answer")]
 enum LinkAnswer {
     /// The partition's response, with the log index of the entry, which may be a duplicate of the batch.
     Answer(u64, AppendAnswer, Vec<PendingWill>),
@@ -556,6 +557,12 @@ fn exceptions(outcome: &Outcome) -> Vec<(u32, Exception)> {
     exceptions.extend(all(&outcome.refused, Exception::Refused));
     exceptions.extend(all(&outcome.full, Exception::Full));
     exceptions.extend(all(&outcome.conflicting, Exception::Conflicting));
+    exceptions.extend(
+        outcome
+            .rejected
+            .iter()
+            .map(|(of, why)| (*of, Exception::Rejected(*why))),
+    );
     exceptions.sort_unstable_by_key(|(of, _)| *of);
     exceptions
 }

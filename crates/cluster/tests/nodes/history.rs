@@ -28,6 +28,7 @@ pub(crate) async fn set_rule(node: &Node, filter: &str, retention_s: u64, bytes_
         retention_s,
         bytes_max,
         now_ms: wall_ms(),
+        edit_within_s: 0,
     };
     node.cluster.change_history(change).await.unwrap();
 }

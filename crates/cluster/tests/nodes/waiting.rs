@@ -141,6 +141,7 @@ async fn publish(node: &Node, messages: &[(String, String)]) {
                 key: None,
                 owner: None,
                 original: None,
+                condition: None,
             };
             let records = by_partition
                 .entry(node.cluster.partition_of(&message.topic))

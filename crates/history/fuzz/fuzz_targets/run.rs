@@ -52,6 +52,7 @@ fuzz_target!(|input: &[u8]| {
     let suspects = Suspects {
         topics: vec![b"b"],
         senders: vec![b"ann"],
+        expired_ms: Some(u64::MAX),
     };
-    let _ = series.erase(&suspects);
+    let _ = series.erase(&suspects, Default::default());
 });

@@ -9,7 +9,7 @@ use magpie_failpoint::Size;
 
 use super::{MAGIC, MAGIC_WITH_TOPICS, Summary, TopicHash, remove_file, topics, trailer_crc};
 use crate::block::{put_bytes, put_number};
-use crate::{BlockWriter, Entry, Error, Span};
+use crate::{BlockWriter, Entry, Error, ExpiryOf, Span};
 
 /// A block ends with the entry that reaches this size.
 const BLOCK_BYTES: Size<usize> =
@@ -32,12 +32,17 @@ pub(crate) struct RunWriter {
     bounds: [u64; 3],
     index: Vec<u8>,
     senders: Vec<u32>,
-    /// `None` writes the file without a Bloom filter.
-    topics: Option<Vec<TopicHash>>,
+    topics: Vec<TopicHash>,
+    /// `None` writes the file as before data format 5, without a Bloom filter and an expiry.
+    expiry_of: Option<ExpiryOf>,
 }
 
 impl RunWriter {
-    pub(crate) fn create(path: PathBuf, span: Span, has_topics: bool) -> Result<Self, Error> {
+    pub(crate) fn create(
+        path: PathBuf,
+        span: Span,
+        expiry_of: Option<ExpiryOf>,
+    ) -> Result<Self, Error> {
         let file = OpenOptions::new()
             .write(true)
             .create_new(true)
@@ -48,6 +53,7 @@ impl RunWriter {
             path,
             summary: Summary {
                 span,
+                expires_ms: expiry_of.map(|_| u64::MAX),
                 ..Summary::default()
             },
             synced_bytes: 0,
@@ -56,7 +62,8 @@ impl RunWriter {
             bounds: [0; 3],
             index: Vec::new(),
             senders: Vec::new(),
-            topics: has_topics.then(Vec::new),
+            topics: Vec::new(),
+            expiry_of,
         })
     }
 
@@ -80,11 +87,16 @@ impl RunWriter {
         }
         summary.latest_ms = summary.latest_ms.max(time_ms);
         summary.messages += 1;
-        self.note_sender(entry.sender);
-        if let Some(topics) = &mut self.topics {
+        if let Some(expiry_of) = self.expiry_of {
+            summary.expires_ms = summary
+                .expires_ms
+                .min(Some(expiry_of(entry).unwrap_or(u64::MAX)));
             let hash = TopicHash::of(entry.topic);
-            topics.extend(Some(hash).filter(|it| topics.last() != Some(it)));
+            if self.topics.last() != Some(&hash) {
+                self.topics.push(hash);
+            }
         }
+        self.note_sender(entry.sender);
         self.block.push(entry);
         match self.block.bytes().len() >= BLOCK_BYTES.get() {
             true => self.end_block(),
@@ -101,7 +113,7 @@ impl RunWriter {
             .iter()
             .flat_map(|hash| hash.to_le_bytes())
             .collect();
-        let topics = self.topics.as_deref().map(topics::encode);
+        let topics = self.expiry_of.map(|_| topics::encode(&self.topics));
         let summary = &mut self.summary;
         let fields = [
             self.index.len() as u64,
@@ -118,7 +130,14 @@ impl RunWriter {
             },
         ];
         let length = topics.as_ref().map(|it| it.len() as u64);
-        let trailer = Vec::from_iter(length.into_iter().chain(fields).flat_map(u64::to_le_bytes));
+        let trailer = Vec::from_iter(
+            summary
+                .expires_ms
+                .into_iter()
+                .chain(length)
+                .chain(fields)
+                .flat_map(u64::to_le_bytes),
+        );
         let crc = u64::from(trailer_crc(&trailer, summary.span)).to_le_bytes();
         for part in [
             &self.index[..],

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use magpie_failpoint::Size;
 
-use super::Series;
+use super::{Rewrites, Series};
 use crate::cursor::{Cursor, merge};
 use crate::filter::Filter;
-use crate::run::{Run, RunWriter};
+use crate::run::{Run, RunWriter, TopicHash};
 use crate::{Entry, Error, Found, Order, Selection, Span, Summary, View, entries};
 
 /// The number of neighbours in a merge.
@@ -25,6 +25,8 @@ pub struct MergeLimits {
     pub bytes: u64,
     /// The time between its earliest and its latest entry.
     pub period_ms: u64,
+    /// Keeps runs small while they will be rewritten.
+    pub rewrites: Rewrites,
 }
 
 /// Where entries to erase may be.
@@ -34,6 +36,8 @@ pub struct Suspects<'a> {
     pub topics: Vec<&'a [u8]>,
     /// Among the entries of these senders.
     pub senders: Vec<&'a [u8]>,
+    /// Among the entries that have expired by this time.
+    pub expired_ms: Option<u64>,
 }
 
 /// A run for a part of a hole, which is being copied from another replica.
@@ -133,7 +137,7 @@ impl Series {
     ///
     /// # Errors
     /// [`Error::Incomplete`] while a damaged file awaits its replacement; otherwise as [`merge`](Self::merge).
-    pub fn erase(&self, suspects: &Suspects<'_>) -> Result<(), Error> {
+    pub fn erase(&self, suspects: &Suspects<'_>, rewrites: Rewrites) -> Result<(), Error> {
         let view = self.view();
         for run in &view.runs {
             let has_erased = |selection| {
@@ -144,13 +148,22 @@ impl Series {
                 let cursor = Cursor::of_run(run, selection, &view.filter)?;
                 merge(vec![cursor], check).map(|erased| erased.is_some())
             };
-            let mut is_affected = !suspects.senders.is_empty()
-                && run.may_have(&suspects.senders)?
-                && has_erased(Selection::of(Span::ALL))?;
+            let has_expired = match suspects.expired_ms {
+                Some(until_ms) => self.expiry_of_run(run)? <= until_ms,
+                None => false,
+            };
+            let mut is_affected = has_expired
+                || (!suspects.senders.is_empty()
+                    && run.may_have(&suspects.senders)?
+                    && has_erased(Selection::of(Span::ALL))?);
             for topic in &suspects.topics {
-                is_affected = is_affected || has_erased(Selection::of_topic(topic, Span::ALL))?;
+                is_affected = is_affected
+                    || (run.may_have_topic(&*run.open()?, TopicHash::of(topic))?
+                        && has_erased(Selection::of_topic(topic, Span::ALL))?);
             }
-            if is_affected {
+            if has_expired && rewrites.divide(&run.summary) {
+                self.divide(run, &view, rewrites.end_mask)?;
+            } else if is_affected {
                 self.rewrite(std::slice::from_ref(run), &view)?;
             }
         }
@@ -187,7 +200,7 @@ impl Series {
         let mut fill = self.fill(hole)?;
         let damaged = self.contents.lock().damaged.clone();
         let cursors = Cursor::of_damaged(damaged.iter(), hole, &fill.is_erased)?;
-        let saved = self.copy(cursors, &mut fill.writer)?;
+        let saved = self.copy(cursors, |entry| fill.writer.push(entry))?;
         fill.finish().map(|()| saved)
     }
 
@@ -204,19 +217,25 @@ impl Series {
         let cursors = runs
             .iter()
             .map(|run| Cursor::of_run(run, visible, &view.filter));
-        self.copy(cursors.collect::<Result<_, _>>()?, &mut writer)?;
+        self.copy(cursors.collect::<Result<_, _>>()?, |entry| {
+            writer.push(entry)
+        })?;
         self.install(writer, None)
     }
 
     /// Returns the number of entries written.
-    fn copy(&self, from: Vec<Cursor<'_>>, to: &mut RunWriter) -> Result<u64, Error> {
+    pub(super) fn copy(
+        &self,
+        from: Vec<Cursor<'_>>,
+        mut to: impl FnMut(&Entry<'_>) -> Result<(), Error>,
+    ) -> Result<u64, Error> {
         let mut written = 0;
         let failure = merge(from, |found| {
             let Some(entry) = found.entry() else {
                 return ControlFlow::Continue(());
             };
             written += 1;
-            let pushed = self.check_open().and_then(|()| to.push(entry));
+            let pushed = self.check_open().and_then(|()| to(entry));
             pushed.map_or_else(ControlFlow::Break, ControlFlow::Continue)
         })?;
         failure.map_or(Ok(written), Err)
@@ -269,12 +288,20 @@ fn choose_merge(runs: &[Summary], limits: MergeLimits) -> Option<Range<usize>> {
         let earliest_ms = filled().map(|run| run.earliest_ms).min().unwrap_or(0);
         let latest_ms = filled().map(|run| run.latest_ms).max().unwrap_or(0);
         let bytes: u64 = group.iter().map(|run| run.bytes).sum();
+        let merged = Summary {
+            bytes,
+            earliest_ms,
+            latest_ms,
+            expires_ms: group.iter().filter_map(|run| run.expires_ms).min(),
+            ..Summary::default()
+        };
         let is_allowed = group
             .windows(2)
             .all(|pair| pair[0].span.upto == pair[1].span.above)
             && sizes().max()? * MERGE_GROWTH <= sizes().sum()
             && bytes <= limits.bytes
-            && latest_ms.saturating_sub(earliest_ms) <= limits.period_ms;
+            && latest_ms.saturating_sub(earliest_ms) <= limits.period_ms
+            && !limits.rewrites.forbid(&merged);
         is_allowed.then_some(bytes)
     };
     let groups = runs.windows(MERGE_WIDTH.get()).enumerate();

@@ -47,7 +47,8 @@ pub(crate) struct ClusterSettings {
     #[serde(with = "humantime_serde")]
     pub(crate) message_hold_age: Duration,
     /// The time within which erased messages are removed from the disks of all nodes; they are hidden at once. The work is done in batches,
-    /// at most twice in this time, and each batch makes every node copy its log and its store. Use the same value on all nodes.
+    /// at most twice in this time, and each batch makes every node copy its log and its store. A shorter `history.expire_within` takes
+    /// precedence. Use the same value on all nodes.
     #[serde(with = "humantime_serde")]
     pub(crate) erase_within: Duration,
     /// Up to 64 retention rules for queued messages by topic, in the file only: `[[cluster.retention]]` with `filter = "telemetry/#"` and one or both
@@ -83,6 +84,20 @@ pub(crate) struct ClusterSettings {
     pub(crate) member_push_filters: Vec<String>,
     /// Enables read markers and chat lists, reserves `$chats/`, and gives the user property `magpie-quiet` its meaning. Set it on all nodes.
     pub(crate) chats: bool,
+    /// Enables scheduled messages, and reserves `$delayed/SECONDS/TOPIC` for them. Set it on all nodes.
+    pub(crate) delayed: bool,
+    /// The longest delay of a scheduled message. A longer one is refused with 0x90.
+    #[serde(with = "humantime_serde")]
+    pub(crate) delay_max: Duration,
+    /// Maximum number of scheduled messages in the cluster; each partition stores its share. At the limit, a new one is refused with 0x97.
+    /// `magpie_delayed_messages` shows the current number.
+    pub(crate) delayed_max: u64,
+    /// Maximum size of all scheduled messages in the cluster, headers included. Every replica holds them in memory. The policy is that of `delayed_max`.
+    pub(crate) delayed_bytes_max: ByteSize,
+    /// Maximum number of one user's scheduled messages in each partition, and so in one topic. The policy is that of `delayed_max`.
+    pub(crate) user_delayed_max: u64,
+    /// Maximum size of one user's scheduled messages in each partition. The policy is that of `delayed_max`.
+    pub(crate) user_delayed_bytes_max: ByteSize,
     /// Minimum time between two push events for one client and topic, 1s to 1h. The messages in between are reported together.
     #[serde(with = "humantime_serde")]
     pub(crate) push_interval: Duration,
@@ -158,6 +173,12 @@ impl Default for ClusterSettings {
             push_filters: config.push_filters,
             member_push_filters: config.member_push_filters,
             chats: config.chats,
+            delayed: config.delayed,
+            delay_max: config.delay_max,
+            delayed_max: config.delayed_max,
+            delayed_bytes_max: ByteSize::b(config.delayed_bytes_max),
+            user_delayed_max: config.user_delayed_max,
+            user_delayed_bytes_max: ByteSize::b(config.user_delayed_bytes_max),
             push_interval: config.push_interval,
             push_delay: config.push_delay,
             push_payload_bytes: ByteSize::b(config.push_payload_bytes as u64),
@@ -197,6 +218,12 @@ impl ClusterSettings {
             .member_push_filters
             .clone_from(&self.member_push_filters);
         config.chats = self.chats;
+        config.delayed = self.delayed;
+        config.delay_max = self.delay_max;
+        config.delayed_max = self.delayed_max;
+        config.delayed_bytes_max = self.delayed_bytes_max.as_u64();
+        config.user_delayed_max = self.user_delayed_max;
+        config.user_delayed_bytes_max = self.user_delayed_bytes_max.as_u64();
         config.push_interval = self.push_interval;
         config.push_delay = self.push_delay;
         config.push_payload_bytes =

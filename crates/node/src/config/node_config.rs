@@ -161,6 +161,7 @@ impl NodeConfig {
             replication_factor: settings.replication_factor,
             direct_filters: settings.direct_filters.clone(),
             publish_deadline: settings.session.publish_deadline,
+            expire_within: settings.history.expire_within,
             ..magpie_cluster::Config::default()
         };
         let adjusted = settings.cluster.apply(&mut cluster);

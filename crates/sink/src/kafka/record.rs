@@ -10,7 +10,7 @@ use kafka_protocol::records::{
     self, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
 use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
-use magpie_codec::{ID_PROPERTY, MessageProperties, SENDER_PROPERTY, TIME_PROPERTY};
+use magpie_codec::{AmendmentKind, ID_PROPERTY, MessageProperties, SENDER_PROPERTY, TIME_PROPERTY};
 
 use crate::event::{user_properties, user_properties_json};
 use crate::{Compression, Event};
@@ -31,6 +31,11 @@ pub(crate) fn record(event: &Event) -> Record {
     }
     if let Some(sender) = &message.sender {
         headers.set(SENDER_PROPERTY, sender.as_str());
+    }
+    for kind in [AmendmentKind::Edit, AmendmentKind::Delete] {
+        if let Some(id) = message.amended_id(kind) {
+            headers.set(kind.property(), id.as_str());
+        }
     }
     if let Some(client_id) = &event.client_id {
         headers.set("magpie-client-id", client_id.as_str());

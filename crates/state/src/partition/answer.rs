@@ -59,6 +59,33 @@ pub struct Outcome {
     /// Publishes that were rejected because their idempotency key belongs to another message. Other records document when they conflict.
     /// Since data format 2.
     pub conflicting: Vec<u32>,
+    /// Edits, deletes and scheduled messages that were rejected. Since data format 5.
+    pub rejected: Vec<(u32, Rejection)>,
+}
+
+/// Why a partition has rejected an edit, a delete or a scheduled message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rejection {
+    /// The original of an edit was erased after it was verified.
+    OriginalErased = 1,
+    /// The verification is too old to be confirmed. A retry can succeed.
+    Outdated = 2,
+    /// Too many erasures are pending, in all or of this user.
+    ErasuresFull = 3,
+    /// The partition has too many scheduled messages.
+    ScheduleFull = 4,
+    /// The user has too many scheduled messages in the partition.
+    UserScheduleFull = 5,
+}
+
+impl Rejection {
+    const ALL: [Self; 5] = [
+        Self::OriginalErased,
+        Self::Outdated,
+        Self::ErasuresFull,
+        Self::ScheduleFull,
+        Self::UserScheduleFull,
+    ];
 }
 
 /// The result of an accepted attach.
@@ -160,7 +187,7 @@ impl Outcome {
 
     /// Whether a field is set that release 0.1.0 cannot decode.
     const fn has_more(&self) -> bool {
-        !self.originals.is_empty() || !self.conflicting.is_empty()
+        !self.originals.is_empty() || !self.conflicting.is_empty() || !self.rejected.is_empty()
     }
 
     /// The ordinals of the records that readers of the log must skip, ascending.
@@ -170,6 +197,7 @@ impl Outcome {
         ordinals.extend(&self.duplicates);
         ordinals.extend(&self.full);
         ordinals.extend(&self.conflicting);
+        ordinals.extend(self.rejected.iter().map(|it| it.0));
         ordinals.sort_unstable();
         ordinals
     }
@@ -200,7 +228,15 @@ impl Outcome {
             out.put_u32_le(*ordinal);
             out.put_u64_le(position.0);
         });
-        put_ordinals(out, &self.conflicting);
+        // An ordinal has 16 bits, so a rejection is stored as a conflict with its reason above them.
+        let rejected = self
+            .rejected
+            .iter()
+            .map(|(ordinal, why)| (*why as u32) << 16 | ordinal);
+        put_ordinals(
+            out,
+            &Vec::from_iter(self.conflicting.iter().copied().chain(rejected)),
+        );
     }
 
     pub(super) fn decode_more(&mut self, buf: &mut Bytes) -> Result<(), DecodeError> {
@@ -208,6 +244,15 @@ impl Outcome {
             Ok((read_u32(buf, "ordinal")?, read_position(buf)?))
         })?;
         self.conflicting = read_ordinals(buf)?;
+        for number in self.conflicting.extract_if(.., |it| *it >> 16 != 0) {
+            let why = Rejection::ALL
+                .into_iter()
+                .find(|it| *it as u32 == number >> 16);
+            self.rejected.push((
+                number & 0xffff,
+                why.ok_or(DecodeError::new("rejection", "unknown"))?,
+            ));
+        }
         Ok(())
     }
 }

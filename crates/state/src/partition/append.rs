@@ -5,23 +5,17 @@
 //! from the resulting [`Outcome`]. Nothing is delivered here: tails read the entry afterwards.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use magpie_codec::QoS;
 
-use super::PartitionState;
 use super::answer::{AppendAnswer, Attached, Outcome};
-use super::keys::KeyLookup;
-use super::received::PacketIdCheck;
-use super::retained::RetainOutcome;
+use super::{PartitionState, PendingErasure};
+
 use super::sessions::{AttachError, Ending, NewConnection, Superseded};
 use super::share_groups::{Joining, ShareMemberId, TooLarge};
 use super::streams::Sequence;
 
 use crate::record::skim;
 use crate::wire::{finish, put_node, read_bool, read_node, read_u32, read_u64};
-use crate::{
-    ClientId, DecodeError, Dedup, Epoch, NodeIncarnation, Position, Publish, PublishKey, Record,
-    Version,
-};
+use crate::{DecodeError, Epoch, NodeIncarnation, Position, Record, Version};
 
 /// A batch of records, number `seq` of its stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,22 +104,6 @@ impl Append {
 }
 
 impl PartitionState {
-    /// The position of an earlier message that a publish would repeat: by its QoS 2 identifier and [digest](super::retry_digest), or by its
-    /// idempotency key as it is stored.
-    #[must_use]
-    pub fn first_attempt(
-        &self,
-        client: &ClientId,
-        dedup: Option<(Dedup, u64)>,
-        key: Option<PublishKey>,
-    ) -> Option<Position> {
-        let by_id = dedup.and_then(|(dedup, digest)| self.received.find(client, dedup, digest));
-        by_id.or_else(|| match self.keys.find(&key?, &key?) {
-            KeyLookup::Repeat(first) => Some(first),
-            KeyLookup::New | KeyLookup::Conflict => None,
-        })
-    }
-
     /// Applies the batch committed at `index` if it is the next one of its stream. Otherwise marks the whole entry as skipped.
     pub(super) fn append(
         &mut self,
@@ -423,95 +401,20 @@ impl PartitionState {
                 messages,
             } => self.sessions.count_lost(&client, epoch, messages, changed),
             Record::Erase { erasure, at_ms } => {
-                if !self.erase(Position::at(index, ordinal), erasure, at_ms) {
-                    outcome.refused.push(ordinal);
+                let new = PendingErasure::new(erasure, at_ms, None);
+                match self.has_capacity_for(&new) {
+                    true => self.add_erasure(Position::at(index, ordinal), new),
+                    false => outcome.refused.push(ordinal),
                 }
+            }
+            Record::Schedule(record) => {
+                self.apply_schedule(Position::at(index, ordinal), *record, outcome)
             }
             Record::EraseRetained { topic, owner } => {
                 if !self.retained.erase(topic.as_str(), &owner, changed) {
                     outcome.refused.push(ordinal);
                 }
             }
-        }
-    }
-
-    /// Checks a message against fences, QoS 2 Packet Identifiers and idempotency keys, and retains it if requested. A message that must not
-    /// be delivered is listed in `outcome`.
-    fn apply_publish(
-        &mut self,
-        position: Position,
-        stream: NodeIncarnation,
-        publish: &Publish,
-        outcome: &mut Outcome,
-    ) {
-        let ordinal = position.ordinal();
-        let changed = &mut self.changed;
-        // Fences apply to connections and not to outboxes, because the will of a fenced connection must still be published.
-        if !stream.is_outbox() && self.fences.refuses(&publish.client, publish.epoch) {
-            return outcome.refused.push(ordinal);
-        }
-        if let Some(dedup) = publish.dedup {
-            match self
-                .received
-                .take(publish, dedup, position, self.version, changed)
-            {
-                PacketIdCheck::New => {}
-                PacketIdCheck::Repeat(first) => {
-                    outcome
-                        .originals
-                        .extend(first.map(|first| (ordinal, first)));
-                    return outcome.duplicates.push(ordinal);
-                }
-                PacketIdCheck::Ended => return outcome.refused.push(ordinal),
-            }
-        }
-        let stored_key = match self.version >= Version::FOURTH && publish.original.is_none() {
-            true => (publish.key).map(|key| key.without_expiry(publish.retain, &publish.message)),
-            false => publish.key,
-        };
-        if let (Some(sent), Some(stored)) = (&publish.key, &stored_key) {
-            match self.keys.find(sent, stored) {
-                KeyLookup::New if self.keys.own_len() as u64 >= self.limits.keys_max => {
-                    self.forget_packet_id(publish);
-                    return outcome.full.push(ordinal);
-                }
-                KeyLookup::New => {}
-                KeyLookup::Repeat(first) => {
-                    if let Some(Dedup { packet_id, .. }) = publish.dedup {
-                        self.received.place(&publish.client, packet_id, first);
-                    }
-                    outcome.originals.push((ordinal, first));
-                    return outcome.duplicates.push(ordinal);
-                }
-                KeyLookup::Conflict => {
-                    self.forget_packet_id(publish);
-                    return outcome.conflicting.push(ordinal);
-                }
-            }
-        }
-        // [MQTT-3.3.1-8], [MQTT-3.3.1-12 v3.1.1]
-        if publish.retain {
-            let limits = &self.limits;
-            let changed = &mut self.changed;
-            let kept = self.retained.publish(position, publish, limits, changed);
-            // If a retained message limit is reached, reject a message whose publisher waits for an acknowledgement. Any other message is
-            // delivered without being retained, because there is no way to report the rejection.
-            if kept == RetainOutcome::Full && publish.qos > QoS::AtMostOnce && !stream.is_outbox() {
-                self.forget_packet_id(publish);
-                return outcome.full.push(ordinal);
-            }
-        }
-        if let Some(key) = stored_key {
-            self.keys.insert(key, position, &mut self.changed);
-        }
-    }
-
-    /// Frees the Packet Identifier of a rejected message, so that its next use is not mistaken for a duplicate.
-    fn forget_packet_id(&mut self, publish: &Publish) {
-        if let Some(Dedup { session, packet_id }) = publish.dedup {
-            let (client, changed) = (&publish.client, &mut self.changed);
-            self.received
-                .release(client, session, Some(packet_id), changed);
         }
     }
 }

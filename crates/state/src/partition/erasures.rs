@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::{BufMut, Bytes};
+use magpie_codec::Text;
+use sha2::{Digest as _, Sha256};
 
 use super::{Changed, PartitionState, table};
 use crate::record::read_position;
@@ -19,6 +21,11 @@ use crate::{DecodeError, Erasure, Erasures, Position, Version};
 /// value.
 pub const ERASURE_BYTES_MAX: usize = 32 << 20;
 
+/// The deletes of users are refused beyond this, which leaves the other half to the operator.
+const DELETES_BYTES_MAX: usize = ERASURE_BYTES_MAX / 2;
+/// The share of one user: about 7,000 deletes.
+const USER_BYTES_MAX: usize = DELETES_BYTES_MAX / 8;
+
 /// An erasure that some replica has not completed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingErasure {
@@ -26,6 +33,20 @@ pub struct PendingErasure {
     pub erasure: Erasure,
     /// When it was requested, in Unix milliseconds.
     pub at_ms: u64,
+    /// For a delete over MQTT: a digest of the user name. Since data format 5.
+    user: Option<u64>,
+}
+
+impl PendingErasure {
+    pub(super) fn new(erasure: Erasure, at_ms: u64, user: Option<&Text>) -> Self {
+        let digest =
+            |name: &Text| u64::from_le_bytes(Sha256::digest(name.as_bytes()).as_chunks().0[0]);
+        Self {
+            erasure,
+            at_ms,
+            user: user.map(digest),
+        }
+    }
 }
 
 /// The progress of a partition's erasures. The positions are those of erasures.
@@ -46,9 +67,10 @@ pub struct ErasureProgress {
 pub(super) struct Pending {
     by_position: BTreeMap<Position, PendingErasure>,
     progress: ErasureProgress,
-    /// Derived from `by_position`, as is `bytes`.
+    /// Derived from `by_position`, as are the sizes.
     index: Erasures,
     bytes: usize,
+    bytes_by_user: BTreeMap<u64, usize>,
 }
 
 impl PartitionState {
@@ -96,17 +118,43 @@ impl PartitionState {
         self.erasures.bytes
     }
 
-    /// Applies an erasure. Returns false if too many are pending.
-    pub(super) fn erase(&mut self, at: Position, erasure: Erasure, at_ms: u64) -> bool {
-        // An operator must be able to force a flush while the list is full.
-        let factor = if erasure.names_messages() { 1 } else { 2 };
-        if self.erasures.bytes + erasure.bytes() > factor * ERASURE_BYTES_MAX {
-            return false;
+    pub(super) fn has_capacity_for(&self, new: &PendingErasure) -> bool {
+        let Pending {
+            bytes,
+            bytes_by_user,
+            ..
+        } = &self.erasures;
+        let fits = |used: usize, limit| used + new.erasure.bytes() <= limit;
+        match new.user {
+            Some(user) => {
+                fits(*bytes, DELETES_BYTES_MAX)
+                    && fits(bytes_by_user.get(&user).map_or(0, |it| *it), USER_BYTES_MAX)
+            }
+            None if new.erasure.names_messages() => fits(*bytes, ERASURE_BYTES_MAX),
+            // An operator must be able to force a flush while the list is full.
+            None => fits(*bytes, 2 * ERASURE_BYTES_MAX),
         }
-        self.retained.erase_all(&erasure, &mut self.changed);
-        self.erasures.insert(at, PendingErasure { erasure, at_ms });
+    }
+
+    /// Applies an erasure for which there is [capacity](Self::has_capacity_for).
+    pub(super) fn add_erasure(&mut self, at: Position, new: PendingErasure) {
+        self.retained.erase_all(&new.erasure, &mut self.changed);
+        self.scheduled.erase(&new.erasure, &mut self.changed);
+        if let Erasure::Expired { until_ms } = new.erasure {
+            self.expiries.pass(until_ms, &mut self.changed);
+        }
+        self.erasures.insert(at, new);
         self.changed.insert(key(at));
-        true
+    }
+
+    /// Has the disks cleared up to a dropped record, whose text may be a version of a message that was erased before it.
+    pub(super) fn scrub_again(&mut self, at: Position, at_ms: u64) {
+        if self.erasures.bytes < DELETES_BYTES_MAX {
+            self.add_erasure(
+                at,
+                PendingErasure::new(Erasure::Leftovers { is_urgent: false }, at_ms, None),
+            );
+        }
     }
 
     /// Applies [`ReleaseErasures`](super::PartitionCommand::ReleaseErasures).
@@ -122,6 +170,9 @@ impl PartitionState {
 impl Pending {
     fn insert(&mut self, at: Position, pending: PendingErasure) {
         self.bytes += pending.erasure.bytes();
+        if let Some(user) = pending.user {
+            *self.bytes_by_user.entry(user).or_default() += pending.erasure.bytes();
+        }
         self.index.insert(at, &pending.erasure);
         self.by_position.insert(at, pending);
     }
@@ -176,6 +227,7 @@ impl Pending {
         let pending = self.by_position.get(&at)?;
         out.put_u64_le(pending.at_ms);
         pending.erasure.encode(&mut out);
+        out.extend(pending.user.into_iter().flat_map(u64::to_le_bytes));
         Some(out)
     }
 
@@ -196,7 +248,17 @@ impl Pending {
         } else {
             let at_ms = read_u64(&mut value, "time of an erasure")?;
             let erasure = Erasure::decode(&mut value)?;
-            self.insert(read_position(&mut key)?, PendingErasure { erasure, at_ms });
+            let user = (!value.is_empty())
+                .then(|| read_u64(&mut value, "user of a delete"))
+                .transpose()?;
+            self.insert(
+                read_position(&mut key)?,
+                PendingErasure {
+                    erasure,
+                    at_ms,
+                    user,
+                },
+            );
         }
         finish(&value, "erasure")
     }

@@ -179,6 +179,7 @@ mod tests {
                 sender: None,
             }),
             original: None,
+            condition: None,
         };
         change(&mut publish);
         Record::Publish(publish)

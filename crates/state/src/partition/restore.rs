@@ -150,6 +150,8 @@ impl PartitionState {
             events: _,
             skipped: _,
             retained: _,
+            scheduled: _,
+            expiries: _,
             limits: _,
         } = self;
         *streams = streams::Streams::default();

@@ -78,6 +78,7 @@ impl RetainedMessages {
         let head = PublishHead {
             // The table of idempotency keys stores it.
             key: None,
+            condition: None,
             ..publish.head()
         };
         encode_publish(&head, &publish.message, &mut record);
@@ -119,7 +120,11 @@ impl RetainedMessages {
         let topics = match erasure {
             Erasure::Message(topic, position) => {
                 let known = self.by_topic.get(topic.as_str());
-                let is_that = known.is_some_and(|it| it.position == *position);
+                let is_that = known.is_some_and(|it| {
+                    it.position == *position
+                        || Archived::of_record(&it.record).and_then(|it| it.edits())
+                            == Some(*position)
+                });
                 Vec::from_iter(is_that.then(|| topic.clone()))
             }
             Erasure::Topic(topic) => vec![topic.clone()],
@@ -127,6 +132,7 @@ impl RetainedMessages {
                 let own = self.by_topic.iter().filter(|(_, it)| it.is_of(user));
                 own.map(|(topic, _)| topic.clone()).collect()
             }
+            Erasure::Expired { until_ms } => return self.expire(*until_ms, changed),
             Erasure::Leftovers { .. } => Vec::new(),
         };
         for topic in topics {

@@ -30,6 +30,8 @@ impl PartitionState {
             .chain(self.share_groups.keys())
             .chain(self.skipped.keys())
             .chain(self.retained.keys())
+            .chain(self.scheduled.keys())
+            .chain(self.expiries.key())
             .chain(self.history.key())
             .chain(self.sinks.key())
             .chain(self.outbox.keys())
@@ -62,6 +64,8 @@ impl PartitionState {
             table::SHARE_GROUP => self.share_groups.value(key),
             table::SKIPPED => self.skipped.value(key),
             table::RETAINED => self.retained.value(key),
+            table::SCHEDULED => self.scheduled.value(key),
+            table::EXPIRIES => self.expiries.value(),
             table::OUTBOX => self.outbox.value(key),
             table::TOPIC_MEMBERSHIP => self.topic_memberships.value(key),
             table::UNCONFIRMED_USER => self.topic_memberships.unconfirmed_value(key),
@@ -109,6 +113,8 @@ impl PartitionState {
             table::SHARE_GROUP => self.share_groups.load(key, value),
             table::SKIPPED => self.skipped.load(key, value),
             table::RETAINED => self.retained.load(value),
+            table::SCHEDULED => self.scheduled.load(key, value),
+            table::EXPIRIES => self.expiries.load(value),
             table::OUTBOX => self.outbox.load(key, value),
             table::TOPIC_MEMBERSHIP => self.topic_memberships.load(key, value),
             table::UNCONFIRMED_USER => self.topic_memberships.load_unconfirmed(key, value),

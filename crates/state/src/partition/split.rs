@@ -190,6 +190,8 @@ impl Children<'_> {
             sessions,
             events,
             retained,
+            scheduled,
+            expiries,
             kept,
             keys,
             share_groups,
@@ -238,10 +240,12 @@ impl Children<'_> {
             child.keys = keys.inherit(|it| split.holder(id, it).is_none_or(|holder| holder == id));
             child.sinks = sinks.inherit(split.rank(id) == 0);
             child.erasures.clone_from(erasures);
+            child.expiries.clone_from(expiries);
             child.push_cursor.clone_from(push_cursor);
             (child.limits, child.version) = (*limits, *version);
         }
         topic_memberships.split(self);
+        scheduled.split(self);
         outbox.iter().for_each(|batch| self.reroute(batch));
         for child in &mut self.states {
             child.outbox.seal(&mut child.changed);

@@ -1,5 +1,6 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod amendments;
 mod cohorts;
 mod deliveries;
 mod digest;
@@ -19,6 +20,7 @@ mod refused;
 mod replays;
 mod restore;
 mod retained;
+mod scheduled;
 mod shares;
 mod sinks;
 mod split;
@@ -92,6 +94,7 @@ fn message(to: &'static str, id: &'static str, epoch: Epoch) -> Publish {
             sender: None,
         }),
         original: None,
+        condition: None,
     }
 }
 

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use magpie_codec::{Message, QUIET_PROPERTY, QoS, Stamp, Text, TopicName};
 
 use super::publish::{
-    DEDUP, KEY, MORE, ORIGINAL, OWNER, PROPERTIES, PUBLISHED_MS_AT, QOS_MASK, RETAIN, SENDER,
-    decode_properties, published_ms,
+    DEDUP, DELETES, EDITS, EXPIRY, KEY, MORE, ORIGINAL, OWNER, PROPERTIES, PUBLISHED_MS_AT,
+    QOS_MASK, RETAIN, SCHEDULED, SENDER, VERIFIED, decode_properties, published_ms,
 };
 use crate::wire::{finish, read_bytes, read_client};
 use crate::{ClientId, DecodeError, LogMessage, PartitionId, Position};
@@ -51,6 +51,13 @@ impl<'a> Archived<'a> {
         };
         rest.split_off(..if more & KEY == 0 { 0 } else { 24 })?;
         rest.split_off(..if more & ORIGINAL == 0 { 0 } else { 8 })?;
+        rest.split_off(
+            ..if more & (VERIFIED | SCHEDULED) == 0 {
+                0
+            } else {
+                8
+            },
+        )?;
         let owner = if more & OWNER == 0 { &[] } else { text(rest)? };
         let sender = if flags & SENDER == 0 {
             owner
@@ -83,18 +90,47 @@ impl<'a> Archived<'a> {
     /// Whether its Message Expiry Interval has passed [MQTT-3.3.2-5].
     #[must_use]
     pub fn has_expired(&self, now_ms: u64) -> bool {
-        match self.body {
-            [present, a, b, c, d, ..] if self.flags & PROPERTIES != 0 && present & 0b10 != 0 => {
-                let interval_ms = u64::from(u32::from_le_bytes([*a, *b, *c, *d])) * 1000;
-                self.published_ms.saturating_add(interval_ms) <= now_ms
-            }
-            _ => false,
-        }
+        self.expires_ms().is_some_and(|at| at <= now_ms)
     }
 
-    /// Whether it has the user property [`QUIET_PROPERTY`].
+    /// When its Message Expiry Interval ends, in Unix milliseconds.
+    #[must_use]
+    pub fn expires_ms(&self) -> Option<u64> {
+        let seconds = self
+            .body
+            .get(1..)?
+            .first_chunk()
+            .filter(|_| self.property_flags() & EXPIRY != 0)?;
+        Some(
+            self.published_ms
+                .saturating_add(u64::from(u32::from_le_bytes(*seconds)) * 1000),
+        )
+    }
+
+    /// The position of the message that it edits.
+    #[must_use]
+    pub fn edits(&self) -> Option<Position> {
+        let flags = Some(self.property_flags()).filter(|it| it & EDITS != 0)?;
+        let original = self
+            .body
+            .get(if flags & EXPIRY == 0 { 1 } else { 5 }..)?
+            .first_chunk()?;
+        Some(Position(u64::from_le_bytes(*original)))
+    }
+
+    fn property_flags(&self) -> u8 {
+        self.body
+            .first()
+            .filter(|_| self.flags & PROPERTIES != 0)
+            .map_or(0, |it| *it)
+    }
+
+    /// Whether it is an edit or a delete, or has the user property [`QUIET_PROPERTY`].
     #[must_use]
     pub fn is_quiet(&self) -> bool {
+        if self.property_flags() & (EDITS | DELETES) != 0 {
+            return true;
+        }
         // The name is in the body if the property is, and the search costs less than decoding.
         self.flags & PROPERTIES != 0
             && self

@@ -21,16 +21,21 @@ impl EncodedRecords {
     pub fn of(records: &[Record]) -> Self {
         let mut this = Self::default();
         for record in records {
-            record.encode(&mut this.bytes);
-            this.note(1, record.must_read(), record.version());
+            this.push(record);
         }
         this
+    }
+
+    /// Appends a record.
+    pub fn push(&mut self, record: &Record) {
+        record.encode(&mut self.bytes);
+        self.note(1, record.must_read(), record.version());
     }
 
     /// Appends a [`Record::Publish`] from borrowed parts. The publish path calls this for every message.
     pub fn push_publish(&mut self, head: &PublishHead<'_>, message: &Message) {
         encode_publish(head, message, &mut self.bytes);
-        self.note(1, head.must_read(), head.version(message));
+        self.note(1, head.must_read(message), head.version(message));
     }
 
     /// Appends a copy of `other`.

@@ -4,21 +4,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
-use magpie_codec::{Message, Text, TopicName};
+use magpie_codec::{AmendmentKind, Message, Text, TopicName};
 
 use super::read_position;
-use crate::wire::{put_text, read_bool, read_text, read_topic, read_u8};
+use crate::wire::{put_text, read_bool, read_text, read_topic, read_u8, read_u64};
 use crate::{Archived, DecodeError, Position};
 
 /// The messages to erase. An erasure covers only those that precede it in the partition's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Erasure {
-    /// The message at a position, if it has this topic.
+    /// The message at a position and its edits, if they have this topic.
     Message(TopicName, Position),
     /// All messages of a topic.
     Topic(TopicName),
     /// All messages that a user sent.
     Sender(Text),
+    /// All messages that have expired. Readers hide those anyway, so it only removes them from the disks. Since data format 5.
+    Expired {
+        /// The wall clock of a node that was ready, in Unix milliseconds.
+        until_ms: u64,
+    },
     /// No message: it only clears the disks of the data that the partition has already deleted. That covers the copies which a message
     /// leaves outside its own partition, as a will or in an outbox.
     Leftovers {
@@ -29,7 +34,26 @@ pub enum Erasure {
 
 /// Erasures of one partition, indexed by what they hide. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Erasures(Arc<Index>);
+pub struct Erasures {
+    /// An insert must copy an index that a reader holds. So new erasures collect in the second, and move to the first in batches.
+    indexes: [Arc<Index>; 2],
+    /// No message at or above this position is hidden.
+    end: Position,
+    /// The latest position and the latest time of an [`Erasure::Expired`].
+    expired: Option<(Position, u64)>,
+}
+
+/// The size at which the second index is moved.
+const RECENT_MAX: usize = 256;
+
+/// The parts of a message that decide whether it is erased.
+struct Candidate<'a> {
+    topic: &'a [u8],
+    /// Empty if it has none.
+    sender: &'a [u8],
+    edits: Option<Position>,
+    expires_ms: Option<u64>,
+}
 
 #[derive(Debug, Clone, Default)]
 struct Index {
@@ -38,14 +62,13 @@ struct Index {
     /// Each with the position of its latest erasure.
     topics: BTreeMap<Bytes, Position>,
     senders: BTreeMap<Bytes, Position>,
-    /// No message at or above this position is hidden.
-    end: Position,
 }
 
 const MESSAGE: u8 = 1;
 const TOPIC: u8 = 2;
 const SENDER: u8 = 3;
 const LEFTOVERS: u8 = 4;
+const EXPIRED: u8 = 5;
 
 impl Erasure {
     /// Appends its bytes to `out`.
@@ -64,6 +87,10 @@ impl Erasure {
                 out.put_u8(SENDER);
                 put_text(out, user);
             }
+            Self::Expired { until_ms } => {
+                out.put_u8(EXPIRED);
+                out.put_u64_le(*until_ms);
+            }
             Self::Leftovers { is_urgent } => out.put_slice(&[LEFTOVERS, u8::from(*is_urgent)]),
         }
     }
@@ -78,6 +105,9 @@ impl Erasure {
             MESSAGE => Self::Message(topic(buf)?, read_position(buf)?),
             TOPIC => Self::Topic(topic(buf)?),
             SENDER => Self::Sender(read_text(buf, "erased sender")?.compact()),
+            EXPIRED => Self::Expired {
+                until_ms: read_u64(buf, "expiry time")?,
+            },
             LEFTOVERS => Self::Leftovers {
                 is_urgent: read_bool(buf, "erasure")?,
             },
@@ -85,10 +115,10 @@ impl Erasure {
         })
     }
 
-    /// Whether it can hide a message.
+    /// Whether it can hide a message that would be visible otherwise.
     #[must_use]
     pub const fn names_messages(&self) -> bool {
-        !matches!(self, Self::Leftovers { .. })
+        !matches!(self, Self::Expired { .. } | Self::Leftovers { .. })
     }
 
     /// The approximate memory that it takes while it is pending, in bytes.
@@ -97,7 +127,7 @@ impl Erasure {
         let name = match self {
             Self::Message(topic, _) | Self::Topic(topic) => topic.as_str().len(),
             Self::Sender(user) => user.len(),
-            Self::Leftovers { .. } => 0,
+            Self::Expired { .. } | Self::Leftovers { .. } => 0,
         };
         256 + 2 * name
     }
@@ -106,75 +136,154 @@ impl Erasure {
 impl Erasures {
     /// Adds the erasure that was committed at `at`.
     pub fn insert(&mut self, at: Position, erasure: &Erasure) {
-        let raise = |names: &mut BTreeMap<Bytes, Position>, name: &str| {
-            let latest = names.entry(Bytes::copy_from_slice(name.as_bytes()));
-            latest.and_modify(|it| *it = at.max(*it)).or_insert(at);
-        };
-        let index = Arc::make_mut(&mut self.0);
+        let [settled, recent] = &mut self.indexes;
+        let (recent, copy) = (Arc::make_mut(recent), |name: &str| {
+            Bytes::copy_from_slice(name.as_bytes())
+        });
         match erasure {
             Erasure::Message(topic, position) if *position < at => {
-                let topic = Bytes::copy_from_slice(topic.as_str().as_bytes());
-                index.messages.insert((*position, topic));
+                recent.messages.insert((*position, copy(topic.as_str())));
             }
-            Erasure::Topic(topic) => raise(&mut index.topics, topic.as_str()),
+            Erasure::Topic(topic) => raise(&mut recent.topics, [(copy(topic.as_str()), at)]),
             // An empty name stands for messages without a sender.
-            Erasure::Sender(user) if !user.is_empty() => raise(&mut index.senders, user),
+            Erasure::Sender(user) if !user.is_empty() => {
+                raise(&mut recent.senders, [(copy(user), at)])
+            }
+            Erasure::Expired { until_ms } => {
+                let (position, known_ms) = self.expired.unwrap_or_default();
+                self.expired = Some((position.max(at), known_ms.max(*until_ms)));
+            }
             _ => return,
         }
-        index.end = index.end.max(at);
+        if recent.messages.len() + recent.topics.len() + recent.senders.len() >= RECENT_MAX {
+            let (settled, recent) = (Arc::make_mut(settled), std::mem::take(recent));
+            settled.messages.extend(recent.messages);
+            raise(&mut settled.topics, recent.topics);
+            raise(&mut settled.senders, recent.senders);
+        }
+        self.end = self.end.max(at);
     }
 
     /// Whether they hide no message.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.end == Position::START
+        self.end == Position::START
     }
 
-    /// Whether a message is erased. `sender` is empty if it has none.
+    /// Whether a message is erased.
+    #[inline]
     #[must_use]
-    pub fn hides(&self, topic: &[u8], sender: &[u8], position: Position) -> bool {
-        let index = &*self.0;
-        if position >= index.end {
-            return false;
-        }
-        let is_later = |at: &Position| *at > position;
-        let single = index.messages.range((position, Bytes::new())..);
-        index.topics.get(topic).is_some_and(is_later)
-            || index.senders.get(sender).is_some_and(is_later)
-            || (single.take_while(|(at, _)| *at == position)).any(|(_, of)| of == topic)
+    pub fn hides(&self, message: &Archived<'_>, position: Position) -> bool {
+        let Archived { topic, sender, .. } = *message;
+        position < self.end
+            && self.hides_candidate(
+                &Candidate {
+                    topic,
+                    sender,
+                    edits: message.edits(),
+                    expires_ms: message.expires_ms(),
+                },
+                position,
+            )
     }
 
     /// As [`hides`](Self::hides), for the bytes of one record.
     #[must_use]
     pub fn hides_record(&self, record: &[u8], position: Position) -> bool {
-        position < self.0.end
-            && Archived::of_record(record)
-                .is_some_and(|it| self.hides(it.topic, it.sender, position))
+        position < self.end
+            && Archived::of_record(record).is_some_and(|it| self.hides(&it, position))
     }
 
-    /// As [`hides`](Self::hides), for a decoded message.
+    /// As [`hides`](Self::hides), for a decoded message. It does not consider the expiry.
     #[must_use]
     pub fn hides_message(&self, message: &Message, position: Position) -> bool {
-        let sender = message.sender.as_deref().unwrap_or_default();
-        self.hides(
-            message.topic.as_str().as_bytes(),
-            sender.as_bytes(),
+        let candidate = Candidate {
+            topic: message.topic.as_str().as_bytes(),
+            sender: message.sender.as_deref().unwrap_or_default().as_bytes(),
+            edits: message
+                .amendment()
+                .filter(|it| it.kind == AmendmentKind::Edit)
+                .map(|it| Position(it.original)),
+            expires_ms: None,
+        };
+        self.hides_candidate(&candidate, position)
+    }
+
+    /// Whether a message is erased by its position, its topic or its sender, which is empty if it has none.
+    #[must_use]
+    pub fn hides_original(&self, topic: &[u8], sender: &[u8], position: Position) -> bool {
+        self.hides_candidate(
+            &Candidate {
+                topic,
+                sender,
+                edits: None,
+                expires_ms: None,
+            },
             position,
         )
     }
 
-    /// The topics that are erased wholly or in part, each once.
+    fn hides_candidate(&self, message: &Candidate<'_>, position: Position) -> bool {
+        let is_later = |at: &Position| *at > position;
+        let is_named_by = |index: &Arc<Index>| {
+            let is_single = |position| {
+                let named = index
+                    .messages
+                    .range((position, Bytes::new())..)
+                    .take_while(|(at, _)| *at == position);
+                named.into_iter().any(|(_, of)| of == message.topic)
+            };
+            index.topics.get(message.topic).is_some_and(is_later)
+                || index.senders.get(message.sender).is_some_and(is_later)
+                || is_single(position)
+                || message.edits.is_some_and(is_single)
+        };
+        let has_expired =
+            |(at, until_ms)| is_later(&at) && message.expires_ms.is_some_and(|it| it <= until_ms);
+        position < self.end
+            && (self.expired.is_some_and(has_expired) || self.indexes.iter().any(is_named_by))
+    }
+
+    /// The topics that are erased wholly or in part, ascending and each once.
     #[must_use]
     pub fn topics(&self) -> Vec<&[u8]> {
-        let of_messages = self.0.messages.iter().map(|(_, topic)| topic);
-        let all: BTreeSet<_> = of_messages.chain(self.0.topics.keys()).collect();
-        all.into_iter().map(|topic| &topic[..]).collect()
+        let all = self.indexes.iter().flat_map(|it| {
+            it.messages
+                .iter()
+                .map(|(_, topic)| topic)
+                .chain(it.topics.keys())
+        });
+        BTreeSet::from_iter(all.map(|topic| &topic[..]))
+            .into_iter()
+            .collect()
     }
 
     /// The users whose messages are erased.
     #[must_use]
     pub fn senders(&self) -> Vec<&[u8]> {
-        self.0.senders.keys().map(|user| &user[..]).collect()
+        self.indexes
+            .iter()
+            .flat_map(|it| it.senders.keys())
+            .map(|user| &user[..])
+            .collect()
+    }
+
+    /// The messages that have expired by this time are erased.
+    #[must_use]
+    pub fn expired_ms(&self) -> Option<u64> {
+        self.expired.map(|it| it.1)
+    }
+}
+
+fn raise(
+    names: &mut BTreeMap<Bytes, Position>,
+    erased: impl IntoIterator<Item = (Bytes, Position)>,
+) {
+    for (name, at) in erased {
+        names
+            .entry(name)
+            .and_modify(|it| *it = at.max(*it))
+            .or_insert(at);
     }
 }
 

@@ -75,7 +75,12 @@ fn content_digest(retain: bool, payload: &[u8], properties: Option<&MessagePrope
     content.update(payload);
     if let Some(properties) = properties {
         let mut bytes = BytesMut::new();
-        encode_properties(properties, &mut bytes);
+        // A retry is compared as it was sent, before it is verified.
+        let as_sent = properties.amendment.map(|_| MessageProperties {
+            amendment: None,
+            ..properties.clone()
+        });
+        encode_properties(as_sent.as_ref().unwrap_or(properties), &mut bytes);
         content.update(&bytes);
     }
     u64::from_le_bytes(first(&content.finalize()))

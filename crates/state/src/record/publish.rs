@@ -4,14 +4,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use magpie_codec::{Message, MessageProperties, PacketId, PayloadFormat, QoS, Text};
+use magpie_codec::{
+    Amendment, AmendmentKind, Message, MessageProperties, PacketId, PayloadFormat, QoS, Text,
+};
 
-use super::{PublishKey, kind};
+use super::{PublishKey, kind, read_position};
 use crate::wire::{
     put_bytes, put_text, read_bytes, read_client, read_epoch, read_flags, read_packet_id,
     read_text, read_topic, read_u8, read_u32, read_u64,
 };
-use crate::{ClientId, DecodeError, Epoch};
+use crate::{ClientId, DecodeError, Epoch, Position};
 
 /// A published message, as it is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,8 +39,19 @@ pub struct Publish {
     /// If a check has replaced the payload: the [digest](crate::partition::retry_digest) of the message as it was sent. The [`key`](Self::key) then
     /// describes that message too. Since data format 5.
     pub original: Option<u64>,
+    /// Since data format 5.
+    pub condition: Option<Condition>,
     /// The Application Message.
     pub message: Arc<Message>,
+}
+
+/// A fact that the proposer of a message has read, and that `apply` checks again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    /// The original of this [edit or delete](Amendment) existed at this position. It must not have been erased since.
+    Verified(Position),
+    /// This is the scheduled message that was added at this position. It must still be waiting, and stops waiting now.
+    Scheduled(Position),
 }
 
 /// Identifies a QoS 2 PUBLISH among those of its client, so that a redelivery is recognized.
@@ -73,19 +86,27 @@ pub struct PublishHead<'a> {
     pub owner: Option<&'a Text>,
     /// See [`Publish::original`].
     pub original: Option<u64>,
+    /// See [`Publish::condition`].
+    pub condition: Option<Condition>,
 }
 
 impl PublishHead<'_> {
     /// Whether the record changes the partition's state, so that `apply` must decode it. Its batch must then set
     /// [`has_control`](crate::partition::Append::has_control).
     #[must_use]
-    pub const fn must_read(&self) -> bool {
-        self.retain || self.dedup.is_some() || self.has_more()
+    pub fn must_read(&self, message: &Message) -> bool {
+        self.retain
+            || self.dedup.is_some()
+            || self.has_more()
+            || message.expiry_interval_s().is_some()
     }
 
     /// Whether it has a field that release 0.1.0 cannot read.
     pub(super) const fn has_more(&self) -> bool {
-        self.key.is_some() || self.owner.is_some() || self.original.is_some()
+        self.key.is_some()
+            || self.owner.is_some()
+            || self.original.is_some()
+            || self.condition.is_some()
     }
 }
 
@@ -102,6 +123,14 @@ pub(super) const SENDER: u8 = 0b1000_0000;
 pub(super) const KEY: u8 = 0b0000_0001;
 pub(super) const OWNER: u8 = 0b0000_0010;
 pub(super) const ORIGINAL: u8 = 0b0000_0100;
+/// These two are followed by the position of the [`Condition`].
+pub(super) const VERIFIED: u8 = 0b0000_1000;
+pub(super) const SCHEDULED: u8 = 0b0001_0000;
+
+/// The flags of the properties that precede all others, so that they can be read without decoding. The last two are from data format 5.
+pub(super) const EXPIRY: u8 = 0b0000_0010;
+pub(super) const EDITS: u8 = 0b0100_0000;
+pub(super) const DELETES: u8 = 0b1000_0000;
 
 /// The offset of the publish time in a record: after the kind, the flags and the epoch.
 pub(super) const PUBLISHED_MS_AT: usize = 10;
@@ -121,6 +150,39 @@ impl Publish {
             key: None,
             owner: None,
             original: None,
+            condition: None,
+            message,
+        }
+    }
+
+    /// The reverse of [`head`](Self::head).
+    #[must_use]
+    pub fn new(head: &PublishHead<'_>, message: Arc<Message>) -> Self {
+        let PublishHead {
+            client,
+            epoch,
+            qos,
+            retain,
+            retain_only,
+            published_ms,
+            dedup,
+            key,
+            owner,
+            original,
+            condition,
+        } = *head;
+        Self {
+            client: client.clone(),
+            epoch,
+            qos,
+            retain,
+            retain_only,
+            published_ms,
+            dedup,
+            key,
+            owner: owner.cloned(),
+            original,
+            condition,
             message,
         }
     }
@@ -133,7 +195,7 @@ impl Publish {
     /// When the Message Expiry Interval ends, in Unix milliseconds; `None` if the message has none.
     #[must_use]
     pub fn expires_ms(&self) -> Option<u64> {
-        let seconds = self.message.properties.as_ref()?.expiry_interval_s?;
+        let seconds = self.message.expiry_interval_s()?;
         Some(self.published_ms.saturating_add(u64::from(seconds) * 1000))
     }
 
@@ -157,6 +219,18 @@ impl Publish {
             key: self.key,
             owner: self.owner.as_ref(),
             original: self.original,
+            condition: self.condition,
+        }
+    }
+
+    /// Decodes the first record of `buf`, which must be a publish.
+    ///
+    /// # Errors
+    /// As [`Record::decode`](super::Record::decode).
+    pub fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        match read_u8(buf, "record kind")? {
+            kind::PUBLISH => Self::decode_body(buf),
+            _ => Err(DecodeError::new("record kind", "not a publish")),
         }
     }
 
@@ -176,7 +250,11 @@ impl Publish {
         };
         let more = match flags & MORE {
             0 => 0,
-            _ => read_flags(buf, "more publish flags", KEY | OWNER | ORIGINAL)?,
+            _ => read_flags(
+                buf,
+                "more publish flags",
+                KEY | OWNER | ORIGINAL | VERIFIED | SCHEDULED,
+            )?,
         };
         let key = match more & KEY {
             0 => None,
@@ -185,6 +263,11 @@ impl Publish {
         let original = match more & ORIGINAL {
             0 => None,
             _ => Some(read_u64(buf, "digest of the original")?),
+        };
+        let condition = match more & (VERIFIED | SCHEDULED) {
+            0 => None,
+            VERIFIED => Some(Condition::Verified(read_position(buf)?)),
+            _ => Some(Condition::Scheduled(read_position(buf)?)),
         };
         let owner = match more & OWNER {
             0 => None,
@@ -218,6 +301,7 @@ impl Publish {
             key,
             owner,
             original,
+            condition,
             message,
         })
     }
@@ -236,6 +320,7 @@ pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut Bytes
         key,
         owner,
         original,
+        condition,
     } = head;
     out.reserve(64 + client.0.len() + message.bytes());
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
@@ -260,7 +345,12 @@ pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut Bytes
         out.put_u8(
             flag(key.is_some(), KEY)
                 | flag(owner.is_some(), OWNER)
-                | flag(original.is_some(), ORIGINAL),
+                | flag(original.is_some(), ORIGINAL)
+                | flag(matches!(condition, Some(Condition::Verified(_))), VERIFIED)
+                | flag(
+                    matches!(condition, Some(Condition::Scheduled(_))),
+                    SCHEDULED,
+                ),
         );
     }
     if let Some(key) = key {
@@ -268,6 +358,9 @@ pub fn encode_publish(head: &PublishHead<'_>, message: &Message, out: &mut Bytes
     }
     if let Some(original) = original {
         out.put_u64_le(*original);
+    }
+    if let Some(Condition::Verified(position) | Condition::Scheduled(position)) = condition {
+        out.put_u64_le(position.0);
     }
     if let Some(owner) = owner {
         put_text(out, owner);
@@ -351,6 +444,7 @@ pub(crate) fn encode_properties(properties: &MessageProperties, out: &mut BytesM
         response_topic,
         correlation_data,
         user_properties,
+        amendment,
     } = properties;
     let flag = |set: bool, bit: u8| if set { 1 << bit } else { 0 };
     out.put_u8(
@@ -359,10 +453,20 @@ pub(crate) fn encode_properties(properties: &MessageProperties, out: &mut BytesM
             | flag(expiry_interval_s.is_some(), 1)
             | flag(content_type.is_some(), 2)
             | flag(response_topic.is_some(), 3)
-            | flag(correlation_data.is_some(), 4),
+            | flag(correlation_data.is_some(), 4)
+            | amendment.map_or(0, |it| {
+                if it.kind == AmendmentKind::Edit {
+                    EDITS
+                } else {
+                    DELETES
+                }
+            }),
     );
     if let Some(expiry) = expiry_interval_s {
         out.put_u32_le(*expiry);
+    }
+    if let Some(amendment) = amendment {
+        out.put_u64_le(amendment.original);
     }
     if let Some(content_type) = content_type {
         put_text(out, content_type);
@@ -382,7 +486,7 @@ pub(crate) fn encode_properties(properties: &MessageProperties, out: &mut BytesM
 
 /// The reverse of [`encode_properties`].
 pub(crate) fn decode_properties(buf: &mut Bytes) -> Result<MessageProperties, DecodeError> {
-    let flags = read_flags(buf, "property flags", 0b0011_1111)?;
+    let flags = read_u8(buf, "property flags")?;
     let has = |bit: u8| flags & (1 << bit) != 0;
     let mut properties = MessageProperties {
         payload_format: (has(0) || has(5)).then(|| PayloadFormat::new(has(0))),
@@ -390,6 +494,17 @@ pub(crate) fn decode_properties(buf: &mut Bytes) -> Result<MessageProperties, De
     };
     if has(1) {
         properties.expiry_interval_s = Some(read_u32(buf, "message expiry")?);
+    }
+    if flags & (EDITS | DELETES) != 0 {
+        let kind = if flags & EDITS == 0 {
+            AmendmentKind::Delete
+        } else {
+            AmendmentKind::Edit
+        };
+        properties.amendment = Some(Amendment {
+            kind,
+            original: read_u64(buf, "position of the original")?,
+        });
     }
     if has(2) {
         properties.content_type = Some(read_text(buf, "content type")?);

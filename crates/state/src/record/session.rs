@@ -191,6 +191,7 @@ pub(super) fn encode(record: &Record, out: &mut BytesMut) {
         Record::ReportLost { .. }
         | Record::Publish(_)
         | Record::Replay(_)
+        | Record::Schedule(_)
         | Record::TopicMembership(_)
         | Record::JoinShare { .. }
         | Record::LeaveShare { .. }

@@ -49,6 +49,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
         owner: None,
         message: Arc::new(message.clone()),
         original: None,
+        condition: None,
     };
     let properties = MessageProperties {
         payload_format: Some(PayloadFormat::Utf8),
@@ -60,6 +61,7 @@ fn records_survive_a_round_trip_and_no_prefix_is_taken_for_one() {
             (Text::from_static("a"), Text::from_static("1")),
             (Text::from_static("a"), Text::from_static("2")),
         ],
+        amendment: None,
     };
     let rich = Publish {
         qos: QoS::ExactlyOnce,
@@ -315,6 +317,7 @@ fn a_publish_is_stamped_in_place() {
             sender: None,
         }),
         original: None,
+        condition: None,
     };
     let mut out = BytesMut::new();
     publish.encode(&mut out);

@@ -6,7 +6,7 @@ use magpie_codec::{Message, SubscriptionOptions};
 
 use super::{
     Basis, Binding, CloseKind, Erasure, Inflight, MembershipOptions, PublishHead, Record, ReplayChange, ReplayCursor,
-    ReplayRecord, SessionProgress, StoredSubscription, TopicMembershipRecord as Membership,
+    ReplayRecord, ScheduleRecord, SessionProgress, StoredSubscription, TopicMembershipRecord as Membership,
 };
 use crate::{ReplayTerms, Version};
 
@@ -46,6 +46,11 @@ impl Record {
             | Self::EraseRetained { topic: _, owner: _ }
             | Self::Erase { erasure: Erasure::Message(_, _) | Erasure::Topic(_) | Erasure::Sender(_) | Erasure::Leftovers { is_urgent: _ }, at_ms: _ }
             | Self::CountLost { client: _, epoch: _, messages: _ } => Version::FOURTH,
+            Self::Erase { erasure: Erasure::Expired { until_ms: _ }, at_ms: _ } => Version::FIFTH,
+            Self::Schedule(record) => match &**record {
+                ScheduleRecord::Add { due_ms: _, authority: _, limits: _, publish } => publish.head().version(&publish.message).max(Version::FIFTH),
+                ScheduleRecord::Cancel(_) | ScheduleRecord::CancelUser(_) => Version::FIFTH,
+            },
             Self::TopicMembership(record) => match &**record {
                 Membership::Change { change, start: _, based_on: _, limits: _ } | Membership::Changed { change, start: _, revision: _ } => {
                     Version::newest_of(change.options, of_options).max(Version::FOURTH)
@@ -62,9 +67,10 @@ impl Record {
 impl PublishHead<'_> {
     /// The oldest data format that has a publish record with this head and `message`.
     pub(super) fn version(&self, message: &Message) -> Version {
-        let Self { client: _, epoch: _, qos: _, retain: _, retain_only: _, published_ms: _, dedup: _, key, owner, original } = self;
+        let Self { client: _, epoch: _, qos: _, retain: _, retain_only: _, published_ms: _, dedup: _, key, owner, original, condition } = self;
         let Message { topic: _, payload: _, properties: _, stamp: _, sender } = message;
-        Version::FOURTH.when(sender.is_some()).max(Version::SECOND.when(key.is_some() || owner.is_some())).max(Version::FIFTH.when(original.is_some()))
+        let fifth = Version::FIFTH.when(original.is_some() || condition.is_some() || message.amendment().is_some());
+        Version::FOURTH.when(sender.is_some()).max(Version::SECOND.when(key.is_some() || owner.is_some())).max(fifth)
     }
 }
 

@@ -63,6 +63,7 @@ fn properties() -> Box<MessageProperties> {
         response_topic: Some(TopicName::from_static("chat/u/1")),
         correlation_data: Some(Bytes::from_static(&[1, 2, 3])),
         user_properties: vec![(Text::from_static("a"), Text::from_static("1"))],
+        amendment: None,
     })
 }
 
@@ -88,6 +89,7 @@ fn publish(qos: QoS, is_rich: bool) -> Record {
             sender: None,
         }),
         original: None,
+        condition: None,
     })
 }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use futures::future::try_join_all;
 use magpie_cluster::{Error, HISTORY_SELECTIONS_MAX, HistorySelection, HistoryWindow, Mark};
 use magpie_codec::{Text, TopicFilter, TopicName};
-use magpie_state::{ClientId, PartitionId, Position, TopicMembership, VisibleHistory};
+use magpie_state::{ClientId, LogMessage, PartitionId, Position, TopicMembership, VisibleHistory};
 use serde::{Deserialize, Serialize};
 
 use super::list::NEWEST_BYTES_MAX;
@@ -52,6 +52,8 @@ pub struct Chat {
     pub more: bool,
     /// The newest message that is not quiet.
     pub newest: Option<PageMessage>,
+    /// The latest edit of `newest`.
+    pub newest_edit: Option<PageMessage>,
     /// An id to resume from; `None` without history.
     pub upto: Option<String>,
     /// The time of `newest`, or else of the join.
@@ -98,6 +100,8 @@ struct Row {
     partition: PartitionId,
     read: Position,
     newest: Position,
+    /// An edit of some message follows the newest one.
+    has_edits: bool,
     /// The selection of the newest message; `None` if the user may read no history.
     selection: Option<HistorySelection>,
 }
@@ -231,6 +235,15 @@ impl Reader {
         let counts =
             unread.map(|(partition, rows)| self.count_unread(partition, rows, user, count_max));
         try_join_all(Vec::from_iter(counts)).await?;
+        let edited = by_partition(
+            rows.iter_mut()
+                .filter(|it| it.has_edits && it.chat.newest.is_some()),
+            |it| it.partition,
+        );
+        try_join_all(Vec::from_iter(
+            edited.map(|(partition, rows)| self.find_edits(partition, rows)),
+        ))
+        .await?;
         let chats = rows.into_iter().map(|it| it.chat).collect();
         Ok(ChatList { chats, next })
     }
@@ -306,12 +319,14 @@ impl Reader {
                 unread: 0,
                 more: false,
                 newest: None,
+                newest_edit: None,
                 upto: None,
                 active_ms: membership.start.at_ms,
             },
             partition,
             read: membership.read(),
             newest: Position::START,
+            has_edits: false,
             selection: selection.map(|it| HistorySelection {
                 is_newest_first: true,
                 is_for_chats: true,
@@ -322,10 +337,10 @@ impl Reader {
 
     /// A reply that is full needs another read. One without any message has only searches that have stopped at their limit.
     async fn find_newest(&self, partition: PartitionId, rows: &mut [Row]) -> Result<(), Failure> {
-        let mut open: Vec<_> = rows
-            .iter_mut()
-            .filter_map(|it| Some((it.selection.clone()?, it)))
-            .collect();
+        let mut open = Vec::from_iter(
+            rows.iter_mut()
+                .filter_map(|it| Some((it.selection.clone()?, it))),
+        );
         while !open.is_empty() {
             let (selections, rows): (Vec<_>, Vec<_>) =
                 std::mem::take(&mut open).into_iter().unzip();
@@ -334,13 +349,15 @@ impl Reader {
             for ((mut selection, row), page) in selections.into_iter().zip(rows).zip(pages) {
                 selection.upto = selection.upto.min(page.upto);
                 row.chat.upto = page.floor.map(|_| self.id(partition, selection.upto));
+                row.has_edits |= page.has_edits;
                 if let Some(stored) = page.messages.first() {
-                    let mut newest = PageMessage::new(self.id(partition, stored.position), stored);
-                    if stored.message.bytes() > NEWEST_BYTES_MAX {
-                        newest.omit_payload();
-                    }
                     (row.newest, row.chat.active_ms) = (stored.position, stored.published_ms);
-                    row.chat.newest = Some(newest);
+                    row.chat.newest = Some(self.preview(partition, stored));
+                    // Later reads of this list must not see later messages.
+                    row.selection = Some(HistorySelection {
+                        after: None,
+                        ..selection
+                    });
                 } else if may_be_full && page.next.is_some() {
                     selection.after = page.next;
                     open.push((selection, row));
@@ -348,6 +365,45 @@ impl Reader {
             }
         }
         Ok(())
+    }
+
+    /// The search passes no more messages than that for the newest one did, so only a full reply leaves it unfinished.
+    async fn find_edits(
+        &self,
+        partition: PartitionId,
+        mut rows: Vec<&mut Row>,
+    ) -> Result<(), Failure> {
+        while !rows.is_empty() {
+            let selection = |row: &&mut Row| {
+                Some(HistorySelection {
+                    above: row.newest,
+                    edits_of: Some(row.newest),
+                    ..row.selection.clone()?
+                })
+            };
+            let pages = self
+                .read(
+                    partition,
+                    &Vec::from_iter(rows.iter().filter_map(selection)),
+                )
+                .await?;
+            let may_be_full = pages.iter().any(|it| !it.messages.is_empty());
+            for (row, page) in std::mem::take(&mut rows).into_iter().zip(pages) {
+                row.chat.newest_edit = page.messages.first().map(|it| self.preview(partition, it));
+                if may_be_full && page.messages.is_empty() && page.next.is_some() {
+                    rows.push(row);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn preview(&self, partition: PartitionId, stored: &LogMessage) -> PageMessage {
+        let mut message = PageMessage::new(self.id(partition, stored.position), stored);
+        if stored.message.bytes() > NEWEST_BYTES_MAX {
+            message.omit_payload();
+        }
+        message
     }
 
     async fn count_unread(

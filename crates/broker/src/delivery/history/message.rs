@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use magpie_codec::SENDER_PROPERTY;
+use magpie_codec::{AmendmentKind, SENDER_PROPERTY};
 use magpie_state::LogMessage;
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,12 @@ pub struct PageMessage {
     pub qos: u8,
     /// Its RETAIN flag.
     pub retain: bool,
+    /// For a verified edit: the id of the original.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub edits: Option<String>,
+    /// For a verified delete: the id of the original.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deletes: Option<String>,
     /// The payload, if it is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<String>,
@@ -50,7 +56,9 @@ pub struct PageMessage {
 }
 
 impl PageMessage {
-    pub(super) fn new(id: String, stored: &LogMessage) -> Self {
+    /// A stored message under an id.
+    #[must_use]
+    pub fn new(id: String, stored: &LogMessage) -> Self {
         let message = &stored.message;
         let properties = message.properties.as_deref().cloned().unwrap_or_default();
         let (payload, payload_base64) = text_or_base64(&message.payload);
@@ -63,6 +71,12 @@ impl PageMessage {
             sender: message.sender.as_deref().map(str::to_owned),
             qos: stored.qos as u8,
             retain: stored.retain,
+            edits: message
+                .amended_id(AmendmentKind::Edit)
+                .map(ToString::to_string),
+            deletes: message
+                .amended_id(AmendmentKind::Delete)
+                .map(ToString::to_string),
             payload,
             payload_base64,
             payload_omitted: false,
@@ -86,6 +100,8 @@ impl PageMessage {
             sender: self.sender.take(),
             qos: self.qos,
             retain: self.retain,
+            edits: self.edits.take(),
+            deletes: self.deletes.take(),
             payload_omitted: true,
             ..Self::default()
         };

@@ -1,6 +1,6 @@
 //! One page of a topic's history: backwards from the newest message or an id, or forwards from an id or a time.
 
-use magpie_cluster::HistoryWindow;
+use magpie_cluster::{HistoryPage, HistorySelection, HistoryWindow};
 use magpie_codec::TopicName;
 use magpie_state::Position;
 use serde::{Deserialize, Serialize};
@@ -68,14 +68,9 @@ impl Reader {
     ) -> Result<Option<PageMessage>, Failure> {
         let found = async {
             let partition = self.cluster.partition_of(topic);
-            let mut selection = self.select(topic, vec![HistoryWindow::ALL], 1)?;
-            selection.upto = self.position(id, partition, "id")?;
-            selection.above = Position(selection.upto.0.saturating_sub(1));
             let page = self
-                .read(partition, &[selection])
-                .await?
-                .pop()
-                .unwrap_or_default();
+                .stored(topic, self.position(id, partition, "id")?)
+                .await?;
             page.floor.ok_or_else(Failure::no_history)?;
             Ok(page
                 .messages
@@ -85,6 +80,23 @@ impl Reader {
         let found = found.await;
         count_request("http", &found);
         found
+    }
+
+    /// A page with the message at a position, if the topic's history has it.
+    pub(crate) async fn stored(
+        &self,
+        topic: &TopicName,
+        position: Position,
+    ) -> Result<HistoryPage, Failure> {
+        let selection = HistorySelection {
+            above: Position(position.0.saturating_sub(1)),
+            upto: position,
+            ..self.select(topic, vec![HistoryWindow::ALL], 1)?
+        };
+        let mut pages = self
+            .read(self.cluster.partition_of(topic), &[selection])
+            .await?;
+        Ok(pages.pop().unwrap_or_default())
     }
 
     pub(super) async fn page_within(

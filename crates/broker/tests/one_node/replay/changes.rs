@@ -38,6 +38,7 @@ async fn set_rule(node: &TestNode, filter: &str, bytes_max: u64, now_ms: u64) {
         retention_s: 3600,
         bytes_max,
         now_ms,
+        edit_within_s: 0,
     };
     node.cluster.change_history(change).await.unwrap();
 }

@@ -111,6 +111,10 @@ fn payload(message: &Value) -> String {
         Some(encoded) => ("(Base64) ", encoded),
         None => ("", message["payload"].as_str().unwrap_or_default()),
     };
+    let amends = ["edits", "deletes"]
+        .into_iter()
+        .find_map(|kind| Some(format!("({kind} {}) ", message[kind].as_str()?)));
+    let label = amends.unwrap_or_default() + label;
     match text.char_indices().nth(PAYLOAD_CHARS_MAX) {
         Some((end, _)) => format!("{label}{}... (--json shows all)", &text[..end]),
         None => format!("{label}{text}"),

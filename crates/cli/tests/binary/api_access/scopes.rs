@@ -65,6 +65,8 @@ const EXPECTED: [(&str, &[&str]); 6] = [
             "DELETE /sessions/{id}",
             "PUT /users/{name}/subscriptions/{filter}",
             "DELETE /users/{name}/subscriptions/{filter}",
+            "GET /delayed",
+            "DELETE /delayed/{id}",
             "GET /users/{name}/chats",
             "PUT /users/{name}/chats/{topic}",
             "PUT /users/{name}/memberships/{filter}",

@@ -80,7 +80,8 @@ impl Cluster {
             let mut node = start(&home.path().join(&name), ports + 3 * number, &flags);
             node.arg("--cluster-secret-file").arg(&secret);
             node.args(["--node-name", &name]);
-            node.env("MAGPIE_CLUSTER__CHATS", "true");
+            node.env("MAGPIE_CLUSTER__CHATS", "true")
+                .env("MAGPIE_CLUSTER__DELAYED", "true");
             Process::start(node)
         });
         let nodes: Vec<Process> = nodes.collect();

@@ -23,6 +23,7 @@ fn responses_match_the_openapi_document() {
     access_control(&mut api);
     messages(&mut api);
     history_pages(&mut api);
+    delayed(&mut api);
     erasures(&mut api);
     sinks(&mut api);
     trace(&mut api);
@@ -270,6 +271,19 @@ fn history_pages(api: &mut Api) {
     api.call("DELETE /users/ann/memberships/paged", &NO_BODY, 200);
     api.list("GET /history-rules", "rules");
     api.delete("/history-rules/paged", 204);
+}
+
+fn delayed(api: &mut Api) {
+    let scheduled = api.call(
+        "POST /publish",
+        &json!({ "topic": "later", "payload": "x", "delay_s": 3600 }),
+        200,
+    );
+    api.list("GET /delayed", "messages");
+    api.delete(
+        &format!("/delayed/{}", scheduled["id"].as_str().unwrap()),
+        204,
+    );
 }
 
 fn erasures(api: &mut Api) {

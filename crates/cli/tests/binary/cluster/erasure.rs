@@ -94,6 +94,7 @@ async fn erased_messages_reach_no_client_and_leave_every_disk() {
         ("MAGPIE_PARTITIONS", "3"),
         ("MAGPIE_CLUSTER__LOG_RETAIN", "2s"),
         ("MAGPIE_CLUSTER__ERASE_WITHIN", "10000d"),
+        ("MAGPIE_HISTORY__EXPIRE_WITHIN", "10000d"),
     ])
     .await;
     let dirs: Vec<_> = cluster.nodes.iter().map(Node::data_dir).collect();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use magpie_history::{Error, Suspects};
+use magpie_history::{Error, Rewrites, Suspects};
 use magpie_state::Position;
 use tokio::sync::OwnedMutexGuard;
 
@@ -14,6 +14,7 @@ impl Archive {
     pub(crate) async fn erase(
         &self,
         upto: Position,
+        rewrites: Rewrites,
         exclusive: impl Send + 'static,
     ) -> Result<(), Error> {
         self.follow(upto.index()).await?;
@@ -39,8 +40,11 @@ impl Archive {
             let suspects = Suspects {
                 topics: erasures.topics(),
                 senders: erasures.senders(),
+                expired_ms: erasures.expired_ms(),
             };
-            series.iter().try_for_each(|it| it.erase(&suspects))
+            series
+                .iter()
+                .try_for_each(|it| it.erase(&suspects, rewrites))
         };
         let rewritten = magpie_task::spawn_blocking(rewrite).await;
         rewritten.map_err(|_| Error::Closed)??;

@@ -14,8 +14,8 @@ const BYTES_MAX: u64 = 4 << 20;
 impl PartitionIndex {
     /// Checks the next kept messages above `after`. Returns the erased ones and where to continue; `None` if no message is left.
     ///
-    /// The index knows topics but no senders, so the records are read only if `erasures` name a sender. The result then includes
-    /// the messages of later erasures.
+    /// The index knows only topics and positions, so records are read to find senders, edits and expired messages. The result may then
+    /// include the messages of later erasures.
     pub(crate) async fn erased_kept(
         &self,
         erasures: &Erasures,
@@ -28,17 +28,21 @@ impl PartitionIndex {
         let Some(last) = kept.messages.last().map(|it| it.position) else {
             return Ok(None);
         };
-        let erased = if erasures.senders().is_empty() {
-            let topic = |number: u32| kept.topics[number as usize].as_str().as_bytes();
-            let erased = kept
-                .messages
-                .iter()
-                .filter(|it| erasures.hides(topic(it.topic), &[], it.position));
-            erased.map(|it| it.position).collect()
-        } else {
-            let positions: Vec<_> = kept.messages.iter().map(|it| it.position).collect();
-            self.read(|it| (it.index.at(&positions), ())).await?.1
-        };
+        let (topics, reads_all) = (
+            erasures.topics(),
+            !erasures.senders().is_empty() || erasures.expired_ms().is_some(),
+        );
+        let (mut erased, mut suspects) = (Vec::new(), Vec::new());
+        for it in &kept.messages {
+            let topic = kept.topics[it.topic as usize].as_str().as_bytes();
+            if erasures.hides_original(topic, &[], it.position) {
+                erased.push(it.position);
+            } else if reads_all || topics.binary_search(&topic).is_ok() {
+                suspects.push(it.position);
+            }
+        }
+        erased.extend(self.read(|it| (it.index.at(&suspects), ())).await?.1);
+        erased.sort_unstable();
         match self.group.installs() == installs {
             true => Ok(Some((erased, last))),
             false => Err(io::Error::other("a snapshot has replaced the rows")),

@@ -1,4 +1,4 @@
-//! Delivers the QoS 0 messages of an outbox (wills) to share groups, and counts them as skipped by sinks.
+//! Delivers the QoS 0 messages of a log (wills and scheduled messages) to share groups, and counts them as skipped by sinks.
 //!
 //! Partition leaders do not assign QoS 0 messages from the log to members. As for any other QoS 0 message, the publishing node chooses the
 //! member.
@@ -13,7 +13,7 @@ use super::OutboxParts;
 use crate::{Direct, Event, ShareTarget};
 
 /// Sends each QoS 0 message among `messages`, which the target has just committed, to one member of each matching share group.
-pub(super) async fn hand_over(parts: &OutboxParts, messages: &[Publish]) {
+pub(crate) async fn hand_over(parts: &OutboxParts, messages: &[Publish]) {
     let OutboxParts {
         forwarder,
         events,

@@ -167,7 +167,7 @@ impl Round {
         position <= self.history_upto && known()
     }
 
-    /// Adds the next message, unless it is quiet or has expired. Copies what it keeps, so that the buffer of the read is freed.
+    /// Adds the next message, unless it is quiet, an edit or a delete, or has expired. Copies what it keeps, so that the buffer of the read is freed.
     pub(super) fn add(&mut self, position: Position, publish: &Publish, now_ms: u64) {
         let is_quiet = self.skips_quiet
             && publish
@@ -175,7 +175,10 @@ impl Round {
                 .properties
                 .as_ref()
                 .is_some_and(|it| it.is_quiet());
-        if is_quiet || publish.expires_ms().is_some_and(|at| at <= now_ms) {
+        if is_quiet
+            || publish.message.amendment().is_some()
+            || publish.expires_ms().is_some_and(|at| at <= now_ms)
+        {
             return;
         }
         let (topic, payload) = (&publish.message.topic, &publish.message.payload);

@@ -31,6 +31,7 @@ fn publish(topic: &str, publisher: &'static str, payload: &[u8], expiry_s: Optio
             sender: Some(Text::from_static("ann")),
         }),
         original: None,
+        condition: None,
     }
 }
 

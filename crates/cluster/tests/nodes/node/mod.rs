@@ -263,6 +263,7 @@ pub(crate) const fn head(client: &ClientId, epoch: Epoch) -> PublishHead<'_> {
         key: None,
         owner: None,
         original: None,
+        condition: None,
     }
 }
 

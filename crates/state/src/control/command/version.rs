@@ -29,6 +29,7 @@ impl Requirement {
     pub const CHATS: Self = Self::new(Version::FIFTH, None, "chats and receipts need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const ZONES: Self = Self::new(Version::FOURTH, None, "zones need data format {}");
     const HISTORY: Self = Self::new(Version::FOURTH, None, "history needs data format {}: run `magpie ctl upgrade` once all nodes have this version");
+    const EDITS: Self = Self::new(Version::FIFTH, Some("edit_within_s"), "edits need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const MEMBERSHIPS: Self = Self::new(Version::FOURTH, None, "memberships need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const BACKUP_TIME: Self = Self::new(Version::FOURTH, None, "recording the time of a backup needs data format {}; run `magpie ctl upgrade`");
     const API_KEYS: Self = Self::new(Version::FOURTH, None, "API keys need data format {}: upgrade all nodes, then run `magpie ctl upgrade`");
@@ -76,9 +77,10 @@ impl ControlCommand {
             Self::SetZone { node: _, zone: _ } => vec![Requirement::ZONES],
             Self::UseTopicMemberships => vec![Requirement::MEMBERSHIPS],
             Self::RecordBackup { started_ms: _ } => vec![Requirement::BACKUP_TIME],
-            Self::History(HistoryChange::Set { filter: _, retention_s: _, bytes_max: _, now_ms: _ } | HistoryChange::Remove { filter: _ }) => {
-                vec![Requirement::HISTORY]
+            Self::History(HistoryChange::Set { filter: _, retention_s: _, bytes_max: _, edit_within_s, now_ms: _ }) => {
+                vec![if *edit_within_s == 0 { Requirement::HISTORY } else { Requirement::EDITS }]
             }
+            Self::History(HistoryChange::Remove { filter: _ }) => vec![Requirement::HISTORY],
             Self::Sinks(SinkChange::Add(sink)) => match sink.start {
                 SinkStart::Now | SinkStart::History { from_ms: _ } => vec![Requirement::SINKS],
             },

@@ -42,7 +42,8 @@ impl PartitionCommand {
                 SinkCommand::Rules(_) | SinkCommand::Step(_) => Version::FOURTH,
             },
             Self::History(command) => match command {
-                HistoryCommand::Rules(_) | HistoryCommand::Floor { rule: _, floor: _ } => Version::FOURTH,
+                HistoryCommand::Rules(it) => Version::FIFTH.when(it.rules.iter().any(|rule| rule.edit_within_s > 0)).max(Version::FOURTH),
+                HistoryCommand::Floor { rule: _, floor: _ } => Version::FOURTH,
                 HistoryCommand::Drop { rule: _, floor: _, last_missing: _ } | HistoryCommand::Gap { rule: _, gap: _ } => Version::FIFTH,
             },
         }

@@ -451,6 +451,7 @@ fn encode_will(new: &NewConnection<'_>, stored: &StoredWill, version: Version) -
             sender: sender.cloned(),
         }),
         original: None,
+        condition: None,
     };
     let mut record = BytesMut::new();
     publish.encode(&mut record);

@@ -25,7 +25,7 @@ fn hides(replica: &Replica, to: &str, from: &str, position: Position) -> bool {
     let hides = |state: &PartitionState| {
         state
             .erasures()
-            .hides(to.as_bytes(), from.as_bytes(), position)
+            .hides_original(to.as_bytes(), from.as_bytes(), position)
     };
     assert_eq!(hides(&replica.reloaded()), hides(&replica.state));
     hides(&replica.state)
@@ -136,13 +136,19 @@ fn an_erasure_is_forgotten_only_after_the_trim_and_its_release() {
 #[test]
 fn a_full_list_refuses_erasures_but_not_a_flush() {
     let mut state = PartitionState::default();
+    let mut erase = |index, erasure: &Erasure| {
+        let new = PendingErasure::new(erasure.clone(), 7, None);
+        state
+            .has_capacity_for(&new)
+            .then(|| state.add_erasure(Position::at(index, 0), new))
+            .is_some()
+    };
     let long = Erasure::Topic(TopicName::try_from("x".repeat(60_000)).unwrap());
     let fitting = ERASURE_BYTES_MAX / long.bytes();
-    let accepted =
-        (1..1000).take_while(|index| state.erase(Position::at(*index, 0), long.clone(), 7));
+    let accepted = (1..1000).take_while(|index| erase(*index, &long));
     assert_eq!(accepted.count(), fitting);
     let flush = Erasure::Leftovers { is_urgent: true };
-    assert!((1000..2000).all(|index| state.erase(Position::at(index, 0), flush.clone(), 7)));
+    assert!((1000..2000).all(|index| erase(index, &flush)));
 }
 
 #[test]
@@ -170,4 +176,64 @@ fn a_batch_that_names_no_message_leaves_older_copies_usable() {
             );
         }
     }
+}
+
+#[test]
+fn a_reader_keeps_its_erasures_while_many_are_added() {
+    let (mut erasures, at) = (crate::Erasures::default(), |index| Position::at(index, 0));
+    let mut readers = Vec::new();
+    for index in 1..=1000 {
+        erasures.insert(at(2000 + index), &Erasure::Message(topic("a"), at(index)));
+        readers.push(erasures.clone());
+    }
+    for (known, reader) in (1..).zip(readers).step_by(37) {
+        assert!(
+            (1..=1000).all(|index| reader.hides_original(b"a", b"", at(index)) == (index <= known))
+        );
+    }
+}
+
+#[test]
+fn the_times_of_expiry_are_kept_until_an_erasure_covers_them() {
+    let mut replica = Replica::of_version(Version::FIFTH);
+    let expiring = |seconds| {
+        let mut publish = message("a", "phone", Epoch(1));
+        Arc::make_mut(&mut publish.message)
+            .properties
+            .get_or_insert_default()
+            .expiry_interval_s = Some(seconds);
+        Record::Publish(publish)
+    };
+    // More times than there are ranges.
+    let seconds = Vec::from_iter((1..=50).map(|it| it * it * 10));
+    replica.send(
+        A1,
+        &Vec::from_iter(seconds.iter().rev().copied().map(expiring)),
+    );
+    let first = Position::at(replica.index, 0);
+    for seconds in seconds {
+        let (until_ms, record) = (
+            1 + u64::from(seconds) * 1000,
+            crate::EncodedRecords::of(&[expiring(seconds)]),
+        );
+        assert!(record.must_read());
+        let record = record.into_bytes();
+        assert!(
+            replica
+                .reloaded()
+                .next_expiry_ms()
+                .is_some_and(|it| it <= until_ms)
+        );
+        assert!(!replica.state.erasures().hides_record(&record, first));
+        let at = erase(&mut replica, Erasure::Expired { until_ms });
+        assert!(replica.reloaded().erasures().hides_record(&record, first));
+        assert!(!replica.state.erasures().hides_record(&record, at));
+    }
+    erase(
+        &mut replica,
+        Erasure::Expired {
+            until_ms: 25_002_000,
+        },
+    );
+    assert_eq!(replica.state.next_expiry_ms(), None);
 }

@@ -22,6 +22,7 @@ fn set(control: &mut ControlState, filter: &str, retention_s: u64, now_ms: u64) 
         retention_s,
         bytes_max: retention_s * 1000,
         now_ms,
+        edit_within_s: 0,
     };
     change(control, set)
 }

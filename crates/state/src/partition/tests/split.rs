@@ -507,6 +507,7 @@ fn every_child_has_the_history_rules_with_its_parents_floor() {
         retention_s: 60,
         bytes_max: 1 << 20,
         now_ms: 5,
+        edit_within_s: 0,
     };
     rules.apply(set).unwrap();
     let mut old = Old::new();
@@ -567,7 +568,14 @@ fn a_pending_erasure_hides_its_messages_in_every_child() {
     let hides = |it: &Replica| {
         it.state
             .erasures()
-            .hides(b"chat/1", b"ann", Position::at(1, 0))
+            .hides_original(b"chat/1", b"ann", Position::at(1, 0))
     };
     assert_eq!(those(&old.split(), hides), CHILDREN);
+}
+
+#[test]
+fn a_scheduled_message_goes_to_the_child_of_its_topic() {
+    let mut old = Old::new();
+    old.replicas[0].send(A1, &[scheduled::add(name(2), None, 5, 1)]);
+    assert_eq!(those(&old.split(), |it| scheduled::waiting(it) == [5]), [2]);
 }

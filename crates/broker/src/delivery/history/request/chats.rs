@@ -95,7 +95,7 @@ impl Envelope {
         if json_bytes(&self.around(&list)) > bytes_max {
             list.chats
                 .iter_mut()
-                .filter_map(|it| it.newest.as_mut())
+                .flat_map(|it| it.newest.iter_mut().chain(&mut it.newest_edit))
                 .for_each(|it| it.omit_payload());
         }
         json(&self.around(&list))

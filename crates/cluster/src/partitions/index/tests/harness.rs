@@ -259,5 +259,6 @@ pub(crate) fn publish(from: &str, topic: &str, qos: QoS, payload: Bytes) -> Publ
             sender: None,
         }),
         original: None,
+        condition: None,
     }
 }

@@ -236,6 +236,7 @@ mod tests {
                 sender: None,
             }),
             original: None,
+            condition: None,
         };
         Retained {
             topic,

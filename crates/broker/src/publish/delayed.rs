@@ -1,0 +1,93 @@
+//! Turns a message to `$delayed/SECONDS/TOPIC` into one for its real topic, with a delay. The topic's partition stores and later publishes it.
+
+use magpie_access::Policy;
+use magpie_auth::{By, Identity};
+use magpie_cluster::Cluster;
+use magpie_codec::TopicName;
+use magpie_state::{Authority, ScheduleLimits, Version};
+
+use super::refusal::{Cause, Refusal};
+use super::{Outgoing, Purpose};
+
+const PREFIX: &str = "$delayed/";
+
+/// When a message is to be published, and how its permission is checked then.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Delay {
+    pub(crate) seconds: u32,
+    pub(crate) authority: Authority,
+    pub(crate) limits: ScheduleLimits,
+}
+
+impl Purpose {
+    pub(crate) fn delayed(cluster: &Cluster, seconds: u32, authority: Authority) -> Self {
+        Self::Delayed(Box::new(Delay {
+            seconds,
+            authority,
+            limits: cluster.schedule_limits(),
+        }))
+    }
+}
+
+/// Whether `topic` schedules a message, which it does only with `cluster.delayed`.
+#[inline]
+#[must_use]
+pub fn is_delayed(cluster: &Cluster, topic: &TopicName) -> bool {
+    topic.is_dollar() && topic.as_str().starts_with(PREFIX) && cluster.delay_max().is_some()
+}
+
+/// The delay and the real topic of one that [is delayed](is_delayed).
+pub(crate) fn split(cluster: &Cluster, topic: &TopicName) -> Result<(u32, TopicName), Refusal> {
+    let invalid = Cause::InvalidDelay.because("a scheduled message needs the topic $delayed/SECONDS/TOPIC, with a whole number of seconds");
+    let (seconds, topic) = topic.as_str()[PREFIX.len()..]
+        .split_once('/')
+        .ok_or(invalid)?;
+    if seconds.is_empty()
+        || !seconds.bytes().all(|it| it.is_ascii_digit())
+        || topic.starts_with(PREFIX)
+    {
+        return Err(invalid);
+    }
+    let topic = TopicName::try_from(topic).map_err(|_| invalid)?;
+    Ok((check(cluster, seconds.parse().unwrap_or(u64::MAX))?, topic))
+}
+
+/// Checks that the cluster can schedule a message with this delay.
+pub(crate) fn check(cluster: &Cluster, seconds: u64) -> Result<u32, Refusal> {
+    let max = cluster.delay_max().ok_or(
+        Cause::NotEnabled
+            .because("scheduled messages are not enabled: set cluster.delayed on all nodes"),
+    )?;
+    let seconds = u32::try_from(seconds)
+        .ok()
+        .filter(|_| seconds <= max.as_secs());
+    let seconds =
+        seconds.ok_or(Cause::InvalidDelay.because("the delay is longer than cluster.delay_max"))?;
+    if cluster.has_wrong_clock() {
+        return Err(
+            Cause::Unavailable.because("the clock of this node is wrong: retry on another node")
+        );
+    }
+    match cluster.allows(Version::FIFTH) {
+true => Ok(seconds),
+false => Err(Cause::NotEnabled.because("scheduled messages need data format 5: run `magpie ctl upgrade` once all nodes have this release")),
+}
+}
+
+/// The source of a client's permission for a message. The rules of a token are not stored, so they are evaluated now.
+pub(crate) fn authority(identity: &Identity, outgoing: &Outgoing) -> Authority {
+    let subject = &identity.subject;
+    let is_allowed_alone = || {
+        Policy::default()
+            .publish_modes(subject, outgoing.message.topic.as_str())
+            .contains(outgoing.qos, outgoing.retain)
+    };
+    match &subject.own_rules {
+        _ if matches!(identity.by, By::Users | By::Scram) => Authority::User,
+        _ if subject.is_superuser => Authority::Unrestricted,
+        None => Authority::Client,
+        Some(_) if is_allowed_alone() => Authority::OwnRules,
+        Some(own) if own.is_exhaustive => Authority::Member,
+        Some(_) => Authority::RestrictedClient,
+    }
+}

@@ -1,0 +1,68 @@
+//! The reasons for which a checked, amending or scheduled message is refused, as MQTT clients and the HTTP API report them.
+
+use magpie_codec::ReasonCode;
+use magpie_state::partition::Rejection;
+
+/// Why a message was not stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{why}")]
+pub struct Refusal {
+    /// Decides the reason code and the HTTP status.
+    pub cause: Cause,
+    /// The Reason String, with the remedy.
+    pub why: &'static str,
+}
+
+/// The kinds of [`Refusal`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// The properties or the QoS are invalid.
+    InvalidMessage,
+    /// The delay or the topic behind it is invalid.
+    InvalidDelay,
+    /// The publisher may not change the original.
+    Forbidden,
+    /// The original does not exist.
+    Missing,
+    /// The setting or the data format is lacking.
+    NotEnabled,
+    /// A limit is reached.
+    Full,
+    /// A retry may succeed.
+    Unavailable,
+}
+
+impl Cause {
+    pub(crate) const fn because(self, why: &'static str) -> Refusal {
+        Refusal { cause: self, why }
+    }
+
+    pub(crate) const fn reason(self) -> ReasonCode {
+        match self {
+            Self::InvalidMessage | Self::NotEnabled | Self::Unavailable => {
+                ReasonCode::ImplementationSpecificError
+            }
+            Self::InvalidDelay => ReasonCode::TopicNameInvalid,
+            // Clients retry 0x83.
+            Self::Forbidden | Self::Missing => ReasonCode::NotAuthorized,
+            Self::Full => ReasonCode::QuotaExceeded,
+        }
+    }
+
+    /// Whether a retry would be refused too.
+    pub(crate) const fn is_permanent(self) -> bool {
+        !matches!(self, Self::NotEnabled | Self::Full | Self::Unavailable)
+    }
+}
+
+impl From<Rejection> for Refusal {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+Rejection::OriginalErased => Cause::Missing.because("the topic has no message with this id: it is unknown, deleted or expired"),
+Rejection::Outdated => Cause::Unavailable.because("the original could not be confirmed: retry"),
+Rejection::ErasuresFull => Cause::Full.because("too many deleted messages are waiting to leave the disks: retry later"),
+Rejection::ScheduleFull => Cause::Full.because("too many messages are scheduled (cluster.delayed_max, cluster.delayed_bytes_max)"),
+Rejection::UserScheduleFull => Cause::Full.because("the user has too many scheduled messages (cluster.user_delayed_max, cluster.user_delayed_bytes_max)"),
+}
+    }
+}

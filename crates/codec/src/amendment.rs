@@ -1,0 +1,84 @@
+//! Edits and deletes: messages that name an earlier message of their topic in a user property.
+
+use crate::{Message, MessageProperties, Text};
+
+/// The broker's record that it has verified an edit or a delete. A publisher can set the user property, but never this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Amendment {
+    /// Whether it edits or deletes the original.
+    pub kind: AmendmentKind,
+    /// The original's position in the log of the topic's partition.
+    pub original: u64,
+}
+
+/// The effect of an [`Amendment`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AmendmentKind {
+    /// The message is a new version of the original.
+    Edit,
+    /// The original and its edits are erased.
+    Delete,
+}
+
+impl AmendmentKind {
+    /// The name of the user property that holds the original's id.
+    #[must_use]
+    pub const fn property(self) -> &'static str {
+        match self {
+            Self::Edit => "magpie-edits",
+            Self::Delete => "magpie-deletes",
+        }
+    }
+
+    fn of_property(name: &str) -> Option<Self> {
+        [Self::Edit, Self::Delete]
+            .into_iter()
+            .find(|it| it.property() == name)
+    }
+}
+
+impl MessageProperties {
+    /// The ids that the user properties claim to edit or delete, whether or not that is verified.
+    pub fn claimed_amendments(&self) -> impl Iterator<Item = (AmendmentKind, &Text)> {
+        self.user_properties
+            .iter()
+            .filter_map(|(name, id)| Some((AmendmentKind::of_property(name)?, id)))
+    }
+}
+
+impl Message {
+    /// Present if it is a verified edit or delete.
+    #[inline]
+    #[must_use]
+    pub fn amendment(&self) -> Option<Amendment> {
+        self.properties.as_ref()?.amendment
+    }
+
+    /// The original's id, if this is a verified amendment of that kind.
+    #[must_use]
+    pub fn amended_id(&self, kind: AmendmentKind) -> Option<&Text> {
+        self.amendment().filter(|it| it.kind == kind)?;
+        Some(self.properties.as_ref()?.claimed_amendments().next()?.1)
+    }
+
+    /// Whether it has the user property of an edit or a delete without being verified.
+    #[inline]
+    #[must_use]
+    pub fn has_unverified_amendment(&self) -> bool {
+        self.properties
+            .as_ref()
+            .is_some_and(|it| it.amendment.is_none() && it.claimed_amendments().next().is_some())
+    }
+
+    /// A copy without the user properties of edits and deletes.
+    #[must_use]
+    pub fn without_amendment(&self) -> Self {
+        let mut message = self.clone();
+        if let Some(properties) = &mut message.properties {
+            properties
+                .user_properties
+                .retain(|(name, _)| AmendmentKind::of_property(name).is_none());
+        }
+        message
+    }
+}

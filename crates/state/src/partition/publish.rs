@@ -1,0 +1,245 @@
+//! Applies the records that carry a message: decides whether it counts, and performs its effects on the state.
+
+use magpie_codec::{AmendmentKind, QoS};
+
+use super::keys::KeyLookup;
+use super::received::PacketIdCheck;
+use super::retained::RetainOutcome;
+use super::{Outcome, PartitionState, PendingErasure, Rejection};
+use crate::{
+    ClientId, Condition, Dedup, Erasure, NodeIncarnation, Position, Publish, PublishKey,
+    ScheduleRecord, Version,
+};
+
+/// Why a message that is no retry has no effect.
+enum Dropped {
+    /// A limit on retained messages is reached.
+    Full,
+    /// Another record has already done its work.
+    Needless,
+    Rejected(Rejection),
+}
+
+impl PartitionState {
+    /// The position of an earlier message that a publish would repeat: by its QoS 2 identifier and [digest](super::retry_digest), or by its
+    /// idempotency key as it is stored.
+    #[must_use]
+    pub fn first_attempt(
+        &self,
+        client: &ClientId,
+        dedup: Option<(Dedup, u64)>,
+        key: Option<PublishKey>,
+    ) -> Option<Position> {
+        let by_id = dedup.and_then(|(dedup, digest)| self.received.find(client, dedup, digest));
+        by_id.or_else(|| match self.keys.find(&key?, &key?) {
+            KeyLookup::Repeat(first) => Some(first),
+            KeyLookup::New | KeyLookup::Conflict => None,
+        })
+    }
+
+    /// A message that must not be delivered is listed in `outcome`.
+    pub(super) fn apply_publish(
+        &mut self,
+        at: Position,
+        stream: NodeIncarnation,
+        publish: &Publish,
+        outcome: &mut Outcome,
+    ) {
+        // No connection waits for the will of a fenced connection, nor for a scheduled message, and both must still be published.
+        let is_awaited =
+            !stream.is_outbox() && !matches!(publish.condition, Some(Condition::Scheduled(_)));
+        self.once(at, is_awaited, publish, outcome, |state| {
+            state.take_effect(at, is_awaited, publish)
+        });
+    }
+
+    pub(super) fn apply_schedule(
+        &mut self,
+        at: Position,
+        record: ScheduleRecord,
+        outcome: &mut Outcome,
+    ) {
+        match record {
+            ScheduleRecord::Add {
+                due_ms,
+                authority,
+                limits,
+                publish,
+            } => self.once(at, true, &publish, outcome, |state| {
+                state
+                    .scheduled
+                    .add(
+                        at,
+                        (due_ms, authority, limits),
+                        &publish,
+                        &mut state.changed,
+                    )
+                    .map_err(Dropped::Rejected)
+            }),
+            ScheduleRecord::Cancel(position) => {
+                if !self.scheduled.remove(position, &mut self.changed) {
+                    outcome.refused.push(at.ordinal());
+                }
+            }
+            ScheduleRecord::CancelUser(user) => self
+                .scheduled
+                .erase(&Erasure::Sender(user), &mut self.changed),
+        }
+    }
+
+    /// Checks a message against fences, QoS 2 Packet Identifiers and idempotency keys, and runs `effect` if it is new.
+    fn once(
+        &mut self,
+        at: Position,
+        is_awaited: bool,
+        publish: &Publish,
+        outcome: &mut Outcome,
+        effect: impl FnOnce(&mut Self) -> Result<(), Dropped>,
+    ) {
+        let ordinal = at.ordinal();
+        if is_awaited && self.fences.refuses(&publish.client, publish.epoch) {
+            return outcome.refused.push(ordinal);
+        }
+        if let Some(dedup) = publish.dedup {
+            match self
+                .received
+                .take(publish, dedup, at, self.version, &mut self.changed)
+            {
+                PacketIdCheck::New => {}
+                PacketIdCheck::Repeat(first) => {
+                    outcome
+                        .originals
+                        .extend(first.map(|first| (ordinal, first)));
+                    return outcome.duplicates.push(ordinal);
+                }
+                PacketIdCheck::Ended => return outcome.refused.push(ordinal),
+            }
+        }
+        let stored_key = match self.version >= Version::FOURTH && publish.original.is_none() {
+            true => (publish.key).map(|key| key.without_expiry(publish.retain, &publish.message)),
+            false => publish.key,
+        };
+        if let (Some(sent), Some(stored)) = (&publish.key, &stored_key) {
+            match self.keys.find(sent, stored) {
+                KeyLookup::New if self.keys.own_len() as u64 >= self.limits.keys_max => {
+                    self.forget_packet_id(publish);
+                    return outcome.full.push(ordinal);
+                }
+                KeyLookup::New => {}
+                KeyLookup::Repeat(first) => {
+                    if let Some(Dedup { packet_id, .. }) = publish.dedup {
+                        self.received.place(&publish.client, packet_id, first);
+                    }
+                    outcome.originals.push((ordinal, first));
+                    return outcome.duplicates.push(ordinal);
+                }
+                KeyLookup::Conflict => {
+                    self.forget_packet_id(publish);
+                    return outcome.conflicting.push(ordinal);
+                }
+            }
+        }
+        if let Err(dropped) = effect(self) {
+            self.forget_packet_id(publish);
+            return match dropped {
+                Dropped::Full => outcome.full.push(ordinal),
+                Dropped::Needless => outcome.duplicates.push(ordinal),
+                Dropped::Rejected(why) => outcome.rejected.push((ordinal, why)),
+            };
+        }
+        if let Some(key) = stored_key {
+            self.keys.insert(key, at, &mut self.changed);
+        }
+    }
+
+    fn take_effect(
+        &mut self,
+        at: Position,
+        is_awaited: bool,
+        publish: &Publish,
+    ) -> Result<(), Dropped> {
+        // The text is in the log even if the message is dropped.
+        if let Some(expires_ms) = publish
+            .expires_ms()
+            .filter(|_| self.version >= Version::FIFTH)
+        {
+            self.expiries.note(expires_ms, &mut self.changed);
+        }
+        let erasure = match publish.condition {
+            None => None,
+            Some(Condition::Verified(upto)) => self.check_amendment(at, upto, publish)?,
+            Some(Condition::Scheduled(row)) if self.scheduled.remove(row, &mut self.changed) => {
+                None
+            }
+            Some(Condition::Scheduled(row)) => {
+                if self.newest_erasure() > row {
+                    self.scrub_again(at, publish.published_ms);
+                }
+                return Err(Dropped::Needless);
+            }
+        };
+        // [MQTT-3.3.1-8], [MQTT-3.3.1-12 v3.1.1]
+        if publish.retain {
+            let kept = self
+                .retained
+                .publish(at, publish, &self.limits, &mut self.changed);
+            // If a retained message limit is reached, reject a message whose publisher waits for an acknowledgement. Any other message is
+            // delivered without being retained, because there is no way to report the rejection.
+            if kept == RetainOutcome::Full && publish.qos > QoS::AtMostOnce && is_awaited {
+                return Err(Dropped::Full);
+            }
+        }
+        if let Some(erasure) = erasure {
+            self.add_erasure(at, erasure);
+        }
+        Ok(())
+    }
+
+    /// Checks that the original of an edit or a delete has not been erased since it was read at `upto`. Returns the erasure of a delete.
+    fn check_amendment(
+        &mut self,
+        at: Position,
+        upto: Position,
+        publish: &Publish,
+    ) -> Result<Option<PendingErasure>, Dropped> {
+        let Some(amendment) = publish.message.amendment() else {
+            return Ok(None);
+        };
+        // The HTTP API has no client id, and the sender that it names need not be the original's.
+        let user = publish.user().filter(|_| !publish.client.0.is_empty());
+        let (topic, original) = (&publish.message.topic, Position(amendment.original));
+        let is_erased = self.erasures().hides_original(
+            topic.as_str().as_bytes(),
+            user.map_or(&[], |it| it.as_bytes()),
+            original,
+        );
+        let rejection = match amendment.kind {
+            AmendmentKind::Delete if is_erased => return Err(Dropped::Needless),
+            AmendmentKind::Edit if is_erased => Rejection::OriginalErased,
+            // Nothing says any more what that erasure named.
+            _ if self.erasure_progress().last_forgotten > upto => Rejection::Outdated,
+            AmendmentKind::Edit => return Ok(None),
+            AmendmentKind::Delete => {
+                let erasure = PendingErasure::new(
+                    Erasure::Message(topic.compact(), original),
+                    publish.published_ms,
+                    user,
+                );
+                match self.has_capacity_for(&erasure) {
+                    true => return Ok(Some(erasure)),
+                    false => return Err(Dropped::Rejected(Rejection::ErasuresFull)),
+                }
+            }
+        };
+        self.scrub_again(at, publish.published_ms);
+        Err(Dropped::Rejected(rejection))
+    }
+
+    /// Frees the Packet Identifier of a rejected message, so that its next use is not mistaken for a duplicate.
+    fn forget_packet_id(&mut self, publish: &Publish) {
+        if let Some(Dedup { session, packet_id }) = publish.dedup {
+            self.received
+                .release(&publish.client, session, Some(packet_id), &mut self.changed);
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! The scheduled messages of a partition's topics. The leader publishes each with a record that also removes it, so exactly once. Since data
+//! format 5.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::{Changed, PartitionState, Rejection, table};
+use crate::record::read_position;
+use crate::wire::read_u64;
+use crate::{
+    Archived, Authority, DecodeError, Erasure, Position, Publish, PublishHead, ScheduleLimits,
+    ScheduleSize, encode_publish,
+};
+
+/// A message that waits for its time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Scheduled {
+    /// In Unix milliseconds.
+    pub due_ms: u64,
+    /// Decides how the publisher's permission is checked again.
+    pub authority: Authority,
+    /// Its publish record, in an allocation of its own.
+    pub record: Bytes,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Schedule {
+    /// By the position of the record that added them. The other fields are derived from this one.
+    by_position: BTreeMap<Position, Scheduled>,
+    by_time: BTreeSet<(u64, Position)>,
+    by_user: BTreeMap<Box<[u8]>, ScheduleSize>,
+    size: ScheduleSize,
+}
+
+impl PartitionState {
+    /// The scheduled messages that follow a due time and a position, in that order.
+    pub fn scheduled_after(
+        &self,
+        after: (u64, Position),
+    ) -> impl Iterator<Item = (Position, &Scheduled)> {
+        let Schedule {
+            by_position,
+            by_time,
+            ..
+        } = &self.scheduled;
+        by_time
+            .range((Excluded(after), Unbounded))
+            .map(|(_, at)| (*at, &by_position[at]))
+    }
+
+    /// The amount of all scheduled messages.
+    #[must_use]
+    pub const fn schedule_size(&self) -> ScheduleSize {
+        self.scheduled.size
+    }
+}
+
+impl Scheduled {
+    /// Its topic and sender, without decoding it.
+    #[must_use]
+    pub fn parts(&self) -> Archived<'_> {
+        Archived::of_record(&self.record).expect("only publish records are stored")
+    }
+
+    /// The message as it was scheduled.
+    #[must_use]
+    pub fn publish(&self) -> Publish {
+        Publish::decode(&mut self.record.clone()).expect("only publish records are stored")
+    }
+
+    fn size(&self) -> ScheduleSize {
+        ScheduleSize {
+            messages: 1,
+            bytes: self.record.len() as u64,
+        }
+    }
+}
+
+impl Schedule {
+    pub(super) fn add(
+        &mut self,
+        at: Position,
+        (due_ms, authority, limits): (u64, Authority, ScheduleLimits),
+        publish: &Publish,
+        changed: &mut Changed,
+    ) -> Result<(), Rejection> {
+        // The marks of a retry belong to the scheduling, not to the later publication.
+        let (head, mut record) = (
+            PublishHead {
+                dedup: None,
+                key: None,
+                original: None,
+                ..publish.head()
+            },
+            BytesMut::new(),
+        );
+        encode_publish(&head, &publish.message, &mut record);
+        let new = Scheduled {
+            due_ms,
+            authority,
+            record: Bytes::copy_from_slice(&record),
+        };
+        let exceeds = |size: ScheduleSize, limit: ScheduleSize| {
+            size.messages >= limit.messages || size.bytes + new.size().bytes > limit.bytes
+        };
+        let sender = new.parts().sender;
+        if !sender.is_empty()
+            && exceeds(
+                self.by_user.get(sender).copied().unwrap_or_default(),
+                limits.user,
+            )
+        {
+            return Err(Rejection::UserScheduleFull);
+        }
+        if exceeds(self.size, limits.all) {
+            return Err(Rejection::ScheduleFull);
+        }
+        self.insert(at, new);
+        changed.insert(key(at));
+        Ok(())
+    }
+
+    fn insert(&mut self, at: Position, new: Scheduled) {
+        let of_user = self.by_user.entry(new.parts().sender.into()).or_default();
+        for size in [of_user, &mut self.size] {
+            size.messages += 1;
+            size.bytes += new.size().bytes;
+        }
+        self.by_time.insert((new.due_ms, at));
+        self.by_position.insert(at, new);
+    }
+
+    /// Returns whether the message was there.
+    pub(super) fn remove(&mut self, at: Position, changed: &mut Changed) -> bool {
+        let Some(gone) = self.by_position.remove(&at) else {
+            return false;
+        };
+        let sender = gone.parts().sender;
+        for size in self
+            .by_user
+            .get_mut(sender)
+            .into_iter()
+            .chain([&mut self.size])
+        {
+            size.messages -= 1;
+            size.bytes -= gone.size().bytes;
+        }
+        if self.by_user.get(sender).is_some_and(|it| it.messages == 0) {
+            self.by_user.remove(sender);
+        }
+        self.by_time.remove(&(gone.due_ms, at));
+        changed.insert(key(at));
+        true
+    }
+
+    /// Removes the messages that an erasure names.
+    pub(super) fn erase(&mut self, erasure: &Erasure, changed: &mut Changed) {
+        let (positions, topic, sender) = match erasure {
+            Erasure::Message(topic, at) => (*at..=*at, Some(topic), None),
+            Erasure::Topic(topic) => (Position::START..=Position(u64::MAX), Some(topic), None),
+            Erasure::Sender(user)
+                if !user.is_empty() && self.by_user.contains_key(&user.as_bytes()[..]) =>
+            {
+                (Position::START..=Position(u64::MAX), None, Some(user))
+            }
+            // The expiry of a scheduled message counts from its publication.
+            Erasure::Sender(_) | Erasure::Expired { .. } | Erasure::Leftovers { .. } => return,
+        };
+        let is_named = |it: Archived<'_>| {
+            topic.is_some_and(|topic| topic.as_str().as_bytes() == it.topic)
+                || sender.is_some_and(|user| user.as_bytes() == it.sender)
+        };
+        let named = self
+            .by_position
+            .range(positions)
+            .filter(|(_, it)| is_named(it.parts()));
+        for at in Vec::from_iter(named.map(|(at, _)| *at)) {
+            self.remove(at, changed);
+        }
+    }
+
+    /// Gives each message to the child that has its topic.
+    pub(super) fn split(&self, children: &mut super::split::Children<'_>) {
+        for (at, it) in &self.by_position {
+            children
+                .of(&String::from_utf8_lossy(it.parts().topic))
+                .scheduled
+                .insert(*at, it.clone());
+        }
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
+        self.by_position.keys().map(|at| key(*at))
+    }
+
+    pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let it = self
+            .by_position
+            .get(&Position(u64::from_le_bytes(key.try_into().ok()?)))?;
+        Some(
+            [
+                &it.due_ms.to_le_bytes()[..],
+                &[it.authority as u8],
+                &it.record,
+            ]
+            .concat(),
+        )
+    }
+
+    pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
+        let (due_ms, authority) = (
+            read_u64(&mut value, "due time")?,
+            Authority::decode(&mut value)?,
+        );
+        Publish::decode(&mut value.clone())?;
+        self.insert(
+            read_position(&mut key)?,
+            Scheduled {
+                due_ms,
+                authority,
+                record: value,
+            },
+        );
+        Ok(())
+    }
+}
+
+fn key(at: Position) -> Vec<u8> {
+    let mut key = vec![table::SCHEDULED];
+    key.put_u64_le(at.0);
+    key
+}

@@ -1,0 +1,120 @@
+//! Edits and deletes that race with erasures, and the capacity for deletes.
+
+use magpie_codec::AmendmentKind::{Delete, Edit};
+use magpie_codec::{Amendment, AmendmentKind};
+
+use super::*;
+use crate::{Condition, EncodedRecords, Erasure};
+
+const ORIGINAL: Position = Position::at(1, 0);
+
+fn amending(kind: AmendmentKind, original: Position, user: &str) -> Publish {
+    let mut publish = message("chat", "phone", Epoch(1));
+    let message = Arc::make_mut(&mut publish.message);
+    message.sender = Some(Text::try_from(user).unwrap());
+    message.properties.get_or_insert_default().amendment = Some(Amendment {
+        kind,
+        original: original.0,
+    });
+    Publish {
+        condition: Some(Condition::Verified(ORIGINAL)),
+        ..publish
+    }
+}
+
+fn by_ann(kind: AmendmentKind) -> Record {
+    Record::Publish(amending(kind, ORIGINAL, "ann"))
+}
+
+#[test]
+fn a_delete_erases_the_original_and_its_edits_and_wins_every_race() {
+    let mut replica = Replica::of_version(Version::FIFTH);
+    let retained_edit = Record::Publish(Publish {
+        retain: true,
+        ..amending(Edit, ORIGINAL, "ann")
+    });
+    let of_another = Record::Publish(amending(Edit, Position::at(1, 1), "ann"));
+    let records = [
+        retained_edit,
+        of_another,
+        by_ann(Delete),
+        by_ann(Edit),
+        by_ann(Delete),
+    ];
+    let outcome = replica.send(A1, &records);
+    assert_eq!(
+        (&outcome.rejected[..], &outcome.duplicates[..]),
+        (&[(3, Rejection::OriginalErased)][..], &[4][..])
+    );
+    assert_eq!(outcome.skipped(), [3, 4]);
+    let answer = PartitionAnswer::Append(AppendAnswer::Accepted(outcome));
+    assert_eq!(PartitionAnswer::decode(answer.encode()), Ok(answer));
+
+    let state = replica.reloaded();
+    let is_hidden = |ordinal: u32| {
+        state.erasures().hides_record(
+            &EncodedRecords::of(&records[ordinal as usize..][..1]).into_bytes(),
+            Position::at(replica.index, ordinal),
+        )
+    };
+    assert_eq!([0, 1, 2].map(is_hidden), [true, false, false]);
+    assert!(state.erasures().hides_original(b"chat", b"", ORIGINAL));
+    assert_eq!(state.retained_count(), 0);
+    assert_eq!(
+        state.newest_erasure(),
+        Position::at(replica.index, 3),
+        "the rejected text must leave the log too"
+    );
+}
+
+#[test]
+fn a_verification_from_before_a_forgotten_erasure_does_not_count() {
+    let mut replica = Replica::of_version(Version::FIFTH);
+    replica.send(A1, &[by_ann(Delete)]);
+    let upto = Position::at(replica.index, 0);
+    replica.apply(&PartitionCommand::Trim {
+        upto: upto.index(),
+        keep: Vec::new(),
+    });
+    replica.apply(&PartitionCommand::ReleaseErasures { upto });
+    replica.apply(&PartitionCommand::ForgetErasures { upto });
+    let fresh = Publish {
+        condition: Some(Condition::Verified(upto)),
+        ..amending(Edit, Position::at(1, 1), "ann")
+    };
+    assert_eq!(
+        replica
+            .send(A1, &[by_ann(Edit), Record::Publish(fresh)])
+            .rejected,
+        [(0, Rejection::Outdated)]
+    );
+}
+
+#[test]
+fn users_leave_capacity_for_each_other_and_for_the_operator() {
+    let mut replica = Replica::of_version(Version::FIFTH);
+    let (long, mut originals) = (TopicName::try_from("x".repeat(60_000)).unwrap(), 0..);
+    let mut accepted = |user: &str, id: &'static str| {
+        let deletes = originals.by_ref().take(20).map(|ordinal| {
+            let mut publish = Publish {
+                client: client(id),
+                ..amending(Delete, Position::at(1, ordinal), user)
+            };
+            Arc::make_mut(&mut publish.message).topic = long.clone();
+            Record::Publish(publish)
+        });
+        let rejected = replica.send(A1, &Vec::from_iter(deletes)).rejected;
+        assert!(rejected.iter().all(|it| it.1 == Rejection::ErasuresFull));
+        20 - rejected.len()
+    };
+    let by_users = Vec::from_iter((0..10).map(|user| accepted(&format!("user{user}"), "phone")));
+    assert_eq!(by_users, [17, 17, 17, 17, 17, 17, 17, 17, 3, 0]);
+    assert_eq!(accepted("user0", ""), 20, "a backend");
+    let erasure = Erasure::Topic(long.clone());
+    assert_eq!(
+        replica
+            .send(A1, &[Record::Erase { erasure, at_ms: 7 }])
+            .refused,
+        [0; 0]
+    );
+}

@@ -1,0 +1,143 @@
+//! The records that schedule a message for later, or cancel that. Since data format 5.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use magpie_codec::Text;
+
+use super::{Publish, Record, read_position};
+use crate::wire::{put_text, read_text, read_u8, read_u64};
+use crate::{DecodeError, Position};
+
+/// A change of a partition's scheduled messages.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ScheduleRecord {
+    /// Stores a message until it is due. Fences, QoS 2 identifiers and idempotency keys apply as to a publish.
+    Add {
+        /// In Unix milliseconds.
+        due_ms: u64,
+        /// Decides how the permission is checked again when the message is due.
+        authority: Authority,
+        /// Those of the sending node's configuration.
+        limits: ScheduleLimits,
+        /// The message, with its real topic.
+        publish: Publish,
+    },
+    /// Removes the message that was added at a position. It is [refused](crate::partition::Outcome::refused) if there is none.
+    Cancel(Position),
+    /// Removes all messages of a user.
+    CancelUser(Text),
+}
+
+/// The source of a publisher's permission, as far as it can be checked without the publisher's credentials.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Authority {
+    /// The HTTP API, or a superuser of an external authenticator: only a ban stops the message.
+    Unrestricted = 0,
+    /// A user of the cluster, who must still exist and be allowed by the ACL or a membership.
+    User = 1,
+    /// Any other client without rules of its own: the ACL or a membership must allow it.
+    Client = 2,
+    /// A client whose own rules do not allow the message: an ACL rule or a membership must, even in a cluster without rules.
+    RestrictedClient = 3,
+    /// A client whose own rules allow the message: no ACL rule may deny it.
+    OwnRules = 4,
+    /// A client whose own rules exclude the ACL, and do not allow the message: a membership must.
+    Member = 5,
+}
+
+/// The limits on the scheduled messages of one partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ScheduleLimits {
+    /// For all of them.
+    pub all: ScheduleSize,
+    /// For those of one user.
+    pub user: ScheduleSize,
+}
+
+/// An amount of scheduled messages.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ScheduleSize {
+    /// Their number.
+    pub messages: u64,
+    /// The size of their records.
+    pub bytes: u64,
+}
+
+const ADD: u8 = 1;
+const CANCEL: u8 = 2;
+const CANCEL_USER: u8 = 3;
+
+impl ScheduleRecord {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        match self {
+            Self::Add {
+                due_ms,
+                authority,
+                limits: ScheduleLimits { all, user },
+                publish,
+            } => {
+                out.put_slice(&[ADD, *authority as u8]);
+                for number in [*due_ms, all.messages, all.bytes, user.messages, user.bytes] {
+                    out.put_u64_le(number);
+                }
+                publish.encode(out);
+            }
+            Self::Cancel(position) => {
+                out.put_u8(CANCEL);
+                out.put_u64_le(position.0);
+            }
+            Self::CancelUser(user) => {
+                out.put_u8(CANCEL_USER);
+                put_text(out, user);
+            }
+        }
+    }
+
+    pub(super) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        let size = |buf: &mut Bytes| {
+            Ok(ScheduleSize {
+                messages: read_u64(buf, "limit")?,
+                bytes: read_u64(buf, "limit")?,
+            })
+        };
+        Ok(match read_u8(buf, "schedule record")? {
+            ADD => Self::Add {
+                authority: Authority::decode(buf)?,
+                due_ms: read_u64(buf, "due time")?,
+                limits: ScheduleLimits {
+                    all: size(buf)?,
+                    user: size(buf)?,
+                },
+                publish: Publish::decode(buf)?,
+            },
+            CANCEL => Self::Cancel(read_position(buf)?),
+            CANCEL_USER => Self::CancelUser(read_text(buf, "user name")?),
+            _ => return Err(DecodeError::new("schedule record", "unknown")),
+        })
+    }
+}
+
+impl From<ScheduleRecord> for Record {
+    fn from(record: ScheduleRecord) -> Self {
+        Self::Schedule(Box::new(record))
+    }
+}
+
+impl Authority {
+    pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
+        let (number, all) = (
+            read_u8(buf, "authority")?,
+            [
+                Self::Unrestricted,
+                Self::User,
+                Self::Client,
+                Self::RestrictedClient,
+                Self::OwnRules,
+                Self::Member,
+            ],
+        );
+        all.into_iter()
+            .find(|it| *it as u8 == number)
+            .ok_or(DecodeError::new("authority", "unknown"))
+    }
+}
