@@ -3,6 +3,7 @@
 //! For each reader and message it derives *must*, *may* or *must not*. A request without an answer may have taken effect, or not.
 
 mod access;
+mod amendments;
 mod chats;
 mod deliveries;
 mod disks;
@@ -44,6 +45,8 @@ pub(crate) fn safety(record: &Record) -> Vec<Violation> {
     for view in &record.views {
         chats::list_is_accurate(record, view, &mut found);
     }
+    amendments::are_answered_rightly(record, &mut found);
+    amendments::none_is_early_or_denied(record, &mut found);
     moderation::is_not_bypassed(record, &mut found);
     chats::push_spares_the_others(record, &mut found);
     access::refusals_have_a_cause(record, &mut found);
@@ -64,6 +67,7 @@ pub(crate) fn liveness_while_offline(record: &Record) -> Vec<Violation> {
         deliveries::reach_a_connected_subscriber(record, session, &mut found);
         push::names_an_absent_device(record, session, &mut found);
     }
+    amendments::scheduled_ones_are_published(record, &mut found);
     chats::markers_reach_other_devices(record, &mut found);
     chats::push_names_unread_members(record, &mut found);
     wills::due_ones_are_published(record, &mut found);

@@ -22,6 +22,10 @@ pub(crate) const WILLS: &str = "state/wills";
 /// The filter of the history rule, the sink, push events and the share group.
 pub(crate) const CHATS: &str = "chat/#";
 pub(crate) const USERS: usize = 2;
+/// The edit window of the history rule, in a plan that [has edits](Plan::has_edits).
+pub(crate) const EDIT_WITHIN_S: u32 = 12;
+/// A plan with this setting removes expired and erased messages from the disks soon, without a flush.
+pub(crate) const EXPIRE_WITHIN: &str = "history.expire_within";
 /// A plan with this setting may lose queued messages, if their session counts them.
 pub(crate) const QUEUE_LIMIT: &str = "cluster.session_bytes_max";
 
@@ -44,6 +48,9 @@ pub(crate) struct Plan {
     pub(crate) has_access: bool,
     /// Whether `$from/` and `$history/` are reserved.
     pub(crate) has_history: bool,
+    /// Whether the history rule enables edits. It is then never removed.
+    #[serde(default)]
+    pub(crate) has_edits: bool,
     /// The history rule at the start.
     pub(crate) rule: Option<Rule>,
     pub(crate) sink: Option<Sink>,
@@ -203,6 +210,13 @@ pub(crate) enum Action {
         filter: String,
         qos: u8,
     },
+    /// Only in MQTT 5. With the QoS.
+    Amend(Amend, u8),
+    Schedule {
+        topic: String,
+        qos: u8,
+        delay_s: u32,
+    },
     JoinShareGroup,
     /// Subscribes to `$from/START/FILTER`. It starts this many messages before the topic's newest, or with `all`.
     Replay {
@@ -237,6 +251,17 @@ pub(crate) enum Action {
     },
 }
 
+/// An edit or a delete.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Amend {
+    pub(crate) topic: String,
+    /// The original is this many messages before the topic's newest.
+    pub(crate) back: usize,
+    /// If set, only this user's messages count, and no edits or deletes.
+    pub(crate) of_user: Option<usize>,
+    pub(crate) deletes: bool,
+}
+
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Mark {
     /// Up to the message that is this many before the newest.
@@ -267,6 +292,15 @@ pub(crate) enum Call {
     Publish {
         topic: String,
     },
+    /// As `Publish`.
+    Amend(Amend),
+    /// As `Publish`.
+    Schedule {
+        topic: String,
+        delay_s: u32,
+    },
+    /// Cancels the message that was scheduled last.
+    Cancel,
     /// Forwards from this many messages before the topic's newest, or else backwards.
     ReadHistory {
         topic: String,

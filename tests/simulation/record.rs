@@ -1,5 +1,6 @@
 //! What clients, backends and the operator did and saw. The workload writes it, and the checker reads nothing else.
 
+mod amendments;
 mod chats;
 mod payload;
 mod time;
@@ -7,6 +8,7 @@ mod time;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+pub(crate) use amendments::{Amended, Amendment, Schedule};
 pub(crate) use chats::{ChatNotice, ChatRow, ChatView, MarkRequest, MemberPush, position_of};
 pub(crate) use payload::{MessageId, PREVIEW_BYTES, REPLACED};
 pub(crate) use time::{At, Span, Timeline};
@@ -49,8 +51,10 @@ pub(crate) struct Message {
     pub(crate) qos: u8,
     pub(crate) retain: bool,
     pub(crate) expires: bool,
-    /// It has `magpie-quiet`.
+    /// It has `magpie-quiet`, or is an edit or a delete.
     pub(crate) is_quiet: bool,
+    pub(crate) amendment: Option<Amendment>,
+    pub(crate) schedule: Option<Schedule>,
     pub(crate) is_by_backend: bool,
     pub(crate) verdicts: Verdicts,
     /// The device and the index of the connection of its last attempt; `None` for a backend and for a will.
@@ -255,6 +259,8 @@ impl Message {
             retain: false,
             expires: false,
             is_quiet: false,
+            amendment: None,
+            schedule: None,
             is_by_backend: false,
             verdicts: Verdicts::default(),
             publisher: None,
@@ -381,9 +387,18 @@ impl Record {
 
     /// The message that is `back` before a topic's newest, or else its oldest. Only those with one known id count.
     pub(crate) fn recent(&self, topic: &str, back: usize) -> Option<(MessageId, String)> {
+        self.recent_of(topic, back, |_| true)
+    }
+
+    fn recent_of(
+        &self,
+        topic: &str,
+        back: usize,
+        is_chosen: impl Fn(&Message) -> bool,
+    ) -> Option<(MessageId, String)> {
         let newest_first = self.messages.iter().enumerate().rev();
         let known = newest_first
-            .filter(|(_, it)| it.topic == topic && it.settled() != At::NEVER)
+            .filter(|(_, it)| it.topic == topic && it.settled() != At::NEVER && is_chosen(it))
             .filter_map(|(index, it)| Some((MessageId(index), it.id.clone()?)));
         known.take(back + 1).last()
     }

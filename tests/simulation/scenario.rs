@@ -7,8 +7,8 @@ use tokio::task::{JoinSet, spawn_local};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::check;
-use crate::plan::{Action, GROUPS, Leave, OPEN_CHATS, Role, Step};
-use crate::record::{Record, Violation};
+use crate::plan::{Action, EXPIRE_WITHIN, GROUPS, Leave, OPEN_CHATS, Role, Step};
+use crate::record::{At, Record, Violation};
 use crate::story::{count, tell};
 use crate::workload::api::Request;
 use crate::workload::device::Device;
@@ -18,13 +18,17 @@ use crate::world::World;
 /// How long the run goes on after all that must happen has happened, to see what must not.
 const AFTERMATH: Duration = Duration::from_secs(4);
 
+/// How long a cluster that has just recovered may take to clear its disks, in a plan with a short deadline.
+const REMOVED_WITHIN: Duration = Duration::from_secs(25);
+
 pub(crate) async fn play(world: &Rc<World>) -> Result<(), Violation> {
     let mut devices = set_up(world).await?;
     follow_plan(world, &devices).await?;
     settle(world, &mut devices).await?;
+    let flushed = At::now();
     finish_erasures(world).await?;
     sleep(AFTERMATH).await;
-    check::disks(world)?;
+    check::disks(world, flushed)?;
     count_metrics(world).await;
     let Some(seconds) = world.plan.empty_within_s else {
         return Ok(());
@@ -101,10 +105,15 @@ async fn settle(world: &Rc<World>, devices: &mut Vec<Device>) -> Result<(), Viol
         .await?;
     eventually(world, check::liveness_while_offline).await?;
     // Once the queues are drained, their files are gone with whatever an erasure has missed in them.
-    if !world.record.borrow().erasures.is_empty() {
+    let quiet = At::now();
+    if world.plan.settings.contains_key(EXPIRE_WITHIN) {
+        sleep(REMOVED_WITHIN).await;
+    } else if !world.record.borrow().erasures.is_empty()
+        || world.record.borrow().messages.iter().any(|it| it.expires)
+    {
         finish_erasures(world).await?;
-        check::disks(world)?;
     }
+    check::disks(world, quiet)?;
     let are_idle = |devices: &[Device]| {
         devices.iter().for_each(Device::wake);
         devices.iter().all(Device::is_idle)

@@ -73,6 +73,23 @@ impl Record {
         since.filter(|it| *it < at).min().unwrap_or(At::NEVER)
     }
 
+    /// As [`withheld_since`](Self::withheld_since), without the device's token.
+    pub(super) fn withheld_by_cluster_since(
+        &self,
+        device: usize,
+        topic: &str,
+        right: Right,
+        at: At,
+    ) -> At {
+        let all = self
+            .possible_until(device, at, |it| !withholds(it, topic, right))
+            .filter(|it| !matches!(it.0, Source::Token(_)));
+        all.map(|it| it.1.unwrap_or(At::START))
+            .filter(|it| *it < at)
+            .min()
+            .unwrap_or(At::NEVER)
+    }
+
     fn membership(&self, device: usize, topic: &str) -> Option<&Timeline<Withheld>> {
         self.access.get(&Source::Membership(
             self.plan.user(device)?,

@@ -1,6 +1,7 @@
 //! Read markers, mutes, the chat list, and push by membership.
 
 use super::Found;
+use super::amendments::broken_newest_edit;
 use super::owed::follows;
 use crate::plan::{CHAT, Right, USERS};
 use crate::record::{
@@ -73,7 +74,9 @@ pub(super) fn list_is_accurate(record: &Record, view: &ChatView, found: &mut Fou
         {
             Some("the list has no other chat")
         }
-        Some(row) => broken_marker(record, view, row).or_else(|| broken_history(record, view, row)),
+        Some(row) => broken_marker(record, view, row)
+            .or_else(|| broken_history(record, view, row))
+            .or_else(|| broken_newest_edit(record, view, row)),
     };
     broken.into_iter().for_each(|it| {
         found.add(

@@ -100,6 +100,7 @@ pub(super) fn reach_a_connected_subscriber(record: &Record, session: &Session, f
         if is_read
             && (message.qos == 0 || message.span.is_answered())
             && !message.expires
+            && message.schedule.is_none()
             && session.matching(&message.topic).any(covers)
             && !record.is_disturbed(sent, sent)
             && !record.may_be_dropped(message)

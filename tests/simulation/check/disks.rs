@@ -1,4 +1,4 @@
-//! What must be gone: erased payloads from all files, and after the teardown every row and file that the run has created.
+//! What must be gone: erased and expired payloads from all files, and after the teardown every row and file that the run has created.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,17 +20,24 @@ const LOG_FILES_MAX: usize = 8;
 /// The time in which idempotency keys end.
 const KEYS_END_WITHIN: Duration = Duration::from_secs(1300);
 
-/// After an erasure is complete, no file holds the payloads that it covered. A dead letter is a message of its own.
-pub(crate) fn disks(world: &World) -> Result<(), Violation> {
+/// No file holds a payload that was erased or had expired by `before`. A dead letter is a message of its own.
+pub(crate) fn disks(world: &World, before: At) -> Result<(), Violation> {
     let record = world.record.borrow();
-    let is_erased = |id: &MessageId| record.erased(*id) != At::NEVER && !rejects(&record.plan, *id);
-    for machine in world.nodes().filter(|_| !record.erasures.is_empty()) {
+    let is_erased = |id: &MessageId| {
+        record.erased(*id).min(record.expired(record.message(*id))) < before
+            && !rejects(&record.plan, *id)
+    };
+    let has_any = record.all_messages().any(|it| is_erased(&it.0));
+    for machine in world.nodes().filter(|_| has_any) {
         count("check: a disk is searched");
         for file in machine.disk.files() {
             let content = std::fs::read(machine.disk.root.join(&file)).expect("a readable file");
             if let Some(id) = MessageId::find_all(&content).find(is_erased) {
                 let detail = format_args!("{id} is in {} of {}", file.display(), machine.name);
-                return Err(Violation::new("an erased message is on no disk", detail));
+                return Err(Violation::new(
+                    "an erased or expired message is on no disk",
+                    detail,
+                ));
             }
         }
     }

@@ -58,6 +58,16 @@ impl Record {
         })
     }
 
+    /// The erasures of the message that this one edits. They cover it whether they come before or after it.
+    fn erasures_of_original(&self, id: MessageId) -> impl Iterator<Item = Span> {
+        let edit = self.message(id).amendment.as_ref().filter(|it| !it.deletes);
+        let erased = edit.map(|it| Erased::Message(it.original));
+        self.erasures
+            .iter()
+            .filter(move |it| Some(&it.0) == erased.as_ref())
+            .map(|it| it.1)
+    }
+
     fn erasures_of(&self, id: MessageId) -> impl Iterator<Item = Span> {
         let message = self.message(id);
         let covering = self.erasures.iter().filter(move |it| match &it.0 {
@@ -71,6 +81,7 @@ impl Record {
     pub(super) fn may_be_erased(&self, id: MessageId, until: At) -> bool {
         self.erasures_of(id)
             .any(|it| it.sent < until && !it.precedes(self.message(id).span))
+            || self.erasures_of_original(id).any(|it| it.sent < until)
     }
 
     /// Whether the limit on its queue has cost the auditor messages, so that it may have missed a will or an event.
@@ -81,10 +92,20 @@ impl Record {
 
     /// From when on the message is certainly erased.
     pub(super) fn erased(&self, id: MessageId) -> At {
-        let settled = self.message(id).settled();
+        let message = self.message(id);
+        // An erasure covers a message that is still waiting, too.
+        let scheduled = message
+            .schedule
+            .as_ref()
+            .filter(|_| message.copies_max == 1);
+        let settled = scheduled
+            .map_or(At::NEVER, |it| it.acknowledged)
+            .min(message.settled());
         let covering = self
             .erasures_of(id)
-            .filter(|it| settled < it.sent && !self.may_be_undone(*it));
+            .filter(|it| settled < it.sent)
+            .chain(self.erasures_of_original(id))
+            .filter(|it| !self.may_be_undone(*it));
         covering.map(|it| it.answered).min().unwrap_or(At::NEVER)
     }
 

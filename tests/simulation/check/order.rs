@@ -13,7 +13,7 @@ pub(super) fn per_publisher(record: &Record, session: &Session, found: &mut Foun
         let Some((device, connection)) = message.publisher else {
             continue;
         };
-        if message.attempts > 1 || !seen.insert(delivery.message) {
+        if message.attempts > 1 || message.schedule.is_some() || !seen.insert(delivery.message) {
             continue;
         }
         // Direct messages of a connection that has ended may still be on their way.

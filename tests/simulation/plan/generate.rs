@@ -1,5 +1,6 @@
 //! Generates a plan from a seed. Each seed uses only some topics and kinds of steps, so that their rare combinations are common in it (swarm testing).
 
+mod amendments;
 mod faults;
 
 use std::collections::BTreeMap;
@@ -7,8 +8,9 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::{
-    Action, Bridge, CHAT, CHATS, Call, Change, GROUPS, LIVE, Leave, Mark, OPEN_CHATS, Plan,
-    Profile, QUEUE_LIMIT, Right, Role, Rule, STATE, ShareGroup, Sink, Step, USERS,
+    Action, Bridge, CHAT, CHATS, Call, Change, EXPIRE_WITHIN, GROUPS, LIVE, Leave, Mark,
+    OPEN_CHATS, Plan, Profile, QUEUE_LIMIT, Right, Role, Rule, STATE, ShareGroup, Sink, Step,
+    USERS,
 };
 use crate::hooks::SIZES;
 use crate::workload::moderator;
@@ -38,6 +40,13 @@ enum Use {
     ToggleDeny,
     SetRule,
     EraseUser,
+    Amend,
+    AmendByHttp,
+    /// Edits and deletes of one message, at nearly the same time.
+    AmendRace,
+    Schedule,
+    ScheduleByHttp,
+    Cancel,
     /// Takes away the history permission, by a membership or a token.
     Narrow,
     /// A member marks or mutes [`CHAT`] between messages.
@@ -135,6 +144,18 @@ impl Plan {
         let mut it = Generator::new(seed);
 
         let faults = it.choose_faults();
+        // Only a chat with two members has unread messages and push events.
+        for user in (0..USERS).filter(|_| it.plan.settings.contains_key("cluster.chats")) {
+            it.plan.steps.push((
+                0,
+                Step::Change(Change::Join {
+                    user,
+                    group: 0,
+                    qos: 1,
+                    lacks: Vec::new(),
+                }),
+            ));
+        }
         for kind in [Use::Join, Use::Join, Use::Subscribe, Use::Subscribe] {
             it.add(kind);
         }
@@ -190,6 +211,7 @@ impl Generator {
             60 if rng.bool() => (2, 60),
             sync_ms => (pick(&mut rng, &[5, 20, 80]), sync_ms),
         };
+        let has_edits = has_history && rng.u8(..5) < if has_access { 3 } else { 1 };
         let workers = pick(&mut rng, &[0, 0, 2]);
         let devices = (0..rng.usize(2..=4) + workers).map(|it| profile(&mut rng, it < workers));
         let groups = [
@@ -214,7 +236,8 @@ impl Generator {
             padding: pick(&mut rng, &[0, 0, 100, 600]),
             has_access,
             has_history,
-            rule: (has_history && rng.u8(..5) > 0).then(|| pick(&mut rng, &RULES)),
+            has_edits,
+            rule: (has_history && (has_edits || rng.u8(..5) > 0)).then(|| pick(&mut rng, &RULES)),
             sink: pick(
                 &mut rng,
                 &[None, None, Some(Sink::Accepting), Some(Sink::Rejecting)],
@@ -269,6 +292,19 @@ impl Generator {
             ];
             uses.extend(of_chats.map(|it| (it, 1)));
         }
+        if has_edits {
+            uses.extend(
+                [Use::Amend, Use::Amend, Use::AmendByHttp, Use::AmendRace].map(|it| (it, 1)),
+            );
+        }
+        if plan.settings.contains_key("cluster.delayed") {
+            uses.extend([
+                (Use::Schedule, 1),
+                (Use::Schedule, 1),
+                (Use::ScheduleByHttp, 1),
+                (Use::Cancel, 2),
+            ]);
+        }
         Self {
             free_at_ms: vec![0; plan.devices.len()],
             uses,
@@ -309,7 +345,11 @@ impl Generator {
         }
         let any = self.any_focus();
         let (device, topic) = self.focus.unwrap_or(any);
+        if kind == Use::AmendRace {
+            return self.amend_race(device, topic);
+        }
         let step = (self.action(kind, device, topic))
+            .or_else(|| self.amend_or_schedule(kind, device, topic))
             .or_else(|| self.call(kind, topic).map(Step::Backend))
             .or_else(|| self.change(kind, device, topic).map(Step::Change));
         self.plan.steps.extend(step.map(|step| (self.at_ms, step)));
@@ -388,7 +428,11 @@ impl Generator {
                     topic,
                     qos,
                     retain: kind == Use::Retain,
-                    expires: self.one_in(30),
+                    expires: self.one_in(if self.plan.settings.contains_key(EXPIRE_WITHIN) {
+                        4
+                    } else {
+                        30
+                    }),
                     count: match self.focus {
                         Some(_) => 8,
                         None => self.pick(&[1, 1, 2, 6]),
@@ -492,7 +536,7 @@ impl Generator {
                 right: self.right(),
             },
             Use::SetRule if self.plan.has_history => {
-                Change::SetRule((!self.one_in(3)).then(|| self.pick(&RULES)))
+                Change::SetRule((self.plan.has_edits || !self.one_in(3)).then(|| self.pick(&RULES)))
             }
             Use::EraseUser => Change::EraseUser(user?),
             _ => return None,
@@ -501,10 +545,12 @@ impl Generator {
 }
 
 fn settings(rng: &mut Rng) -> BTreeMap<String, String> {
-    let choices: [(_, &[_]); 10] = [
+    let choices: [(_, &[_]); 12] = [
         ("partitions", &["1", "2", "3"]),
         ("cluster.log_retain", &["1s", "1s", "10s", "1m"]),
         ("cluster.erase_within", &["10s", "1h"]),
+        (EXPIRE_WITHIN, &["", "", "6s"]),
+        ("cluster.delayed", &["", "true"]),
         (QUEUE_LIMIT, &["", "", "", "2KiB"]),
         ("cluster.share_window", &["2", "256"]),
         ("cluster.events", &["false", "false", "true"]),

@@ -27,6 +27,7 @@ pub(crate) struct ChatRow {
     pub(crate) unread: usize,
     pub(crate) more: bool,
     pub(crate) newest: Option<MessageId>,
+    pub(crate) newest_edit: Option<MessageId>,
 }
 
 /// The notice that a marker has moved.

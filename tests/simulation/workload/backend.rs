@@ -8,14 +8,34 @@ use tokio::time::sleep;
 use super::api::{RETRY_AFTER, Request, in_path};
 use crate::os::EPOCH_MS;
 use crate::plan::{Call, QUEUE_LIMIT};
-use crate::record::{At, Erased, HistoryRead, Message, MessageId, Record, Span};
+use crate::record::{Amended, At, Erased, HistoryRead, Message, MessageId, Record, Schedule, Span};
 use crate::story::{count, kind, tell};
 use crate::world::World;
 
 pub(crate) async fn call(world: Rc<World>, call: Call) {
     count(format_args!("backend: {}", kind(&call)));
     match call {
-        Call::Publish { topic } => publish(&world, &topic).await,
+        Call::Publish { topic } => {
+            let id = world.record.borrow_mut().add(by_backend(&topic));
+            publish(&world, id).await;
+        }
+        Call::Amend(amend) => {
+            let added = world
+                .record
+                .borrow_mut()
+                .add_amendment(by_backend(&amend.topic), &amend);
+            if let Some(id) = added {
+                publish(&world, id).await;
+            }
+        }
+        Call::Schedule { topic, delay_s } => {
+            let id = world.record.borrow_mut().add(Message {
+                schedule: Some(Schedule::new(delay_s)),
+                ..by_backend(&topic)
+            });
+            publish(&world, id).await;
+        }
+        Call::Cancel => cancel(&world).await,
         Call::ReadHistory { topic, limit, back } => read_history(&world, &topic, limit, back).await,
         Call::Resume { topic } => resume(&world, &topic).await,
         Call::Mark(user, mark) => super::chats::mark_by_http(&world, user, mark).await,
@@ -34,25 +54,73 @@ pub(crate) async fn call(world: Rc<World>, call: Call) {
     }
 }
 
-async fn publish(world: &World, topic: &str) {
-    let id = world.record.borrow_mut().add(Message {
+fn by_backend(topic: &str) -> Message {
+    Message {
         is_by_backend: true,
         ..Message::new(topic, 1)
-    });
-    tell("backend", format_args!("publishes {id} to {topic}"));
-    let payload = id.payload(world.plan.padding);
-    let body = json!({"topic": topic, "payload": payload, "qos": 1, "key": id.0.to_string()});
+    }
+}
+
+async fn publish(world: &World, id: MessageId) {
+    let body = {
+        let record = world.record.borrow();
+        let message = record.message(id);
+        let mut body = json!({"topic": message.topic, "payload": id.payload(world.plan.padding), "qos": 1, "key": id.0.to_string()});
+        body["delay_s"] = json!(message.schedule.as_ref().map(|it| it.delay_s));
+        if let Some(it) = &message.amendment {
+            body[if it.deletes { "deletes" } else { "edits" }] = json!(it.id);
+        }
+        tell(
+            "backend",
+            format_args!("publishes {id} to {}{}", message.topic, message.purpose()),
+        );
+        body
+    };
     let retrying = || {
         count("publish: a retry with an idempotency key");
         let mut record = world.record.borrow_mut();
         let is_forgotten = record.may_be_undone(record.message(id).span);
         record.messages[id.0].copies_max += usize::from(is_forgotten);
+        record.messages[id.0].attempts += 1;
     };
-    Request::new("POST", "publish")
-        .with(body)
-        .insist_noting(world, retrying)
-        .await;
-    world.record.borrow_mut().messages[id.0].span.end();
+    let request = Request::new("POST", "publish").with(body).accepting(&[404]);
+    let answer = request.insist_noting(world, retrying).await;
+    let mut record = world.record.borrow_mut();
+    match answer["error"].as_str().map(Amended::of_reason) {
+        None => record.acknowledge(id, answer["id"].as_str()),
+        Some(Some(refusal)) => record.refuse_amendment(id, refusal),
+        Some(None) => record.violate("a valid request is accepted", answer),
+    }
+}
+
+async fn cancel(world: &World) {
+    let (index, id) = {
+        let mut record = world.record.borrow_mut();
+        let mut all = record
+            .messages
+            .iter_mut()
+            .enumerate()
+            .rev()
+            .filter_map(|(index, it)| Some((index, it.schedule.as_mut()?)));
+        let Some((index, schedule)) = all.find(|it| it.1.id.is_some()) else {
+            return;
+        };
+        schedule.may_be_cancelled = true;
+        (index, schedule.id.take().expect("checked"))
+    };
+    tell("backend", format_args!("cancels {}", MessageId(index)));
+    let began = Span::begin();
+    if let Some(Value::Null) = Request::new("DELETE", format!("delayed/{id}"))
+        .accepting(&[404])
+        .attempt(world)
+        .await
+    {
+        count("schedule: a message is cancelled");
+        let mut record = world.record.borrow_mut();
+        if !record.may_be_undone(began) {
+            record.messages[index].copies_max -= 1;
+        }
+    }
 }
 
 /// Records how many queued messages each current session has lost to the limit.

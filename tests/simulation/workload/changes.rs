@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::api::{Request, in_path};
 use super::{backend, other_broker, receiver, token};
-use crate::plan::{CHATS, Change, GROUPS, Right, Rule};
+use crate::plan::{CHATS, Change, EDIT_WITHIN_S, GROUPS, Right, Rule};
 use crate::record::{Erased, Source, Span, Timeline, Withheld, outside, withheld};
 use crate::story::{count, kind, tell};
 use crate::world::{CLIENTS, World};
@@ -35,7 +35,9 @@ pub(crate) async fn set_up(world: &World) {
             .await;
     }
     if plan.has_history {
-        rule_request(UNUSED, Some(Rule::Ample)).insist(world).await;
+        rule_request(UNUSED, Some(Rule::Ample), false)
+            .insist(world)
+            .await;
         set_rule(world, plan.rule).await;
     }
     if plan.sink.is_some() {
@@ -157,7 +159,7 @@ async fn change_access(
     answer
 }
 
-pub(super) fn rule_request(filter: &str, rule: Option<Rule>) -> Request {
+pub(super) fn rule_request(filter: &str, rule: Option<Rule>, has_edits: bool) -> Request {
     let path = format!("history-rules/{}", in_path(filter));
     let (for_s, bytes_max) = match rule {
         None => return Request::new("DELETE", path).accepting(&[404]),
@@ -165,13 +167,15 @@ pub(super) fn rule_request(filter: &str, rule: Option<Rule>) -> Request {
         Some(Rule::ShortPeriod) => (3, 1 << 24),
         Some(Rule::SmallBudget) => (86_400, 4096),
     };
-    Request::new("PUT", path).with(json!({"for_s": for_s, "bytes_max": bytes_max}))
+    Request::new("PUT", path).with(json!({"for_s": for_s, "bytes_max": bytes_max, "edit_within_s": if has_edits { EDIT_WITHIN_S } else { 0 }}))
 }
 
 async fn set_rule(world: &World, rule: Option<Rule>) {
     world.record.borrow_mut().rule.begin(rule);
     let failed = || world.record.borrow_mut().rule.doubt();
-    rule_request(CHATS, rule).insist_noting(world, failed).await;
+    rule_request(CHATS, rule, world.plan.has_edits)
+        .insist_noting(world, failed)
+        .await;
     world.record.borrow_mut().rule.end();
 }
 

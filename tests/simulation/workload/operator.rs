@@ -197,6 +197,9 @@ pub(super) async fn restore(
     // Long enough for the old cluster's last packets to arrive.
     sleep(Duration::from_secs(1)).await;
     world.record.borrow_mut().restores[number].span.end();
+    if is_lossy {
+        world.record.borrow_mut().reschedule(span);
+    }
     world
         .nodes()
         .for_each(|machine| machine.held_down.update(|it| it - 1));

@@ -7,7 +7,10 @@ use crate::world::World;
 
 /// The devices must have left.
 pub(crate) async fn delete_all(world: &World) {
-    let mut requests = vec![rule_request(CHATS, None), rule_request(UNUSED, None)];
+    let mut requests = vec![
+        rule_request(CHATS, None, false),
+        rule_request(UNUSED, None, false),
+    ];
     let delete = |path| Request::new("DELETE", path).accepting(&[404]);
     requests.push(delete("sinks/archive".into()));
     for (user, group) in (0..USERS).flat_map(|user| (0..GROUPS.len()).map(move |it| (user, it))) {

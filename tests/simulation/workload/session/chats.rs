@@ -67,13 +67,20 @@ impl ClientSession {
         } else {
             "chats: all read"
         });
-        let newest = row["newest"]["payload"].as_str();
+        let identify = |field: &str| {
+            self.record()
+                .identify(row[field]["payload"].as_str()?.as_bytes())
+        };
+        if !row["newest_edit"].is_null() {
+            count("chats: an edit of the newest message");
+        }
         ChatRow {
             read: position(&row["read"]),
             is_muted: !row["muted_until_ms"].is_null(),
             unread,
             more: row["more"] == true,
-            newest: newest.and_then(|it| self.record().identify(it.as_bytes())),
+            newest: identify("newest"),
+            newest_edit: identify("newest_edit"),
         }
     }
 

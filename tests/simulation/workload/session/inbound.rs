@@ -8,7 +8,9 @@ use serde_json::Value;
 
 use super::{ClientSession, Request};
 use crate::plan::{Action, Right};
-use crate::record::{At, Delivery, MessageId, Notice, Push, Refusal, ReplayEnd, Source, Span};
+use crate::record::{
+    Amended, At, Delivery, MessageId, Notice, Push, Refusal, ReplayEnd, Source, Span,
+};
 use crate::story::{count, tell};
 use crate::workload::backend::{add_page, begin_read};
 use crate::workload::moderator;
@@ -113,6 +115,9 @@ impl ClientSession {
             return;
         };
         let known = &mut record.messages[message.0];
+        if known.schedule.is_some() {
+            known.span.end();
+        }
         let earlier = id.clone().and_then(|it| known.id.replace(it));
         if earlier.is_some() && earlier != id && known.settled() != At::NEVER {
             let detail = format_args!("{message} has the ids {earlier:?} and {id:?}");
@@ -213,24 +218,31 @@ impl ClientSession {
             format_args!("{id} is acknowledged: {:?}", ack.reason),
         );
         let mut record = self.record();
-        let message = &mut record.messages[id.0];
+        let properties = ack.properties.as_deref();
+        let detail = properties.and_then(|it| it.reason_string.as_deref());
+        if let Some(refusal) = detail.and_then(Amended::of_reason) {
+            record.refuse_amendment(id, refusal);
+            return Ok(());
+        }
         if !ack.reason.is_error() {
-            message.span.end();
+            record.acknowledge(
+                id,
+                properties.and_then(|it| Some(it.user_properties.first()?.1.as_str())),
+            );
             self.world.acknowledged.notify_waiters();
-            if self.refused_topics.contains(&message.topic) {
+            let message = record.message(id);
+            if self.refused_topics.contains(&message.topic) && message.copies_max > 0 {
                 record.violate("no message of a bridge overtakes a refused one", id);
             }
             return Ok(());
         }
         count(format_args!("publish: refused with {:?}", ack.reason));
+        let message = &mut record.messages[id.0];
         let is_recognized = message.qos == 2 && message.copies_max == 1;
         message.copies_max = message.copies_max.min(message.attempts - 1);
-        let detail = ack
-            .properties
-            .as_ref()
-            .and_then(|it| it.reason_string.as_deref());
+
         // The check refuses a message that its partition would recognize only if that has no earlier attempt of it.
-        if detail.is_some() && is_recognized {
+        if detail.is_some_and(|it| !it.contains("clock")) && is_recognized {
             message.copies_max = 0;
         }
         if detail == Some(moderator::REASON) && message.verdicts.denied > 0 {

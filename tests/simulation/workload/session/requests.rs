@@ -8,7 +8,7 @@ use magpie_codec::{
 use super::{AUTHENTICATION_METHOD, ClientSession, Request, text};
 use crate::os::random;
 use crate::plan::{Action, CHAT, CHATS, STATE, ShareGroup};
-use crate::record::{At, EXPIRY_S, Kind, Message, MessageId, Span, Subscription};
+use crate::record::{At, EXPIRY_S, Kind, Message, MessageId, Schedule, Span, Subscription};
 use crate::story::tell;
 
 impl ClientSession {
@@ -24,6 +24,22 @@ impl ClientSession {
             } => {
                 let publish = |_| self.publish(topic, *qos, *retain, *expires);
                 return (0..*count).map(publish).collect();
+            }
+            Action::Amend(amend, qos) => {
+                let message = self.own_message(&amend.topic, *qos);
+                let added = self.record().add_amendment(message, amend);
+                return Vec::from_iter(added.map(|id| self.send_new(id)));
+            }
+            Action::Schedule {
+                topic,
+                qos,
+                delay_s,
+            } => {
+                let id = self.record().add(Message {
+                    schedule: Some(Schedule::new(*delay_s)),
+                    ..self.own_message(topic, *qos)
+                });
+                return vec![self.send_new(id)];
             }
             Action::Subscribe { filter, qos } => self.subscribe("", filter, Kind::Plain, *qos),
             Action::JoinShareGroup => {
@@ -81,20 +97,36 @@ impl ClientSession {
             retain,
             expires,
             is_quiet,
+            ..self.own_message(topic, qos)
+        });
+        self.send_new(id)
+    }
+
+    fn own_message(&self, topic: &str, qos: u8) -> Message {
+        Message {
             publisher: Some((self.device, self.connection)),
             user: self.world.plan.user(self.device),
             ..Message::new(topic, qos)
-        });
+        }
+    }
+
+    fn send_new(&mut self, id: MessageId) -> Packet {
+        let record = self.record();
+        let message @ &Message { ref topic, qos, .. } = record.message(id);
         let flags = [
-            (retain, ", retained"),
-            (expires, ", expiring"),
-            (is_quiet, ", quiet"),
+            (message.retain, ", retained"),
+            (message.expires, ", expiring"),
+            (message.is_quiet, ", quiet"),
         ];
         let flags: String = flags.iter().filter(|it| it.0).map(|it| it.1).collect();
         tell(
             &self.name,
-            format_args!("publishes {id} to {topic} at QoS {qos}{flags}"),
+            format_args!(
+                "publishes {id} to {topic} at QoS {qos}{flags}{}",
+                message.purpose()
+            ),
         );
+        drop(record);
         let packet_id = (qos > 0).then(|| self.next_id());
         self.unacknowledged
             .extend(packet_id.map(|it| (it, Some(id))));
@@ -126,19 +158,35 @@ impl ClientSession {
         let record = self.record();
         let message = record.message(id);
         let properties = MessageProperties {
-            expiry_interval_s: message.expires.then_some(EXPIRY_S),
-            user_properties: Vec::from_iter(
-                message.is_quiet.then(|| (text("magpie-quiet"), text(""))),
-            ),
+            // An edit inherits the expiry of its original.
+            expiry_interval_s: (message.expires && message.amendment.is_none()).then_some(EXPIRY_S),
+            user_properties: Vec::from_iter(match &message.amendment {
+                Some(it) => Some((
+                    text(if it.deletes {
+                        "magpie-deletes"
+                    } else {
+                        "magpie-edits"
+                    }),
+                    text(&it.id),
+                )),
+                None => message.is_quiet.then(|| (text("magpie-quiet"), text(""))),
+            }),
             ..MessageProperties::default()
         };
+        let prefix = message
+            .schedule
+            .as_ref()
+            .map(|it| format!("$delayed/{}/", it.delay_s));
         Packet::Publish(Publish {
             dup,
             qos: level(message.qos),
             retain: message.retain,
             packet_id,
             properties: (message.expires || message.is_quiet).then(|| Box::new(properties)),
-            ..packet(&message.topic, id.payload(record.plan.padding))
+            ..packet(
+                &(prefix.unwrap_or_default() + &message.topic),
+                id.payload(record.plan.padding),
+            )
         })
     }
 

@@ -1,0 +1,136 @@
+//! Edits, deletes and scheduled messages. A delete is an [erasure](crate::record::Erased) to all other checks.
+
+use super::Found;
+use super::owed::follows;
+use crate::plan::{CHAT, EDIT_WITHIN_S, Right};
+use crate::record::{Amended, At, ChatRow, ChatView, Record, Span};
+
+pub(super) fn are_answered_rightly(record: &Record, found: &mut Found) {
+    for (id, message) in record.all_messages() {
+        let Some(amendment) = &message.amendment else {
+            continue;
+        };
+        let (original, is_permitted) = (
+            record.message(amendment.original),
+            record.may_amend(message, amendment.original),
+        );
+        if !is_permitted && record.sessions.iter().any(|it| it.received.contains(&id)) {
+            found.add("only its sender or a backend amends a message", id);
+        }
+        let Some((answer, at)) = amendment.answer else {
+            continue;
+        };
+        let since = Span {
+            sent: original.span.sent,
+            answered: at,
+        };
+        let (sent, has_wrong_clock) = (message.span.sent, record.had_wrong_clock(since));
+        let is_late = !message.is_by_backend
+            && original.settled().plus_s(EDIT_WITHIN_S + 1) < sent
+            && !has_wrong_clock;
+        let may_be_gone = original.expires
+            || record.may_be_erased(amendment.original, at)
+            || !record.keeps_all(since.sent, at)
+            || record.may_be_undone(since);
+        let is_right = match answer {
+            Amended::Published => {
+                is_permitted
+                    && !is_late
+                    && record
+                        .erased(amendment.original)
+                        .min(record.expired(original))
+                        > sent
+            }
+            Amended::Needless => amendment.deletes && may_be_gone,
+            Amended::Missing => !amendment.deletes && may_be_gone,
+            Amended::NotTheSender => {
+                !message.is_by_backend && (message.user.is_none() || message.user != original.user)
+            }
+            Amended::TooLate => {
+                !message.is_by_backend && (has_wrong_clock || since.sent.plus_s(EDIT_WITHIN_S) < at)
+            }
+            Amended::NotAnOriginal => original.amendment.is_some(),
+        };
+        if !is_right {
+            found.add(
+                "an edit or a delete gets the answer that its original calls for",
+                format_args!("{id} for {}: {answer:?}", amendment.original),
+            );
+        }
+    }
+}
+
+pub(super) fn broken_newest_edit(
+    record: &Record,
+    view: &ChatView,
+    row: &ChatRow,
+) -> Option<&'static str> {
+    let is_edit = |id| {
+        record
+            .message(id)
+            .amendment
+            .as_ref()
+            .is_some_and(|it| !it.deletes && Some(it.original) == row.newest)
+    };
+    let mut stored = record
+        .promised(CHAT, view.span.answered)
+        .filter(|(id, it)| {
+            is_edit(*id)
+                && it.span.precedes(view.span)
+                && record.keeps_all(it.span.sent, view.span.answered)
+        });
+    let is_outdated = stored.any(|it| {
+        row.newest_edit
+            .is_none_or(|listed| follows(record, it.1, listed))
+    });
+    (is_outdated || !row.newest_edit.is_none_or(is_edit))
+        .then_some("the list has the latest edit of the newest message")
+}
+
+pub(super) fn none_is_early_or_denied(record: &Record, found: &mut Found) {
+    for (id, message) in record.all_messages().filter(|it| it.1.span.is_answered()) {
+        let Some(schedule) = message
+            .schedule
+            .as_ref()
+            .filter(|_| !record.had_wrong_clock(message.span))
+        else {
+            continue;
+        };
+        let (due, received) = (
+            message.span.sent.plus_s(schedule.delay_s),
+            message.span.answered,
+        );
+        if received < due {
+            found.add("a scheduled message is never early", id);
+        }
+        if message.publisher.is_some_and(|it| {
+            record.withheld_by_cluster_since(it.0, &message.topic, Right::Publish, received) < due
+        }) {
+            found.add(
+                "a scheduled message needs the permission when it is due",
+                id,
+            );
+        }
+    }
+}
+
+pub(super) fn scheduled_ones_are_published(record: &Record, found: &mut Found) {
+    for (id, message) in record.all_messages().filter(|it| !it.1.span.is_answered()) {
+        if let Some(schedule) = &message.schedule
+            && schedule.acknowledged != At::NEVER
+            && !schedule.may_be_cancelled
+            && !record.has_audit_gap()
+            && !record.may_be_dropped(message)
+            && !record.may_be_erased(id, At::NEVER)
+            && !record.may_be_undone(Span {
+                answered: schedule.acknowledged,
+                ..message.span
+            })
+            && !message.publisher.is_some_and(|it| {
+                record.may_be_withheld(it.0, &message.topic, Right::Publish, message.span)
+            })
+        {
+            found.add("a scheduled message is published", id);
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Generates edits, deletes and scheduled messages.
+
+use super::{Generator, Use};
+use crate::plan::{Action, Amend, Call, LIVE, Role, Step};
+
+impl Generator {
+    pub(super) fn amend_or_schedule(
+        &mut self,
+        kind: Use,
+        device: usize,
+        topic: &str,
+    ) -> Option<Step> {
+        let (qos, delay_s) = (self.pick(&[1, 2]), self.pick(&[0, 1, 1, 3, 8]));
+        let amend = Amend {
+            topic: topic.into(),
+            back: self.pick(&[0, 0, 0, 1, 30]),
+            of_user: self.plan.user(device).filter(|_| !self.one_in(5)),
+            deletes: self.one_in(3),
+        };
+        Some(match kind {
+            Use::Amend if self.can_amend(device, topic) => {
+                Step::Device(device, Action::Amend(amend, qos))
+            }
+            Use::AmendByHttp if self.has_history(topic) => Step::Backend(Call::Amend(amend)),
+            Use::Schedule if topic != LIVE => Step::Device(
+                device,
+                Action::Schedule {
+                    topic: topic.into(),
+                    qos,
+                    delay_s,
+                },
+            ),
+            Use::ScheduleByHttp if topic != LIVE => Step::Backend(Call::Schedule {
+                topic: topic.into(),
+                delay_s,
+            }),
+            Use::Cancel => Step::Backend(Call::Cancel),
+            _ => return None,
+        })
+    }
+
+    pub(super) fn amend_race(&mut self, device: usize, topic: &str) {
+        if !self.can_amend(device, topic) {
+            return;
+        }
+        let publish = Action::Publish {
+            topic: topic.into(),
+            qos: 1,
+            retain: self.one_in(4),
+            expires: false,
+            count: 1,
+        };
+        self.plan
+            .steps
+            .push((self.at_ms, Step::Device(device, publish)));
+        self.at_ms += 600;
+        for _ in 0..4 {
+            let amend = Amend {
+                topic: topic.into(),
+                back: 0,
+                of_user: self.plan.user(device),
+                deletes: self.one_in(3),
+            };
+            let step = match self.one_in(3) {
+                true => Step::Backend(Call::Amend(amend)),
+                false => Step::Device(device, Action::Amend(amend, self.pick(&[1, 2]))),
+            };
+            self.plan.steps.push((self.at_ms, step));
+            self.at_ms += self.pick(&[0, 0, 10, 100]);
+        }
+    }
+
+    fn can_amend(&self, device: usize, topic: &str) -> bool {
+        let profile = &self.plan.devices[device];
+        profile.is_v5 && profile.role != Role::Worker && self.has_history(topic)
+    }
+}
