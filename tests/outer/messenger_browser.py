@@ -12,6 +12,7 @@ from nodes import http
 from report import Failure, check, wait_until
 
 MARKUP = "<img src=x onerror=alert(1)>"
+DELETE = "#messages [name=delete]"
 FAILED_CHECKS = re.compile(r'^magpie_publish_checks_total\{.*result="failed".*\} [1-9]', re.MULTILINE)
 # The name, preview and unread count of a chat.
 Row = tuple[str, str, str | None]
@@ -70,12 +71,13 @@ def chat(service: Service, long_chat: LongChat, push: PushService) -> None:
         check(ben.width() <= 390, f"the narrow page is {ben.width()} pixels wide")
 
         # Each page can delete only its user's messages. The other page drops the message at once, or when it is online again.
-        check(anna.count("#messages button") == ben.count("#messages button") == 2, "a page offers to delete the other's messages")
-        ben.click("#messages li:last-child button")
+        check(anna.count(DELETE) == ben.count(DELETE) == 2, "a page offers to delete the other's messages")
+        edit_and_react(anna, ben)
+        ben.click("#messages li:last-child [name=delete]")
         for page in (anna, ben):
-            wait_until("the deleted message is gone", 15, lambda page=page: len(texts(page)) == 3 and "still there?" not in texts(page))
+            wait_until("the deleted message is gone", 15, lambda page=page: len(texts(page)) == 3 and "still here?" not in texts(page))
         ben.network(False)
-        anna.click("#messages li:first-child button")
+        anna.click("#messages li:first-child [name=delete]")
         wait_until("the second message is deleted", 15, lambda: len(texts(anna)) == 2)
         ben.network(True)
         wait_until("the other page has caught up", 15, lambda: texts(ben) == texts(anna))
@@ -101,6 +103,23 @@ def chat(service: Service, long_chat: LongChat, push: PushService) -> None:
         list_is(ben, ("anna", "anna: are you there?", None))
         ben.press("Log out")
         ben.see("Log in")
+
+
+def edit_and_react(anna: Page, ben: Page) -> None:
+    """Both show live, and after a reload, when history brings them before their original."""
+    ben.click("#messages li:last-child [name=edit]")
+    write(ben, "still here?")
+    anna.click("#messages li:last-child [name=react]")
+
+    def is_shown(page: Page) -> bool:
+        lines = page.lines("#messages li")
+        return len(lines) == 4 and all(part in lines[-1] for part in ("edited", "👍 1", "still here?"))
+
+    wait_until("both pages show the edit and the reaction", 15, lambda: is_shown(anna) and is_shown(ben))
+    anna.reload()
+    anna.see("ben: still here?")
+    anna.press(MARKUP)
+    wait_until("history has the edit and the reaction", 15, lambda: is_shown(anna))
 
 
 def checked(service: Service, anna: Page, ben: Page) -> None:

@@ -147,7 +147,7 @@ def read_files(node):
     for path in [path for path in node.directory.glob("history/*/*.run") if int(path.name.partition("-")[0], 16) < 1 << 63]:
         content = path.read_bytes()
         index_bytes, senders_bytes = (int.from_bytes(content[at : at + 8], "little") for at in (-72, -56))
-        topics_bytes = 8 + int.from_bytes(content[-80:-72], "little") if content[-16:-8] == b"MAGPIEH2" else 0
+        topics_bytes = 16 + int.from_bytes(content[-80:-72], "little") if content[-16:-8] == b"MAGPIEH2" else 0
         index_end = len(content) - 72 - topics_bytes - senders_bytes
         blocks, index = Reader(content), Reader(content[index_end - index_bytes : index_end])
         while not index.is_empty():
@@ -313,13 +313,16 @@ def erasure(world):
         wait_until(f"{node.name} has it in history", ON_DISK_WITHIN_S, lambda node=node: any("/history/" in path for path in found_in(node, secret)), every=1)
     places = sorted({path.split("/")[1] for node in nodes for path in found_in(node, secret)})
 
-    path = f"/api/chats/{chat}/messages/{stamp}"
-    with contextlib.suppress(Failure):
-        people["absent"].ask("DELETE", path)
+    def delete_as(user):
+        with contextlib.closing(connect(user)) as device:
+            device.send(packets.publish(topic, b"deleted", 1, properties=packets.user_property("magpie-deletes", stamp)))
+            device.expect(packets.PUBACK)
+
+    delete_as("absent")
     check(len(call(nodes[0], "GET", f"/messages/{quote(topic, safe='')}")["messages"]) == 2, "another member has deleted the message")
-    people["regretful"].ask("DELETE", path)
+    delete_as("regretful")
     for node in nodes:
-        check_same(f"the chat on {node.name}", [text for *_, text in messages_of(call(node, "GET", f"/messages/{quote(topic, safe='')}"))], [stamp, kept])
+        check_same(f"the chat on {node.name}", [text for *_, text in messages_of(call(node, "GET", f"/messages/{quote(topic, safe='')}"))], ["deleted", kept])
         [row] = call(node, "GET", "/users/absent/chats")["chats"]
         check((row["newest"]["payload"], row["unread"]) == (kept, 1), f"the deleted message or its notice counts in {row}")
     service.ctl("erasure", "flush")
@@ -329,5 +332,5 @@ def erasure(world):
     with contextlib.closing(connect("absent")) as device:
         device.send(packets.publish(topic, b"last", 1))
         queue = [device.expect(packets.PUBLISH) for _ in range(3)]
-    check(all(one.endswith(text.encode()) for one, text in zip(queue, (kept, stamp, "last"), strict=True)), f"the phone got {queue}")
+    check(all(one.endswith(text.encode()) for one, text in zip(queue, (kept, "deleted", "last"), strict=True)), f"the phone got {queue}")
     return f"it was in {', '.join(places)}"

@@ -79,7 +79,7 @@ class Service:
             ends.enter_context(self.disks or contextlib.nullcontext())
             ends.enter_context(self.cluster)
             self.ctl("acl", "add", "allow", "subscribe", "user/%u")
-            self.ctl("history", "set", "chat/+", "--for", "365d", "--bytes", "1GiB")
+            self.ctl("history", "set", "chat/+", "--for", "365d", "--bytes", "1GiB", "--edit-within", "48h")
             (self.home / "api.key").write_text(self.ctl("api-key", "add", "messenger", "--scope", "backend"))
             self.phones = ends.enter_context(balancer(self.cluster.nodes))
             self.browsers = ends.enter_context(balancer(self.websockets))

@@ -1,4 +1,4 @@
-"""The service: it logs users in, issues tokens to their devices, manages members, and checks and deletes messages.
+"""The service: it logs users in, issues tokens to their devices, manages members, and checks messages.
 
 python service.py
 """
@@ -233,25 +233,6 @@ def check_message() -> Json:
     if message["qos"] == 0 or message["retain"] or not 0 < len(message.get("payload", "")) <= TEXT_MAX:
         return {"result": "deny", "reason": f"a message is a text of 1 to {TEXT_MAX:,} characters, at QoS 1 or 2, and not retained"}
     return {"result": "allow"}
-
-
-@app.delete("/api/chats/<chat>/messages/<message>")
-def delete_message(chat: str, message: str) -> Json:
-    require_member(chat)
-    path = f"/messages/chat%2F{chat}/{quote(message, safe='')}"
-    try:
-        sender = broker.call("GET", path)["sender"]
-    except broker.Refused as error:
-        if error.status not in (400, 404):
-            raise
-        abort(404, "there is no such message")
-    if sender != me():
-        abort(403, "only its sender can delete a message")
-    broker.call("DELETE", path)
-    # Pages that show the message remove it at this notice. Users cannot sign up with a colon in their name.
-    notice = {"topic": f"chat/{chat}", "qos": 1, "sender": "service:deleted", "payload": message, "user_properties": {"magpie-quiet": "1"}}
-    broker.call("POST", "/publish", notice)
-    return {}
 
 
 # The page

@@ -1,4 +1,4 @@
-"""What the simulation does not cover of chats and of the check before publish, on three nodes.
+"""What the simulation does not cover of chats, edits, scheduled messages and the check before publish, on three nodes.
 
     python tests/outer/chats --magpie target/release/magpie
 """
@@ -10,6 +10,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
+import amendments
 import checks
 import lists
 from report import Suite
@@ -25,8 +26,8 @@ def main() -> int:
     with tempfile.NamedTemporaryFile("w") as token:
         print(checks.TOKEN, file=token, flush=True)
         check = {"URL": f"http://127.0.0.1:{service.server_port}/", "FILTERS": "chat/checked/#", "TOKEN_FILE": token.name, "TIMEOUT": f"{checks.TIMEOUT_S}s"}
-        with started(arguments.magpie.resolve(), 3, **{f"PUBLISH_CHECK__{name}": value for name, value in check.items()}) as cluster:
-            for name, case in lists.CASES.items():
+        with started(arguments.magpie.resolve(), 3, **amendments.SETTINGS, **{f"PUBLISH_CHECK__{name}": value for name, value in check.items()}) as cluster:
+            for name, case in (lists.CASES | amendments.CASES).items():
                 suite.step(name, case, cluster)
             for name, checked in checks.CASES.items():
                 suite.step(name, checked, cluster, service)

@@ -35,7 +35,7 @@ def call(node: Node, method: str, path: str, body: Any = None, status: int = 200
         response = connection.getresponse()
         content = response.read()
     check(response.status == status, f"{method} {path}: {response.status} {content!r}")
-    return json.loads(content)
+    return json.loads(content or "null")
 
 
 def marker_path(user: str, chat: str) -> str:
