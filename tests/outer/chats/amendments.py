@@ -163,9 +163,9 @@ def when_due(cluster: Cluster) -> None:
     for reader, name in zip(readers, ("due", "$share/g/due"), strict=True):
         reader.send(packets.subscribe([name], version=4))
         reader.expect(packets.SUBACK)
-    same(publish(device(first, "eve", version=5), "$delayed/2/due", b"banned")[0], 0)
-    send(first, "due", "banned too", sender="eve", delay_s=2)
-    call(first, "PUT", "/bans/user:eve", {})
+    same(publish(device(first, "mal", version=5), "$delayed/2/due", b"banned")[0], 0)
+    send(first, "due", "banned too", sender="mal", delay_s=2)
+    call(first, "PUT", "/bans/user:mal", {})
     old, began = device(first, "dan"), time.monotonic()
     burst = [("$delayed/x/due", b"dropped", 1), ("$delayed/3/due", b"first", 0), ("$delayed/4/due", b"second", 1)]
     old.send(b"".join(packets.publish(topic, payload, qos, number, version=4) for number, (topic, payload, qos) in enumerate(burst, 1)))

@@ -74,8 +74,11 @@ def chat(magpie: Path, minutes: int, within: str, has_churn: bool) -> int:
         if gone:
             time.sleep(60)
             call(node, "POST", "/erasures/flush")
+            # A file that vanishes would make grep fail.
+            for running in cluster.nodes:
+                running.stop()
             found = subprocess.run(["grep", "-rlFf", "-", cluster.home], input=b"\n".join(gone), capture_output=True, check=False)
-            check(found.returncode == 1, f"deleted or expired texts are in {found.stdout!r}")
+            check(found.returncode == 1, f"deleted or expired texts are in {found.stdout!r} {found.stderr!r}")
         return written[-1] - written[minutes // 2 - 1]
 
 
