@@ -243,6 +243,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Erased messages are still on a disk of {{ $labels.job }} after cluster.erase_within. Run magpie ctl erasure status"
+      - alert: MagpieHistoryDamaged
+        expr: increase(magpie_history_damaged_files_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged history files, and copies them from another replica. Check its disk"
+      - alert: MagpieApiKeyExpires
+        expr: max by (job) (magpie_api_keys_expiring) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "An API key of {{ $labels.job }} expires soon. Find it with magpie ctl alarms, and replace it"
       - alert: MagpieAuditGap
         expr: magpie_audit_lost_total > 0
         labels: {severity: warning}

@@ -22,3 +22,14 @@ tests:
         exp_alerts:
           - exp_labels: {job: never, severity: warning}
             exp_annotations: {summary: "never has never been backed up. Schedule magpie ctl backup"}
+  - name: the key of one cluster's backup job expires soon
+    interval: 2m
+    input_series:
+      - {series: 'magpie_api_keys_expiring{job="magpie",instance="a"}', values: '1x10'}
+      - {series: 'magpie_api_keys_expiring{job="another",instance="b"}', values: '0x10'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MagpieApiKeyExpires
+        exp_alerts:
+          - exp_labels: {job: magpie, severity: warning}
+            exp_annotations: {summary: "An API key of magpie expires soon. Find it with magpie ctl alarms, and replace it"}

@@ -8,6 +8,8 @@ tests:
     input_series:
       - {series: 'magpie_history_losses_total{job="magpie",instance="a"}', values: '0x40'}
       - {series: 'magpie_history_losses_total{job="magpie",instance="b"}', values: '0x10 1x30'}
+      - {series: 'magpie_history_damaged_files_total{job="magpie",instance="a"}', values: '0x10 1x30'}
+      - {series: 'magpie_history_damaged_files_total{job="magpie",instance="b"}', values: '0x40'}
       - {series: 'magpie_history_write_errors_total{job="magpie",instance="a"}', values: '0x30 1x10'}
       - {series: 'magpie_history_write_errors_total{job="magpie",instance="b"}', values: '0+75x40'}
       - {series: 'magpie_history_repair_stalled_seconds{job="magpie",instance="a",partition="1"}', values: '0x32 0+15x8'}
@@ -16,6 +18,11 @@ tests:
       - {series: 'magpie_history_budget_drops_total{job="magpie",instance="a"}', values: '0x10 2x30'}
       - {series: 'magpie_history_budget_drops_total{job="another",instance="c"}', values: '7x40'}
     alert_rule_test:
+      - eval_time: 9m
+        alertname: MagpieHistoryDamaged
+        exp_alerts:
+          - exp_labels: {job: magpie, instance: a, severity: warning}
+            exp_annotations: {summary: "a has found damaged history files, and copies them from another replica. Check its disk"}
       - eval_time: 9m
         alertname: MagpieHistoryLost
         exp_alerts:

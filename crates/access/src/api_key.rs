@@ -50,6 +50,8 @@ pub enum Scope {
     Publish,
     /// Publishing, reading history, and managing users' devices, subscriptions and memberships.
     Backend,
+    /// Taking backups, and exporting the record of erasures.
+    Backup,
     /// Everything.
     Admin,
 }
@@ -77,6 +79,20 @@ impl ApiKey {
     #[must_use]
     pub fn is_expired(&self, now_ms: u64) -> bool {
         self.expires_ms.is_some_and(|end| end <= now_ms)
+    }
+
+    /// The time that is left if the key expires soon: within 14 days, and in the last quarter of its life. A key that was made for less than
+    /// a day is meant to expire.
+    #[must_use]
+    pub fn expires_soon_in_ms(&self, now_ms: u64) -> Option<u64> {
+        const DAY_MS: u64 = 86_400_000;
+        let end_ms = self.expires_ms?;
+        let (life_ms, left_ms) = (
+            end_ms.saturating_sub(self.created_ms),
+            end_ms.saturating_sub(now_ms),
+        );
+        (life_ms >= DAY_MS && (1..=(life_ms / 4).min(14 * DAY_MS)).contains(&left_ms))
+            .then_some(left_ms)
     }
 
     /// Whether the key's topic filters allow a topic. As in a subscription, a leading wildcard does not match a topic that begins with `$`.
@@ -129,7 +145,13 @@ impl ApiKey {
 
 impl Scope {
     /// All scopes.
-    pub const ALL: [Self; 4] = [Self::Read, Self::Publish, Self::Backend, Self::Admin];
+    pub const ALL: [Self; 5] = [
+        Self::Read,
+        Self::Publish,
+        Self::Backend,
+        Self::Backup,
+        Self::Admin,
+    ];
 
     /// Whether this scope may do everything that `other` may.
     #[must_use]
@@ -148,6 +170,7 @@ impl Scope {
             Self::Read => "read",
             Self::Publish => "publish",
             Self::Backend => "backend",
+            Self::Backup => "backup",
             Self::Admin => "admin",
         }
     }
@@ -164,7 +187,7 @@ impl FromStr for Scope {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let found = Self::ALL.into_iter().find(|scope| scope.name() == text);
-        found.ok_or("the scope must be read, publish, backend or admin")
+        found.ok_or("the scope must be read, publish, backend, backup or admin")
     }
 }
 
@@ -266,6 +289,30 @@ mod tests {
         assert_eq!(keys.iter().map(Key::encode).collect::<Vec<_>>(), [b"ka"]);
         assert_eq!(tables.value(&keys[0]).unwrap(), row);
         assert_eq!(tables.now.api_keys["a"].hash, ApiKey::hash_of(b"abc"));
+    }
+
+    #[test]
+    fn a_key_expires_soon_only_near_the_end_of_a_long_life() {
+        const HOUR_MS: u64 = 3_600_000;
+        for (life_h, now_h, left_h) in [
+            (2160, 1823, None),
+            (2160, 1824, Some(336)),
+            (2160, 2160, None),
+            (48, 35, None),
+            (48, 36, Some(12)),
+            (12, 11, None),
+        ] {
+            let key = ApiKey {
+                created_ms: 0,
+                ..key("a", 0, Some(life_h * HOUR_MS))
+            };
+            assert_eq!(
+                key.expires_soon_in_ms(now_h * HOUR_MS),
+                left_h.map(|it| it * HOUR_MS),
+                "{life_h} {now_h}"
+            );
+        }
+        assert_eq!(key("a", 0, None).expires_soon_in_ms(1), None);
     }
 
     #[test]

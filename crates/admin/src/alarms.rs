@@ -3,7 +3,9 @@
 //! They cover the same conditions as `deploy/monitoring/alerts.yml`. A counter raises an alarm if it has risen in the last ten minutes.
 
 use std::collections::VecDeque;
+use std::time::{Duration, UNIX_EPOCH};
 
+use magpie_access::ApiKey;
 use magpie_cluster::{ForeignSeed, GroupStatus, Readiness, Status};
 use magpie_state::ClientId;
 use parking_lot::Mutex;
@@ -213,6 +215,20 @@ pub(crate) fn of_stalled_members(node: &str, clients: &[ClientId]) -> Option<Ala
         text: format!(
             "has members of shared subscriptions that have acknowledged nothing for 30 s ({}): restart or kick them, so that other members get their messages",
             names.join(", ")
+        ),
+    })
+}
+
+/// The alarm for an API key that expires soon. Its text does not depend on the node's clock, so that the nodes' alarms are equal.
+pub(crate) fn of_api_key(key: &ApiKey, now_ms: u64) -> Option<Alarm> {
+    key.expires_soon_in_ms(now_ms)?;
+    let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(key.expires_ms?));
+    Some(Alarm {
+        severity: Severity::Warning,
+        node: None,
+        text: format!(
+            "The API key {} expires at {at}: add a new key, give it to the programs that use this one, and remove this one",
+            key.name
         ),
     })
 }

@@ -15,6 +15,7 @@ pub mod devices;
 pub mod disconnects;
 pub mod drain;
 pub mod erase;
+pub mod erasure_record;
 pub mod erasures;
 pub mod explain;
 pub mod history_rules;
@@ -90,6 +91,7 @@ pub(crate) fn sections() -> [(&'static str, Vec<Route>); 5] {
                 delayed::routes,
                 retained::routes,
                 erasures::routes,
+                erasure_record::routes,
                 topics::routes,
                 receivers::routes,
                 history_rules::routes,

@@ -148,6 +148,10 @@ fn describe_erasures() {
         "magpie_erasure_overdue_seconds",
         "How long the oldest pending erasure has exceeded cluster.erase_within, in a partition that this node leads."
     );
+    describe_gauge!(
+        "magpie_erasure_record_bytes",
+        "Size of the record of completed erasures in a partition that this node leads."
+    );
     count(
         "magpie_erasure_scrubs_total",
         "Times that this node cleared its disk of erased messages.",

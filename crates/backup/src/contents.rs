@@ -71,11 +71,20 @@ impl Contents {
                 Group::Partition(_) => contents.add_partition(&reader.load()?),
             }
         }
+        contents.add_pieces(reader)?;
+        Ok(contents)
+    }
+
+    /// Adds the messages in the remaining pieces of a backup.
+    ///
+    /// # Errors
+    /// As the methods of [`Reader`].
+    pub fn add_pieces(&mut self, reader: &mut Reader<impl Read>) -> Result<(), Error> {
         while let Some(piece) = reader.next_piece()? {
             while let Some(count) = reader.next_entries(|entries| entries.len())? {
-                contents.add_series(piece.series, count);
+                self.add_series(piece.series, count);
             }
         }
-        Ok(contents)
+        Ok(())
     }
 }

@@ -41,6 +41,15 @@ pub enum Error {
     /// The node could not take the backup, and sent its reason instead.
     #[error("the backup failed: {0}")]
     Failed(String),
+    /// The file cannot be opened or decrypted.
+    #[error("{0}")]
+    Open(io::Error),
+    /// The base of an incremental backup is not beside it.
+    #[error("it is missing, and {0} continues it")]
+    MissingBase(String),
+    /// The file has the name of an incremental backup's base, but other contents.
+    #[error("it is not the backup that {0} continues")]
+    WrongBase(String),
     /// Reading the input failed.
     #[error("reading failed at byte {offset}: {error}")]
     Io {
@@ -49,4 +58,23 @@ pub enum Error {
         /// The operating system's error.
         error: io::Error,
     },
+}
+
+impl Error {
+    /// Whether the file itself is at fault, as opposed to the way to it, a key, or this release.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::Newer { .. } => false,
+            Self::Open(error) | Self::Io { error, .. } => matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
+            ),
+            Self::NotABackup
+            | Self::Truncated { .. }
+            | Self::Damaged { .. }
+            | Self::Failed(_)
+            | Self::MissingBase(_)
+            | Self::WrongBase(_) => true,
+        }
+    }
 }

@@ -20,19 +20,25 @@
 //! A frame's CRC-32 covers its kind, length and payload. It continues the CRC of the previous frame, so that missing, repeated and
 //! reordered frames are detected. Notes are outside that chain.
 //!
+//! An incremental backup has the same format. Its header names its [`Base`], and a [`Chain`] follows these names to a full backup.
+//!
 //! **Every later release must read this format**; `golden.backup` and `golden-history.backup` pin it. Readers ignore unknown JSON fields. Anything that they must not
-//! ignore needs a new kind of frame and a higher version.
+//! ignore needs a new kind of frame and a higher version, or a higher data format.
 
+mod chain;
 mod contents;
 mod error;
 mod frame;
 mod manifest;
+mod name;
 mod reader;
 mod writer;
 
+pub use chain::{Chain, ChainError, Link, Repository};
 pub use contents::Contents;
 pub use error::Error;
-pub use manifest::{Group, Header, Manifest, Piece, Progress, Section, SectionSize};
+pub use manifest::{Base, Group, Header, Manifest, Piece, Progress, Section, SectionSize};
+pub use name::Name;
 pub use reader::Reader;
 pub use writer::{Writer, failure_note, preamble, progress_note};
 

@@ -22,6 +22,18 @@ pub struct Header {
     /// Whether message history was left out. The backlogs of sinks never are.
     #[serde(default)]
     pub omits_history: bool,
+    /// Set in an incremental backup. Since data format 5, so earlier releases refuse to restore one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base: Option<Base>,
+}
+
+/// The backup that an incremental one continues. The incremental one has all rows, but only the history after its base.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Base {
+    /// Its [`Name`](crate::Name).
+    pub name: String,
+    /// Its [indexes](Manifest::indexes). Any backup of the cluster that has them can serve as the base.
+    pub indexes: Vec<u64>,
 }
 
 /// A Raft group.
@@ -102,6 +114,18 @@ impl Piece {
 pub struct Manifest {
     /// All sections, in order.
     pub sections: Vec<SectionSize>,
+}
+
+impl Manifest {
+    /// For each partition, the log index at which the backup ends.
+    #[must_use]
+    pub fn indexes(&self) -> Vec<u64> {
+        self.sections
+            .iter()
+            .skip(1)
+            .map(|it| it.section.index)
+            .collect()
+    }
 }
 
 /// A section's entry in the manifest.

@@ -4,7 +4,7 @@ use std::io::Read;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use magpie_history::{Entry, Order, entries};
-use magpie_state::{Row, StateMachine, Version};
+use magpie_state::{DecodeError, Row, StateMachine, Version};
 use serde::de::DeserializeOwned;
 
 use crate::{Error, Group, Header, Manifest, Piece, Progress, Section, SectionSize, frame};
@@ -70,6 +70,16 @@ impl<R: Read> Reader<R> {
             found: self.header.data_format.0,
             newest: Version::NEWEST.0,
         })
+    }
+
+    /// The error for a row that the caller cannot decode.
+    pub fn damaged(&self, error: &DecodeError) -> Error {
+        self.frames.damaged(error.to_string())
+    }
+
+    /// The input.
+    pub const fn input_mut(&mut self) -> &mut R {
+        &mut self.frames.input
     }
 
     /// The number of bytes read so far.
@@ -178,18 +188,18 @@ impl<R: Read> Reader<R> {
         while let Some((key, value)) = self.next_row()? {
             let value = Some(value.to_vec().into());
             let loaded = state.load(Row { key, value });
-            loaded.map_err(|error| self.frames.damaged(error.to_string()))?;
+            loaded.map_err(|error| self.damaged(&error))?;
         }
         Ok(state)
     }
 
     /// Verifies the rest of the backup, and returns its manifest.
-    pub fn finish(mut self) -> Result<Manifest, Error> {
+    pub fn finish(&mut self) -> Result<Manifest, Error> {
         while self.next_piece()?.is_some() {
             while self.next_entries(|_| ())?.is_some() {}
         }
         Ok(Manifest {
-            sections: self.sections,
+            sections: self.sections.clone(),
         })
     }
 }

@@ -122,7 +122,7 @@ pub(crate) struct Outgoing {
     pub(crate) purpose: Purpose,
 }
 
-/// What the partition does with a message.
+/// The way in which the partition handles a message.
 #[derive(Debug)]
 pub(crate) enum Purpose {
     Plain,
@@ -424,7 +424,7 @@ impl Publisher {
             Purpose::Delayed(delay) => {
                 let Delay {
                     seconds,
-                    authority,
+                    permit,
                     limits,
                 } = **delay;
                 // The clock's fraction of a millisecond must not make the message early.
@@ -433,7 +433,7 @@ impl Publisher {
                 batch.records.push(
                     &ScheduleRecord::Add {
                         due_ms,
-                        authority,
+                        permit,
                         limits,
                         publish,
                     }

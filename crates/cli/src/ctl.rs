@@ -10,6 +10,7 @@ mod ban;
 mod clients;
 mod drain;
 mod erasure;
+pub(crate) mod erasure_export;
 mod explain;
 mod history;
 mod import;

@@ -2,26 +2,30 @@
 
 mod directory;
 
-use std::fs::File;
-use std::io::{self, BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::io::Read;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
 use bytesize::ByteSize;
 use clap::Args;
 use jiff::Timestamp;
-use magpie_backup::{Contents, Error, Group, Reader};
+use magpie_backup::{Chain, Contents, Error, Group, Link, Reader, Repository};
+use magpie_restore::BackupSource;
 use serde::Serialize;
 
+use crate::stored_backup::{ChoiceArgs, is_data_directory};
 use directory::DirectorySummary;
 
 /// The input, and the form of the summary.
 #[derive(Args, Debug)]
 pub(crate) struct InspectArgs {
-    /// A backup that `magpie ctl backup` wrote (- is standard input), or the data directory of a stopped node
+    /// A backup that `magpie ctl backup` wrote (- is standard input), or the data directory of a stopped node. Of a directory of
+    /// backups or s3://BUCKET/PREFIX, the newest backup with its chain
     #[arg(value_name = "FILE|DIR")]
     path: PathBuf,
+    #[command(flatten)]
+    choice: ChoiceArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -40,6 +44,8 @@ struct BackupSummary {
     /// The size of the rows, without history.
     uncompressed_bytes: u64,
     omits_history: bool,
+    /// The files that a restore reads, oldest first. `bytes` and the history messages are their sums.
+    files: Vec<String>,
     #[serde(flatten)]
     contents: Contents,
     groups: Vec<GroupSummary>,
@@ -57,18 +63,19 @@ struct GroupSummary {
 
 impl InspectArgs {
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
-        if self.path.is_dir() {
+        if is_data_directory(&self.path) {
             let summary = DirectorySummary::read(&self.path)?;
             let code = self.show(&summary, DirectorySummary::print)?;
             summary.check_complete(&self.path)?;
             return Ok(code);
         }
-        let name = self.path.display();
-        let summary = if self.path == Path::new("-") {
-            summarize(io::stdin().lock()).context("standard input is refused")?
-        } else {
-            let file = File::open(&self.path).with_context(|| format!("{name} cannot be read"))?;
-            summarize(BufReader::new(file)).with_context(|| format!("{name} is refused"))?
+        let summary = match self.choice.find(&self.path)? {
+            BackupSource::Stored(repository, name) => summarize_chain(&*repository, &name)?,
+            BackupSource::Stream(input, path) => {
+                let name = path.display().to_string();
+                summarize_stream(input, name.clone())
+                    .with_context(|| format!("{name} is refused"))?
+            }
         };
         self.show(&summary, BackupSummary::print)
     }
@@ -82,12 +89,38 @@ impl InspectArgs {
     }
 }
 
-/// Reads the whole backup.
-fn summarize(input: impl Read) -> Result<BackupSummary, Error> {
+/// Reads all files of a chain.
+fn summarize_chain(repository: &dyn Repository, name: &str) -> anyhow::Result<BackupSummary> {
+    let mut contents: Option<Contents> = None;
+    let chain = Chain::verify(repository, name, &mut |reader| match &mut contents {
+        Some(contents) => contents.add_pieces(reader),
+        None => Contents::of_backup(reader).map(|it| contents = Some(it)),
+    });
+    let chain = chain.map_err(|error| anyhow!("{} is refused: {error}", error.path.display()))?;
+    Ok(summarize(&chain.links, contents.unwrap_or_default()))
+}
+
+fn summarize_stream(input: impl Read, name: String) -> Result<BackupSummary, Error> {
     let mut reader = Reader::open(input)?;
     let contents = Contents::of_backup(&mut reader)?;
-    let (header, bytes) = (reader.header().clone(), reader.offset());
-    let sections = reader.finish()?.sections;
+    let link = Link {
+        name,
+        manifest: reader.finish()?,
+        header: reader.header().clone(),
+        bytes: reader.offset(),
+    };
+    if let Some(base) = &link.header.base {
+        eprintln!(
+            "magpie: warning: this is an incremental backup, and a restore also needs {}. To verify the chain, name its directory",
+            base.name
+        );
+    }
+    Ok(summarize(&[link], contents))
+}
+
+/// `links` are newest first.
+fn summarize(links: &[Link], contents: Contents) -> BackupSummary {
+    let (header, sections) = (&links[0].header, &links[0].manifest.sections);
     let groups = sections.iter().map(|size| GroupSummary {
         group: group_name(size.section.group),
         index: size.section.index,
@@ -95,19 +128,20 @@ fn summarize(input: impl Read) -> Result<BackupSummary, Error> {
         rows: size.rows,
         uncompressed_bytes: size.bytes,
     });
-    Ok(BackupSummary {
+    BackupSummary {
         kind: "backup",
         cluster_id: header.cluster.to_string(),
         started_ms: header.started_ms,
-        release: header.release,
+        release: header.release.clone(),
         data_format: header.data_format.0,
         partitions: header.partitions,
-        bytes,
+        bytes: links.iter().map(|it| it.bytes).sum(),
         uncompressed_bytes: sections.iter().map(|size| size.bytes).sum(),
         omits_history: header.omits_history,
+        files: links.iter().rev().map(|it| it.name.clone()).collect(),
         contents,
         groups: groups.collect(),
-    })
+    }
 }
 
 impl BackupSummary {
@@ -123,6 +157,12 @@ impl BackupSummary {
             self.release, self.data_format
         );
         println!("size               {}", ByteSize(self.bytes));
+        if let [full, .., newest] = &self.files[..] {
+            println!(
+                "chain              {} files, from {full} to {newest}",
+                self.files.len()
+            );
+        }
         println!("partitions         {}", self.partitions);
         print_contents(&self.contents);
         if self.omits_history {

@@ -14,9 +14,11 @@ mod health;
 mod inspect;
 mod interrupt;
 mod node_http;
+mod progress_bar;
 mod reference;
 mod restore;
 mod start;
+mod stored_backup;
 
 use std::process::ExitCode;
 

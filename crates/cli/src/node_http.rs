@@ -177,13 +177,13 @@ impl NodeHttp {
         Ok(BufReader::new(body.limit(u64::MAX).reader()))
     }
 
-    /// Sends a `POST` without a body, and returns the response as it arrives.
+    /// Sends a `POST`, and returns the response as it arrives.
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub(crate) fn download(&self, path: &str) -> anyhow::Result<impl Read> {
+    pub(crate) fn download(&self, path: &str, body: &impl Serialize) -> anyhow::Result<impl Read> {
         Ok(self
-            .accepted(self.post_if_supported(path)?)?
+            .accepted(self.post_if_supported(path, Some(body))?)?
             .into_body()
             .into_reader())
     }
@@ -193,7 +193,7 @@ impl NodeHttp {
     /// # Errors
     /// As [`get`](Self::get).
     pub(crate) fn reload(&self) -> anyhow::Result<Reloaded> {
-        let response = match self.post_if_supported("/reload")? {
+        let response = match self.post_if_supported("/reload", None::<&()>)? {
             Ok(response) if response.status() == 409 => response,
             Ok(response) if response.status() == 401 && self.token.is_some() && !self.has_key() => {
                 bail!(
@@ -216,13 +216,17 @@ impl NodeHttp {
         })
     }
 
-    /// Sends a `POST` without a body to a route that older releases lack.
+    /// Sends a `POST` to a route that older releases lack.
     fn post_if_supported(
         &self,
         path: &str,
+        body: Option<&impl Serialize>,
     ) -> anyhow::Result<Result<Response<ureq::Body>, ureq::Error>> {
         let request = self.agent.post(self.url(&format!("/api/v1{path}")));
-        let answer = self.authorized(request).send_empty();
+        let answer = match body {
+            Some(body) => self.authorized(request).send_json(body),
+            None => self.authorized(request).send_empty(),
+        };
         if matches!(&answer, Ok(response) if response.status() == 404) {
             bail!(
                 "{} runs a release without this feature; upgrade it, or use another node",

@@ -10,20 +10,27 @@ use magpie_backup::Group;
 use magpie_restore::{Choice, Coverage, Plan, Restore, Restored, Sources};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::ctl::erasure_export;
 use crate::ctl::question::confirm;
 use crate::ctl::table::Table;
 use crate::inspect::print_contents;
+use crate::stored_backup::{ChoiceArgs, is_data_directory};
 
 /// The sources and the new directory.
 #[derive(Args, Debug)]
 #[command(after_help = "docs/guides/recovery.md describes the whole procedure.")]
 pub(crate) struct RestoreArgs {
-    /// A backup that `magpie ctl backup` wrote; - is standard input
+    /// A backup that `magpie ctl backup` wrote; - is standard input. Of a directory or s3://BUCKET/PREFIX, the newest backup with its chain
     #[arg(required_unless_present = "from_data_dir")]
     file: Option<PathBuf>,
     /// Data directories of stopped nodes, or copies of them. Each partition is taken from its newest source, which may be FILE
     #[arg(long, value_name = "OLD", num_args = 1..)]
     from_data_dir: Vec<PathBuf>,
+    #[command(flatten)]
+    choice: ChoiceArgs,
+    /// Also apply the erasures in this output of `magpie ctl erasure export`
+    #[arg(long, value_name = "FILE")]
+    erasures: Option<PathBuf>,
     /// The new data directory, which must be missing or empty. No node starts on it until a restore has succeeded
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
@@ -54,9 +61,10 @@ impl RestoreArgs {
                 maximum,
             },
         );
-        let restore = Restore::prepare(&sources, &self.data_dir, self.partitions)?;
-        print_plan(restore.plan(), !sources.directories.is_empty());
-        if !self.yes && !sources.directories.is_empty() && confirm("Restore?").is_err() {
+        let has_directories = !sources.directories.is_empty();
+        let restore = Restore::prepare(sources, &self.data_dir, self.partitions)?;
+        print_plan(restore.plan(), has_directories);
+        if !self.yes && has_directories && confirm("Restore?").is_err() {
             restore.cancel()?;
             bail!("nothing was restored; to accept this plan, answer y or pass --yes");
         }
@@ -68,21 +76,32 @@ impl RestoreArgs {
     /// `--from-data-dir` takes all words that follow it, so the backup may be among them.
     fn sources(&self) -> anyhow::Result<Sources> {
         let paths = self.from_data_dir.iter().cloned();
-        let (directories, mut files): (Vec<_>, Vec<_>) = paths.partition(|path| path.is_dir());
-        if let Some(dir) = self.file.as_ref().filter(|path| path.is_dir()) {
+        let (directories, mut files): (Vec<_>, Vec<_>) =
+            paths.partition(|path| is_data_directory(path));
+        if let Some(dir) = self.file.as_ref().filter(|path| is_data_directory(path)) {
             let dir = dir.display();
-            bail!("{dir} is a directory: to restore from it, use --from-data-dir {dir}");
+            bail!(
+                "{dir} is a directory without backups. If it is the data directory of a node, use --from-data-dir {dir}"
+            );
         }
         files.extend(self.file.clone());
         if let [first, second, ..] = &files[..] {
             let (first, second) = (first.display(), second.display());
             bail!(
-                "neither {first} nor {second} is a directory, and only one source can be a backup"
+                "neither {first} nor {second} is a data directory, and only one source can be a backup"
             );
+        }
+        if files.is_empty() && self.choice.is_given() {
+            bail!("--at and --identity apply to a backup, but all sources are data directories");
         }
         Ok(Sources {
             directories,
-            backup: files.pop(),
+            backup: files.pop().map(|it| self.choice.find(&it)).transpose()?,
+            erasures: self
+                .erasures
+                .as_deref()
+                .map(erasure_export::read)
+                .transpose()?,
         })
     }
 
@@ -92,10 +111,14 @@ impl RestoreArgs {
             contents,
             gaps,
             lost_messages,
+            later_erasures,
             is_clock_wrong,
         } = restored;
         println!("\nRestored as cluster {cluster}.\n");
         print_contents(contents);
+        if *later_erasures > 0 {
+            println!("{:<19}{later_erasures}", "later erasures");
+        }
         for (series, shortfall) in gaps {
             let partitions: Vec<_> = shortfall
                 .partitions
@@ -169,6 +192,20 @@ fn print_plan(plan: &Plan, has_directories: bool) {
             plan.partitions
         );
     }
+    if plan.backup_files > 1 {
+        println!(
+            "The backup is incremental. Its chain has {} files.",
+            plan.backup_files
+        );
+    }
+    for source in &plan.erasure_sources {
+        println!("The erasures in {} are applied.", source.display());
+    }
+    if let Some(failure) = &plan.erasure_failure {
+        eprintln!(
+            "magpie: warning: the erasures in a later backup cannot be applied, because {failure}"
+        );
+    }
     if plan.omits_history {
         println!("The backup was taken without message history, so history begins at the restore.");
     }
@@ -189,7 +226,7 @@ fn print_plan(plan: &Plan, has_directories: bool) {
         println!("A copy or volume snapshot counts as a node that stopped when it was made.");
     }
     println!(
-        "Bans, erasures, and revocations of permissions, memberships and API keys that are newer than a source are undone: repeat them."
+        "Bans, and revocations of permissions, memberships and API keys, that are newer than a source are undone: repeat them. So are erasures that no source has."
     );
 }
 

@@ -7,6 +7,7 @@
 pub(crate) mod backup_slot;
 pub(crate) mod erasure;
 mod erasure_batches;
+pub(crate) mod erasure_record;
 pub(crate) mod history;
 pub(crate) mod query_handler;
 mod queued;

@@ -4,10 +4,12 @@
 //! 2. It pauses the removal of outbox batches, pins a current checkpoint of every group, and ends the pause ([`collect`]).
 //! 3. It copies the rows into a [`spool`] file, which releases the pins. If a node fails or an outbox batch is lost, it starts again.
 //! 4. It sends the file to the client. A slow client therefore holds no pin.
-//! 5. It streams the [`history`] up to each checkpoint from the replicas to the client. That needs neither a pin nor disk space.
+//! 5. It streams the [`history`] up to each checkpoint from the replicas to the client. That needs neither a pin nor disk space. An
+//!    incremental backup begins where its [`base`] ends.
 //!
 //! Nothing here is replicated or stored under a name: a backup that is dropped, or whose coordinator dies, leaves nothing behind.
 
+mod base;
 mod collect;
 mod history;
 pub(crate) mod source;
@@ -28,6 +30,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::Error;
 use crate::api::Cluster;
+pub use base::BackupBase;
 use collect::{Attempt, Collected};
 use history::Export;
 use source_client::Sources;
@@ -79,6 +82,7 @@ pub struct Backup {
     cluster: Cluster,
     sources: Sources,
     omits_history: bool,
+    base: Option<BackupBase>,
 }
 
 impl Cluster {
@@ -93,6 +97,7 @@ impl Cluster {
                 cluster: self.clone(),
                 sources: Sources::open(self).await?,
                 omits_history: false,
+                base: None,
             })
         })
     }
@@ -133,6 +138,12 @@ impl Backup {
             omits_history,
             ..self
         }
+    }
+
+    /// Leaves out the history that a chain of backups has. If that chain cannot be continued, the backup is a full one: its header has no base.
+    #[must_use]
+    pub fn continuing(self, base: Option<BackupBase>) -> Self {
+        Self { base, ..self }
     }
 
     /// Sends the backup file to `output`. It covers everything that was acknowledged before this call. Dropping the future or the receiver
@@ -184,9 +195,9 @@ impl Backup {
             }
         };
         let preparing = async {
-            let Collected { writer, ends } = self.collect(&progress).await?;
+            let Collected { writer, spans } = self.collect(&progress).await?;
             self.sources.close_remote();
-            let export = Export::list(self.cluster.clone(), ends, self.omits_history).await?;
+            let export = Export::list(self.cluster.clone(), spans, self.omits_history).await?;
             progress.send_modify(|progress| progress.history_bytes = export.bytes());
             Ok::<_, BackupError>((writer, export))
         };
@@ -221,6 +232,7 @@ impl Backup {
                 failed_nodes: &failed_nodes,
                 started_ms,
                 omits_history: self.omits_history,
+                base: self.base.as_ref(),
                 progress,
             };
             attempts += 1;

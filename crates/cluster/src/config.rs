@@ -84,6 +84,14 @@ pub struct Config {
     pub erase_within: Duration,
     /// The same for expired messages. It also bounds `erase_within`. Default 24 h.
     pub expire_within: Duration,
+    /// How long completed erasures stay in the record. Default 90 days.
+    pub erasure_record_age: Duration,
+    /// The limit on the size of that record, divided evenly among the partitions. Default 64 MiB.
+    pub erasure_record_bytes: u64,
+    /// The interval at which all history files are verified. Zero means never. Default 7 days.
+    pub verify_every: Duration,
+    /// The rate at which they are read. Default 8 MiB/s.
+    pub verify_bytes_per_s: u64,
     /// Age and size limits on the queued messages of particular topics; at most 64 rules. Default none.
     pub retention: Vec<RetentionRule>,
     /// The limit on persistent sessions in the cluster, divided evenly among the partitions. Default 5,000,000.
@@ -210,6 +218,10 @@ impl Default for Config {
             message_hold_age: Duration::ZERO,
             erase_within: Duration::from_secs(3600),
             expire_within: Duration::from_secs(86_400),
+            erasure_record_age: Duration::from_secs(90 * 86_400),
+            erasure_record_bytes: 64 << 20,
+            verify_every: Duration::from_secs(7 * 86_400),
+            verify_bytes_per_s: 8 << 20,
             retention: Vec::new(),
             sessions_max: 5_000_000,
             user_sessions_max: 0,
@@ -374,6 +386,18 @@ impl Config {
                 "will_wait",
                 "must be at most half of session.publish_deadline, which limits the wait for CONNACK; raise that too",
             );
+        }
+        if self.verify_bytes_per_s < 64 << 10 {
+            problem(
+                "history.verify_rate",
+                "must be at least 64KiB; to turn the verification off, set verify_every to 0s",
+            );
+        }
+        if !self.verify_every.is_zero()
+            && !(Duration::from_secs(1)..=Duration::from_secs(366 * 86_400))
+                .contains(&self.verify_every)
+        {
+            problem("history.verify_every", "must be 0s, or 1s to 366d");
         }
         if self.share_window == 0 {
             problem("share_window", "must be at least 1");

@@ -6,9 +6,11 @@
 //! | `schedule` | a partition's leader | decides when a batch of erasures is due |
 //! | `lead` | a partition's leader | releases a batch, and forgets it when all replicas are done |
 //! | `scrub` | every node | clears the disk |
+//! | `record` | a partition's leader | trims and serves the record of completed erasures |
 
 pub(crate) mod lead;
 pub(crate) mod recent;
+pub(crate) mod record;
 mod schedule;
 mod scrub;
 
@@ -35,6 +37,7 @@ impl Eraser {
     /// Runs until `stop`.
     pub(crate) async fn run(self, stop: CancellationToken) {
         self.groups.lead(&stop, self.clone(), Self::lead);
+        self.groups.lead(&stop, self.clone(), Self::trim_record);
         stop.run_until_cancelled(self.scrub()).await;
     }
 }

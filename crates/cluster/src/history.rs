@@ -5,6 +5,7 @@
 //! | `lead` | the leader | copies the rules from the control group, and raises the floors |
 //! | `expiry` | the leader | chooses the floors |
 //! | `maintain` | every replica | merges and deletes runs |
+//! | `verify` | every node | finds damaged files |
 //! | `repair` | every replica | fills holes from other replicas |
 //! | `read` | any complete replica | serves pages and counts |
 //! | `completeness` | any complete replica | works out which messages a reader may miss |
@@ -17,6 +18,7 @@ mod lead;
 pub(crate) mod maintain;
 pub(crate) mod read;
 pub(crate) mod repair;
+mod verify;
 pub(crate) mod window;
 
 use std::sync::Arc;
@@ -49,6 +51,10 @@ impl HistoryTasks {
     /// Runs for each replica on this node, until `stop`.
     pub(crate) async fn run(self, stop: CancellationToken) {
         self.groups.lead(&stop, self.clone(), Self::lead);
+        magpie_task::spawn(
+            stop.clone()
+                .run_until_cancelled_owned(self.clone().verify()),
+        );
         let maintain = |partition, _| self.clone().maintain(partition);
         self.groups.tend(&stop, maintain).await;
     }

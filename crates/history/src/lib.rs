@@ -30,7 +30,7 @@ pub use block::{BlockWriter, entries};
 pub use entry::{Entry, ExpiryOf, Order, Selection, Span, Topics};
 pub use error::Error;
 pub use filter::Found;
-pub use run::Summary;
+pub use run::{Check, Summary};
 pub use series::{Fill, MergeLimits, Rewrites, Series, Suspects};
 pub use store::{Store, StoreFiles};
 pub use view::{View, newest_first, scan, scan_damaged};

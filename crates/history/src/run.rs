@@ -10,6 +10,7 @@
 //! The trailer's checksum covers the span too, so a file under a wrong name is refused. A file with `MAGIC_WITH_TOPICS`, from data format 5 on,
 //! has a [Bloom filter](topics) of its topics, and its earliest expiry. The checksum then also covers `expires_ms` and `topics_bytes`.
 
+mod check;
 mod topics;
 mod writer;
 
@@ -25,6 +26,7 @@ use parking_lot::Mutex;
 
 use crate::block::Reader;
 use crate::{Error, Span};
+pub use check::Check;
 use topics::PAGE_BYTES;
 pub(crate) use topics::TopicHash;
 pub(crate) use writer::RunWriter;
@@ -205,12 +207,7 @@ impl Run {
 
     /// Whether it may have an entry of one of these senders.
     pub(crate) fn may_have(&self, senders: &[&[u8]]) -> Result<bool, Error> {
-        let opened = self.open()?;
-        let hashes = self.read(
-            &opened.file,
-            opened.senders,
-            "the list of senders fails its checksum",
-        )?;
+        let hashes = self.read_senders(&*self.open()?)?;
         let (hashes, _) = hashes.as_chunks();
         let has = |sender| {
             hashes
@@ -218,6 +215,14 @@ impl Run {
                 .is_ok()
         };
         Ok(senders.iter().copied().any(has))
+    }
+
+    fn read_senders(&self, opened: &Opened) -> Result<Vec<u8>, Error> {
+        self.read(
+            &opened.file,
+            opened.senders,
+            "the list of senders fails its checksum",
+        )
     }
 
     /// Whether it may have an entry of this topic.
@@ -234,10 +239,9 @@ impl Run {
     }
 
     /// Reads the whole Bloom filter.
-    pub(crate) fn verify_topics(&self) -> Result<(), Error> {
-        let opened = self.open()?;
+    pub(crate) fn verify_topics(&self, opened: &Opened) -> Result<(), Error> {
         for page in 0..opened.topics.bytes / PAGE_BYTES as u64 {
-            if !topics::is_intact(&self.read_topics(&opened, page)?) {
+            if !topics::is_intact(&self.read_topics(opened, page)?) {
                 return Err(self.damaged(DAMAGED_TOPICS));
             }
         }

@@ -82,7 +82,7 @@ impl View {
     pub fn verify(&self, mut visit: impl FnMut(&Found<'_>)) -> Result<(), Error> {
         for run in &self.runs {
             run.may_have(&[])?;
-            run.verify_topics()?;
+            run.verify_topics(&*run.open()?)?;
             let all = Cursor::of_run(run, Selection::of(Span::ALL), &self.filter)?;
             merge::<()>(vec![all], |found| {
                 visit(found);

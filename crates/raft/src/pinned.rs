@@ -56,14 +56,7 @@ impl<M: StateMachine> RaftGroup<M> {
     /// # Errors
     /// The group stops first.
     pub async fn pin(&self, index: u64) -> io::Result<PinnedCheckpoint> {
-        self.wait_applied(index).await.map_err(|_| stopped())?;
-        while self.checkpointed() < index {
-            if self.is_stopped() {
-                return Err(stopped());
-            }
-            self.checkpoint().await;
-            tokio::time::sleep(REQUEST_EVERY).await;
-        }
+        self.checkpoint_including(index).await?;
         let checkpoint = self.inner.shared.checkpoint.clone().read_owned().await;
         let last = checkpoint.meta().last_log_id;
         let (index, term) = last.map_or((0, 0), |last| (last.index, last.leader_id.term));
@@ -85,6 +78,43 @@ impl<M: StateMachine> RaftGroup<M> {
             chunks,
             filter,
         })
+    }
+
+    /// Reads about `bytes_max` bytes of the rows with a prefix, after a key, from a checkpoint that includes the entry at `index`.
+    ///
+    /// # Errors
+    /// The disk fails, or the group stops first.
+    pub async fn stored_rows(
+        &self,
+        index: u64,
+        prefix: &'static [u8],
+        after: Vec<u8>,
+        bytes_max: usize,
+    ) -> io::Result<Vec<StoredRow>> {
+        self.checkpoint_including(index).await?;
+        let checkpoint = self.inner.shared.checkpoint.clone().read_owned().await;
+        let read = move || checkpoint.rows().after(prefix, Some(&after), bytes_max);
+        let rows = magpie_task::spawn_blocking(read)
+            .await
+            .map_err(|_| stopped())?;
+        // A stopped replica may have been erased, which would look like the end of its rows.
+        if self.is_stopped() {
+            Err(stopped())
+        } else {
+            rows
+        }
+    }
+
+    async fn checkpoint_including(&self, index: u64) -> io::Result<()> {
+        self.wait_applied(index).await.map_err(|_| stopped())?;
+        while self.checkpointed() < index {
+            if self.is_stopped() {
+                return Err(stopped());
+            }
+            self.checkpoint().await;
+            tokio::time::sleep(REQUEST_EVERY).await;
+        }
+        Ok(())
     }
 }
 

@@ -1,47 +1,115 @@
-//! A backup as a source. It is read twice: once to verify it for the plan, and once for its rows.
+//! A backup with its chain as a source. Each file is read twice: once to verify it for the plan, and once for its contents.
 
 use std::fs::File;
-use std::io::{self, BufReader, Seek as _};
+use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use magpie_backup::{Group, Header, Piece, Reader, Section};
+use magpie_backup::{Chain, Group, Header, Link, Name, Piece, Reader, Repository, Section};
 use magpie_history::Entry;
 use magpie_raft::StoredRow;
 use magpie_state::control::ControlState;
 use magpie_state::partition::PartitionState;
 use magpie_state::{Row, StateMachine as _};
+use tempfile::TempPath;
 
-use crate::Error;
+use crate::{ErasureList, Error};
 
-/// A backup whose checksums are verified.
+/// The backup to restore.
+pub enum BackupSource {
+    /// A file that can be read repeatedly. The rest of its chain, and any newer backups, are in the same repository.
+    Stored(Box<dyn Repository>, String),
+    /// A full backup that can be read once, and its name for messages.
+    Stream(Box<dyn Read + Send>, PathBuf),
+}
+
+/// A backup whose checksums are verified, as are those of its chain.
 pub(crate) struct BackupFile {
     pub(crate) path: PathBuf,
     pub(crate) header: Header,
-    sections: Vec<Section>,
-    /// The second reading, which only moves forward.
-    reader: Reader<BufReader<File>>,
+    repository: Box<dyn Repository>,
+    /// Newest first.
+    links: Vec<Link>,
+    /// The second reading, which only moves forward: through the newest link, and then through the pieces of the older ones.
+    reader: Reader<Box<dyn Read + Send>>,
+    /// The link that `reader` is in.
+    reading: usize,
 }
 
 impl BackupFile {
-    /// Opens a file, or standard input for `-`. A stream is first copied to a temporary file in `scratch`.
-    pub(crate) fn open(path: &Path, scratch: &Path) -> Result<Self, Error> {
-        let mut file = seekable(path, scratch).map_err(Error::io(path))?;
-        let invalid = |error| invalid(path, error);
-        let reader = Reader::open(BufReader::new(&file)).map_err(invalid)?;
-        reader.check_data_format().map_err(invalid)?;
-        let header = reader.header().clone();
-        let manifest = reader.finish().map_err(invalid)?;
-        file.rewind().map_err(Error::io(path))?;
-        Ok(Self {
-            path: path.to_owned(),
-            header,
-            sections: manifest.sections.iter().map(|it| it.section).collect(),
-            reader: Reader::open(BufReader::new(file)).map_err(invalid)?,
-        })
+    /// Verifies a backup, and returns it with its erasures. A stream is first copied to a temporary file in `scratch`.
+    pub(crate) fn open(source: BackupSource, scratch: &Path) -> Result<(Self, ErasureList), Error> {
+        let (repository, name): (Box<dyn Repository>, _) = match source {
+            BackupSource::Stored(repository, name) => (repository, name),
+            BackupSource::Stream(stream, path) => {
+                let copy = copy_of(stream, scratch).map_err(Error::io(&path))?;
+                let name = path.display().to_string();
+                (Box::new(Copied(copy)), name)
+            }
+        };
+        let (path, mut erasures) = (repository.path(&name), None);
+        let chain = Chain::verify(&*repository, &name, &mut |reader| {
+            if erasures.is_none() {
+                erasures = Some(ErasureList::of_backup(path.clone(), reader)?);
+            }
+            Ok(())
+        });
+        let links = chain.map_err(Error::Chain)?.links;
+        let this = Self {
+            reader: read(&*repository, &name)?,
+            reading: 0,
+            header: links[0].header.clone(),
+            path,
+            repository,
+            links,
+        };
+        Ok((this, erasures.expect("the newest link was visited")))
     }
 
+    /// The erasures in the newest later backup that is beside this one, and is of this cluster or of one restored from it. Also returns why
+    /// a still newer one cannot be read.
+    pub(crate) fn later_erasures(&self) -> (Option<ErasureList>, Option<Error>) {
+        let Some(own) = Name::parse(&self.links[0].name) else {
+            return (None, None);
+        };
+        let names = match self.repository.list() {
+            Ok(names) => names,
+            Err(error) => return (None, Some(Error::io(self.repository.path(""))(error))),
+        };
+        let mut failure = None;
+        for name in names
+            .iter()
+            .rev()
+            .take_while(|it| it.time > own.time)
+            .map(Name::to_string)
+        {
+            let path = self.repository.path(&name);
+            let found = read(&*self.repository, &name).and_then(|mut reader| {
+                let is_related = reader.header().cluster.is_related_to(self.header.cluster);
+                let list = is_related.then(|| {
+                    reader
+                        .check_data_format()
+                        .and_then(|()| ErasureList::of_backup(path.clone(), &mut reader))
+                });
+                list.transpose().map_err(|error| invalid(&path, error))
+            });
+            match found {
+                Ok(None) => {}
+                Ok(list) => return (list, failure),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        (None, failure)
+    }
+
+    /// The number of files in the chain.
+    pub(crate) const fn files(&self) -> usize {
+        self.links.len()
+    }
+
+    /// A group's section in the file that is being read.
     pub(crate) fn section(&self, group: Group) -> Option<Section> {
-        self.sections.iter().copied().find(|it| it.group == group)
+        let sections = self.links[self.reading].manifest.sections.iter();
+        sections.map(|it| it.section).find(|it| it.group == group)
     }
 
     /// Loads the control group. Call it before [`partition`](Self::partition).
@@ -78,8 +146,26 @@ impl BackupFile {
 
     /// Begins the next piece of history, after all partitions.
     pub(crate) fn next_piece(&mut self) -> Result<Option<Piece>, Error> {
-        let piece = self.reader.next_piece();
-        piece.map_err(|error| invalid(&self.path, error))
+        loop {
+            match self
+                .reader
+                .next_piece()
+                .map_err(|error| self.invalid(error))?
+            {
+                // The newest file has what an older one says about dropped and lost ranges.
+                Some(piece)
+                    if self.reading > 0 && piece.dropped_ms.or(piece.lost_until_ms).is_some() => {}
+                None if self.reading + 1 < self.links.len() => {
+                    self.reading += 1;
+                    self.reader = read(&*self.repository, &self.links[self.reading].name)?;
+                }
+                piece => return Ok(piece),
+            }
+        }
+    }
+
+    fn invalid(&self, error: magpie_backup::Error) -> Error {
+        invalid(&self.repository.path(&self.links[self.reading].name), error)
     }
 
     /// Passes the entries of the current piece to `each`.
@@ -94,7 +180,7 @@ impl BackupFile {
             {
                 Ok(Some(result)) => result?,
                 Ok(None) => return Ok(()),
-                Err(error) => return Err(invalid(&self.path, error)),
+                Err(error) => return Err(self.invalid(error)),
             }
         }
     }
@@ -119,26 +205,43 @@ fn invalid(path: &Path, error: magpie_backup::Error) -> Error {
     Error::Backup { path, error }
 }
 
-fn seekable(path: &Path, scratch: &Path) -> io::Result<File> {
-    let mut stream: Box<dyn io::Read> = match path == Path::new("-") {
-        true => Box::new(io::stdin()),
-        false if path.metadata()?.is_file() => return File::open(path),
-        false => Box::new(File::open(path)?),
-    };
+fn read(repository: &dyn Repository, name: &str) -> Result<Reader<Box<dyn Read + Send>>, Error> {
+    let opened = repository.open(name).map_err(magpie_backup::Error::Open);
+    opened
+        .and_then(Reader::open)
+        .map_err(|error| invalid(&repository.path(name), error))
+}
+
+fn copy_of(mut stream: impl Read, scratch: &Path) -> io::Result<TempPath> {
+    let (mut copy, path) = tempfile::NamedTempFile::new_in(scratch)?.into_parts();
     // Reading the header first refuses an endless stream of something else before it fills the disk.
-    let mut copy = tempfile::tempfile_in(scratch)?;
-    let mut tee = Tee(&mut stream, &copy);
-    if Reader::open(&mut tee).is_ok() {
+    if Reader::open(Tee(&mut stream, &copy)).is_ok() {
         io::copy(&mut stream, &mut copy)?;
     }
-    copy.rewind()?;
-    Ok(copy)
+    Ok(path)
+}
+
+/// The copy of a stream, which has nothing beside it.
+struct Copied(TempPath);
+
+impl Repository for Copied {
+    fn list(&self) -> io::Result<Vec<Name>> {
+        Ok(Vec::new())
+    }
+
+    fn open(&self, _: &str) -> io::Result<Box<dyn Read + Send>> {
+        Ok(Box::new(BufReader::new(File::open(&self.0)?)))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        name.into()
+    }
 }
 
 /// Writes what it reads to a file.
-struct Tee<'a>(&'a mut dyn io::Read, &'a File);
+struct Tee<'a>(&'a mut dyn Read, &'a File);
 
-impl io::Read for Tee<'_> {
+impl Read for Tee<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.0.read(buffer)?;
         io::Write::write_all(&mut self.1, &buffer[..read])?;

@@ -7,10 +7,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magpie_backup::Group;
-use magpie_cluster::{StoredIdentity, entry_of, erasure_filter, expiry_of, history_dir};
+use magpie_cluster::{
+    StoredIdentity, archived_of, entry_of, erasure_filter, expiry_of, history_dir,
+};
 use magpie_history::{Entry, Span, Store, StoreFiles};
 use magpie_raft::{StoppedReplica, StoredRow, Stores};
-use magpie_state::partition::{PartitionCommand, PartitionState, Queueable, Skip, queueable};
+use magpie_state::partition::{
+    DigestFilter, KnownErasures, PartitionCommand, PartitionState, Queueable, Skip, queueable,
+};
 use magpie_state::{
     Archived, NodeId, PartitionId, Position, Row, RowValue, StateMachine, Version, published_ms,
 };
@@ -83,7 +87,7 @@ impl Directory {
         state: &PartitionState,
     ) -> Result<Store, Error> {
         let files = StoreFiles::inspect(history_dir(&self.path, partition))?;
-        Ok(filtered(files, state))
+        Ok(filtered(files, state, DigestFilter::default()))
     }
 
     fn unreadable(&self, group: Group, error: io::Error) -> Error {
@@ -119,7 +123,7 @@ impl Damaged {
 /// One group's data in a source directory.
 pub(crate) struct Replica<'a> {
     pub(crate) directory: &'a Directory,
-    group: Group,
+    pub(crate) group: Group,
     stopped: StoppedReplica,
 }
 
@@ -184,6 +188,27 @@ impl Replica<'_> {
             Ok(())
         }))?;
         Ok((state, damaged))
+    }
+
+    /// Adds the erasures that this replica has pending or recorded. `state` is its own.
+    pub(crate) fn add_erasures(
+        &self,
+        state: &PartitionState,
+        known: &mut KnownErasures,
+    ) -> Result<(), Error> {
+        known.insert_from(state);
+        self.checked(self.stopped.rows().try_for_each(|row| {
+            if let Row {
+                key,
+                value: Some(RowValue::Bytes(value)),
+            } = row?
+                && key.starts_with(PartitionState::ERASURE_PAGES)
+            {
+                let found = KnownErasures::in_row(&key, &value).map_err(io::Error::other)?;
+                found.into_iter().for_each(|it| known.insert(it));
+            }
+            Ok(())
+        }))
     }
 
     /// Passes this replica's copies of the messages that are `damaged` in the `newest` replica to `message`.
@@ -280,9 +305,12 @@ impl Replica<'_> {
     }
 }
 
-/// A store that neither returns nor writes the messages that `state` has erased.
-pub(crate) fn filtered(files: StoreFiles, state: &PartitionState) -> Store {
-    let is_erased = erasure_filter(state);
+/// A store that neither returns nor writes the messages that `state` or a record has erased.
+pub(crate) fn filtered(files: StoreFiles, state: &PartitionState, recorded: DigestFilter) -> Store {
+    let is_pending = erasure_filter(state);
+    let is_erased = move |entry: &Entry<'_>| {
+        is_pending(entry) || recorded.hides(&archived_of(entry), Position(entry.position))
+    };
     let store = files.filtered_by(move || is_erased.clone());
     // A restored cluster has the newest data format.
     store.use_fifth_format(expiry_of);

@@ -67,6 +67,9 @@ pub enum Error {
         /// The cause.
         error: magpie_backup::Error,
     },
+    /// The backup, or one that it continues, cannot be read.
+    #[error("{} cannot be restored: {}", .0.path.display(), .0)]
+    Chain(Box<magpie_backup::ChainError>),
     /// A directory has no data of a cluster.
     #[error("{}: its node never belonged to a cluster, so it has no data: leave it out", .0.display())]
     NoCluster(PathBuf),

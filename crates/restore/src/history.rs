@@ -1,7 +1,7 @@
 //! Copies history and the backlogs of sinks into the new directory.
 //!
 //! Each series begins as one hole, from its floor to the end of its partition's chosen source. Every source then fills what it can, the newest
-//! first. A source from before an erasure that the partition has forgotten fills nothing, because its erased messages cannot be told from the
+//! first. A source from before an erasure that is missing from the record fills nothing, because its erased messages cannot be told from the
 //! others. The remaining holes become gaps, as does the range between the old log and the new one.
 
 mod series;
@@ -15,8 +15,8 @@ use magpie_failpoint::wall_ms;
 use magpie_history::{Entry, Span, StoreFiles, View};
 use magpie_state::control::ControlState;
 use magpie_state::partition::{
-    HistoryCommand, HistoryFloor, HistoryGap, PartitionCommand, PartitionState, Restore,
-    SeriesSpec, SinkProgress, Split,
+    DigestFilter, HistoryCommand, HistoryFloor, HistoryGap, PartitionCommand, PartitionState,
+    Restore, SeriesSpec, SinkProgress, Split,
 };
 use magpie_state::{PartitionId, Position, StateMachine as _};
 
@@ -42,6 +42,13 @@ pub struct Shortfall {
     pub has_outdated_source: bool,
 }
 
+/// Identifies the erased messages of an old partition.
+pub(crate) struct Erased {
+    pub(crate) filter: DigestFilter,
+    /// The last erasure of messages that the filter lacks, according to the chosen source.
+    pub(crate) unrecorded: Position,
+}
+
 /// The series of all old partitions, while they are copied.
 pub(crate) struct NewHistory<'a> {
     parents: Vec<Parent<'a>>,
@@ -55,7 +62,7 @@ struct Parent<'a> {
     id: PartitionId,
     choice: Option<&'a Choice>,
     series: Vec<NewSeries<'a>>,
-    /// The last forgotten erasure of messages in the chosen source.
+    /// See [`Erased::unrecorded`].
     erased: Position,
     /// Whether a source was left out because it is older than that.
     has_outdated_source: bool,
@@ -84,7 +91,7 @@ impl Wanted {
 
 impl<'a> NewHistory<'a> {
     /// Gives the restored `states` the rules of the restored `control` group, and begins their series in the data directory `dir`.
-    /// `erased` has the last forgotten erasure of each, from before the `restore`.
+    /// `erased` has an entry for each.
     pub(crate) fn begin(
         dir: &'a Path,
         split: &'a Split,
@@ -92,7 +99,7 @@ impl<'a> NewHistory<'a> {
         control: &'a ControlState,
         states: &mut [PartitionState],
         restore: Restore,
-        erased: &[Position],
+        erased: &[Erased],
     ) -> Result<Self, Error> {
         let index = restore.index;
         let rules =
@@ -101,8 +108,10 @@ impl<'a> NewHistory<'a> {
         for ((id, state), (_, choice)) in (0..).map(PartitionId).zip(states).zip(&plan.groups[1..])
         {
             state.apply(index, &rules);
+            let erased = &erased[usize::from(id.0)];
             let stores = split.children(id).map(|child| {
-                StoreFiles::open(history_dir(dir, child)).map(|it| filtered(it, state))
+                StoreFiles::open(history_dir(dir, child))
+                    .map(|it| filtered(it, state, erased.filter.clone()))
             });
             let stores = stores.collect::<Result<Vec<_>, _>>()?;
             let last = choice.as_ref().map_or(0, |it| it.index);
@@ -114,7 +123,7 @@ impl<'a> NewHistory<'a> {
                     .into_iter()
                     .map(begin)
                     .collect::<Result<_, _>>()?,
-                erased: erased[usize::from(id.0)],
+                erased: erased.unrecorded,
                 has_outdated_source: false,
                 read: BTreeMap::new(),
             });

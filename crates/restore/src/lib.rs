@@ -2,6 +2,7 @@
 //! has the reasons. Everything here blocks, and no source is ever written.
 //!
 //! 1. [`Restore::prepare`] verifies the sources (`backup_file`, `directory`), and `plan` chooses one of them for each Raft group.
+//!    The `erasures` that any of them knows apply to all.
 //! 2. [`Restore::run`] loads each group's state, and streams its queued messages into the `target`.
 //! 3. [`magpie_state::partition::Restore`] transforms the states, and `history` copies their history and sink backlogs.
 //! 4. [`magpie_state::partition::Split`] divides the states, which are then written too. Only then can a node start on the directory.
@@ -10,6 +11,7 @@
 
 mod backup_file;
 mod directory;
+mod erasures;
 mod error;
 mod history;
 mod inspect;
@@ -17,6 +19,8 @@ mod plan;
 mod restore;
 mod target;
 
+pub use backup_file::BackupSource;
+pub use erasures::ErasureList;
 pub use error::Error;
 pub use history::Shortfall;
 pub use inspect::{Inspected, inspect};

@@ -23,6 +23,12 @@ pub struct Plan {
     pub omits_history: bool,
     /// The directories on which no node may start again, each with the reason. They still count as sources.
     pub fenced: Vec<(PathBuf, String)>,
+    /// The number of files in the backup's chain.
+    pub backup_files: usize,
+    /// The exports and later backups whose erasures are applied.
+    pub erasure_sources: Vec<PathBuf>,
+    /// Why the newest backup's erasures are not among them.
+    pub erasure_failure: Option<Error>,
 }
 
 /// The source of one group.

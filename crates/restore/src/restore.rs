@@ -9,16 +9,18 @@ use magpie_cluster::StoredIdentity;
 use magpie_failpoint::{fail_point, wall_ms};
 use magpie_raft::StoredRow;
 use magpie_state::control::{ControlCommand, ControlState};
-use magpie_state::partition::{self, PartitionState, Split};
-use magpie_state::{ClusterId, NodeId, PartitionId, StateMachine as _, Version};
+use magpie_state::partition::{self, KnownErasures, PartitionState, Split};
+use magpie_state::{
+    Archived, ClusterId, NodeId, PartitionId, Position, StateMachine as _, Version,
+};
 use magpie_storage::{DataDir, UnfinishedDataDir};
 
 use crate::backup_file::BackupFile;
 use crate::directory::{Directory, Replica};
-use crate::history::{NewHistory, Shortfall};
+use crate::history::{Erased, NewHistory, Shortfall};
 use crate::plan::{choose, common_cluster};
 use crate::target::{NewGroup, Target};
-use crate::{Choice, Error, Plan};
+use crate::{BackupSource, Choice, ErasureList, Error, Plan};
 
 /// The start of 2020, in milliseconds since 1970.
 const EPOCH_MS: u64 = 1_577_836_800_000;
@@ -30,12 +32,13 @@ const INDEX_MAX: u64 = 7 << 45;
 const INDEX_JUMP: u64 = 1 << 36;
 
 /// The sources of a restore.
-#[derive(Debug)]
 pub struct Sources {
     /// Data directories of stopped nodes, or copies of them.
     pub directories: Vec<PathBuf>,
-    /// A backup file; `-` is standard input.
-    pub backup: Option<PathBuf>,
+    /// A backup.
+    pub backup: Option<BackupSource>,
+    /// An export of the record of erasures.
+    pub erasures: Option<ErasureList>,
 }
 
 /// A restore that has verified its sources and made its plan. Either [run](Self::run) or [cancel](Self::cancel) it.
@@ -55,6 +58,8 @@ pub struct Restored {
     pub gaps: BTreeMap<String, Shortfall>,
     /// The number of queued messages of which no source had an intact copy.
     pub lost_messages: usize,
+    /// The number of erasures that were requested after the sources were made, and are applied. That of a user counts in each partition.
+    pub later_erasures: usize,
     /// Whether this machine's clock is behind the sources or implausible. Two such restores of one source give the same ids to new messages.
     pub is_clock_wrong: bool,
 }
@@ -66,6 +71,17 @@ struct Loader {
     control: ControlState,
     directories: Vec<Directory>,
     backup: Option<BackupFile>,
+    /// By old partition.
+    erasures: Vec<KnownErasures>,
+}
+
+/// The old partitions.
+#[derive(Default)]
+struct Loaded {
+    states: Vec<PartitionState>,
+    erased: Vec<Erased>,
+    lost_messages: usize,
+    later_erasures: usize,
 }
 
 impl Restore {
@@ -74,7 +90,7 @@ impl Restore {
     /// # Errors
     /// Any [`Error`]. If `data_dir` could be taken, no node starts on it then, and another restore accepts it.
     pub fn prepare(
-        sources: &Sources,
+        sources: Sources,
         data_dir: &Path,
         partitions: Option<u32>,
     ) -> Result<Self, Error> {
@@ -137,12 +153,15 @@ impl Restore {
 }
 
 impl Loader {
-    fn open(sources: &Sources, scratch: &Path, partitions: Option<u32>) -> Result<Self, Error> {
+    fn open(sources: Sources, scratch: &Path, partitions: Option<u32>) -> Result<Self, Error> {
         let directories = (sources.directories.iter().enumerate())
             .map(|(number, path)| Directory::open(path, &scratch.join(number.to_string())))
             .collect::<Result<Vec<_>, _>>()?;
-        let backup = sources.backup.as_deref();
-        let mut backup = backup.map(|it| BackupFile::open(it, scratch)).transpose()?;
+        let (mut backup, of_backup) = sources
+            .backup
+            .map(|it| BackupFile::open(it, scratch))
+            .transpose()?
+            .unzip();
         let cluster = common_cluster(&directories, backup.as_ref())?;
 
         let of_control = choose(Group::Control, &directories, backup.as_ref())?;
@@ -168,6 +187,31 @@ impl Loader {
         for group in Group::all(found).skip(1) {
             groups.push((group, choose(group, &directories, backup.as_ref())?));
         }
+        if let Some(list) = sources
+            .erasures
+            .as_ref()
+            .filter(|it| !it.cluster.is_related_to(cluster))
+        {
+            let first = backup.map_or_else(|| directories[0].path.clone(), |it| it.path);
+            return Err(Error::DifferentClusters {
+                first: (first, cluster),
+                other: (list.source.clone(), list.cluster),
+            });
+        }
+        let (later, erasure_failure) = backup
+            .as_ref()
+            .map(BackupFile::later_erasures)
+            .unwrap_or_default();
+        let erasure_sources = sources
+            .erasures
+            .iter()
+            .chain(&later)
+            .map(|it| it.source.clone())
+            .collect();
+        let mut erasures = Vec::from_iter((0..found).map(|_| KnownErasures::default()));
+        for list in [of_backup, later, sources.erasures].into_iter().flatten() {
+            list.add_to(&mut erasures);
+        }
         let fenced = directories.iter();
         let fenced = fenced.filter_map(|it| Some((it.path.clone(), it.identity.fenced.clone()?)));
         Ok(Self {
@@ -178,11 +222,15 @@ impl Loader {
                 omits_history: directories.is_empty()
                     && backup.as_ref().is_some_and(|it| it.header.omits_history),
                 fenced: fenced.collect(),
+                backup_files: backup.as_ref().map_or(0, BackupFile::files),
+                erasure_sources,
+                erasure_failure,
             },
             split,
             control,
             directories,
             backup,
+            erasures,
         })
     }
 
@@ -193,7 +241,12 @@ impl Loader {
             .skip(1)
             .map(|group| target.begin(group));
         let mut new_groups = new_groups.collect::<Result<Vec<_>, _>>()?;
-        let (mut states, lost_messages) = self.load_partitions(&mut new_groups)?;
+        let Loaded {
+            mut states,
+            erased,
+            lost_messages,
+            later_erasures,
+        } = self.load_partitions(&mut new_groups)?;
 
         let choices = self.plan.groups.iter().flat_map(|(_, choice)| choice);
         let highest = choices.map(|it| it.index).max().unwrap_or(0);
@@ -203,7 +256,6 @@ impl Loader {
             index,
             resume_sessions,
         };
-        let erased = Vec::from_iter(states.iter().map(|it| it.erasure_progress().last_forgotten));
         restore.apply(&mut states);
         if states.iter().any(|it| it.topic_membership_count() > 0) {
             // The control group's source may be older than the first membership.
@@ -244,59 +296,83 @@ impl Loader {
             contents,
             gaps,
             lost_messages,
+            later_erasures,
             is_clock_wrong: by_clock.is_none(),
         })
     }
 
-    /// Loads the state of each old partition, and streams its queued messages into the new ones. Also returns how many are lost.
-    fn load_partitions(
-        &mut self,
-        new: &mut [NewGroup<'_>],
-    ) -> Result<(Vec<PartitionState>, usize), Error> {
-        let (mut states, mut lost) = (Vec::new(), 0);
-        for (parent, (group, choice)) in (0..).map(PartitionId).zip(&self.plan.groups[1..]) {
+    /// Loads the state of each old partition, and streams its queued messages into the new ones.
+    fn load_partitions(&mut self, new: &mut [NewGroup<'_>]) -> Result<Loaded, Error> {
+        let mut loaded = Loaded::default();
+        let groups = (0..).map(PartitionId).zip(&self.plan.groups[1..]);
+        for ((parent, (group, choice)), mut known) in groups.zip(std::mem::take(&mut self.erasures))
+        {
+            let (filter, mut left_out) = (known.filter().clone(), Vec::new());
             let message = &mut |row: StoredRow| {
                 let position = PartitionState::message_of_row(&row.0).unwrap_or_default();
+                if Archived::of_record(&row.1).is_some_and(|it| filter.hides(&it, position)) {
+                    left_out.push(position);
+                    return Ok(());
+                }
                 let child = self.split.place_message(parent, position, &row.1);
                 new[usize::from(child.0)].put(row)
             };
             let replica = choice
                 .as_ref()
                 .map(|it| chosen(&self.directories, *group, it));
-            states.push(match (replica.transpose()?, &mut self.backup) {
+            let mut state = match (replica.transpose()?, &mut self.backup) {
                 (Some(Some(replica)), backup) => {
-                    let (state, mut damaged) = replica.partition(message)?;
-                    for other in self
-                        .directories
-                        .iter()
-                        .filter(|it| it.path != replica.directory.path)
-                    {
-                        if !damaged.positions.is_empty()
-                            && let Some(other) = other.replica(*group)?
-                        {
-                            other.make_up_for(&replica, &mut damaged, message)?;
-                        }
-                    }
-                    if let Some(backup) = backup
-                        && backup.section(*group).is_some()
-                        && !damaged.positions.is_empty()
-                    {
-                        let mut copy =
-                            |row| damaged.take(row, |_| true).map_or(Ok(()), &mut *message);
-                        backup.partition(*group, &mut copy)?;
-                    }
-                    lost += damaged.positions.len();
+                    let (state, lost) =
+                        load_replica(&replica, &self.directories, backup.as_mut(), message)?;
+                    replica.add_erasures(&state, &mut known)?;
+                    loaded.lost_messages += lost;
                     state
                 }
                 (Some(None), Some(backup)) => backup.partition(*group, message)?,
                 _ => PartitionState::default(),
-            });
+            };
             for child in self.split.children(parent) {
                 new[usize::from(child.0)].write_batch()?;
             }
+            let end = Position::end_of(choice.as_ref().map_or(0, |it| it.index));
+            loaded.later_erasures += known.count_above(end);
+            loaded.erased.push(Erased {
+                filter: known.filter().clone(),
+                unrecorded: state.unrecorded_erasure(),
+            });
+            known.apply(&mut state, end, &left_out, wall_ms());
+            loaded.states.push(state);
         }
-        Ok((states, lost))
+        Ok(loaded)
     }
+}
+
+/// Loads a partition from a directory, and takes its damaged messages from the other sources. Also returns how many none of them has.
+fn load_replica(
+    replica: &Replica<'_>,
+    directories: &[Directory],
+    backup: Option<&mut BackupFile>,
+    message: &mut dyn FnMut(StoredRow) -> Result<(), Error>,
+) -> Result<(PartitionState, usize), Error> {
+    let (state, mut damaged) = replica.partition(message)?;
+    for other in directories
+        .iter()
+        .filter(|it| it.path != replica.directory.path)
+    {
+        if !damaged.positions.is_empty()
+            && let Some(other) = other.replica(replica.group)?
+        {
+            other.make_up_for(replica, &mut damaged, message)?;
+        }
+    }
+    if let Some(backup) = backup
+        && backup.section(replica.group).is_some()
+        && !damaged.positions.is_empty()
+    {
+        let mut copy = |row| damaged.take(row, |_| true).map_or(Ok(()), &mut *message);
+        backup.partition(replica.group, &mut copy)?;
+    }
+    Ok((state, damaged.positions.len()))
 }
 
 /// The replica that a choice names; `None` if it names the backup.

@@ -29,6 +29,21 @@ impl ClusterId {
     pub fn bridge_name(self) -> String {
         format!("{:016x}", self.0 >> 64)
     }
+
+    /// Whether the clusters are the same, or descend from the same one by restores. Their positions are comparable then.
+    #[must_use]
+    pub const fn is_related_to(self, other: Self) -> bool {
+        (self.0 ^ other.0) & magpie_codec::ClusterMark::MASK == 0
+    }
+
+    /// The reverse of its `Display`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        u128::from_str_radix(text, 16)
+            .ok()
+            .filter(|_| text.len() == 32)
+            .map(Self)
+    }
 }
 
 impl fmt::Display for ClusterId {

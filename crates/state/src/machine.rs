@@ -107,7 +107,8 @@ pub trait StateMachine: Default + Send + Sync + 'static {
     /// The current value of each row that has changed since the last call.
     fn take_changed(&mut self) -> Vec<Row>;
 
-    /// Every row. All values are `Some`. Rows that were copied from the log are `Logged`, even if the log has been purged since.
+    /// Every row. All values are `Some`. Rows that were copied from the log are `Logged`, even if the log has been purged since. Rows that the
+    /// state never reads are left out once a checkpoint has taken them.
     fn rows(&self) -> Vec<Row>;
 
     /// Loads one row of a checkpoint or a snapshot into a fresh state. Rows arrive in any order.

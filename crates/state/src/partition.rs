@@ -12,6 +12,7 @@ mod append;
 mod command;
 mod digest;
 mod effects;
+mod erasure_record;
 mod erasures;
 mod events;
 mod expiries;
@@ -19,6 +20,7 @@ mod fences;
 mod history;
 mod kept;
 mod keys;
+mod known_erasures;
 mod limits;
 mod outbox;
 mod outbox_numbers;
@@ -39,6 +41,7 @@ mod skipped;
 mod split;
 mod stored_session;
 mod streams;
+mod table;
 mod topic_memberships;
 
 use std::collections::HashSet;
@@ -51,8 +54,10 @@ pub use command::{
     Assignment, GroupAssignments, OrderedAssignments, PartitionCommand, TopicAssignments,
 };
 pub use digest::Digest;
+pub use erasure_record::RecordLimits;
 pub use erasures::{ERASURE_BYTES_MAX, ErasureProgress, PendingErasure};
 pub use history::{DISORDER_MS_MAX, HistoryCommand, HistoryExtent, HistoryFloor, HistoryGap};
+pub use known_erasures::{DigestFilter, KnownErasures};
 pub use limits::PartitionLimits;
 pub use outbox::OutboxBatch;
 pub use outbox_numbers::OutboxNumbers;
@@ -97,6 +102,7 @@ pub struct PartitionState {
     outbox: outbox::Outbox,
     kept: kept::Kept,
     erasures: erasures::Pending,
+    erasure_record: erasure_record::ErasureRecord,
     history: history::HistoryState,
     sinks: sinks::Sinks,
     topic_memberships: topic_memberships::TopicMemberships,
@@ -108,44 +114,6 @@ pub struct PartitionState {
     digest: Option<Digest>,
     /// Keys of rows changed since the last checkpoint.
     changed: HashSet<Vec<u8>, foldhash::fast::FixedState>,
-}
-
-/// The first byte of a row's key, which identifies its table. These values are part of the stored format.
-mod table {
-    pub(super) const STREAM: u8 = b's';
-    pub(super) const SESSION: u8 = b'a';
-    pub(super) const COHORT: u8 = b'h';
-    pub(super) const CLOCK: u8 = b'n';
-    pub(super) const CONFIGURED: u8 = b'c';
-    pub(super) const LIMITS: u8 = b'l';
-    pub(super) const RECEIVED: u8 = b'q';
-    pub(super) const RECEIVED_PLACES: u8 = b'p';
-    pub(super) const RECEIVED_DIGESTS: u8 = b'd';
-    pub(super) const KEY: u8 = b'i';
-    pub(super) const KEY_CLOCK: u8 = b'j';
-    /// The row without a client id records whether events are enabled.
-    pub(super) const EVENTS: u8 = b'e';
-    pub(super) const WAITING: u8 = b'w';
-    pub(super) const COOLDOWN: u8 = b'Q';
-    pub(super) const PUSH_CURSOR: u8 = b'P';
-    /// The row without a position records their progress.
-    pub(super) const ERASURE: u8 = b'E';
-    pub(super) const FENCE: u8 = b'f';
-    pub(super) const PREDECESSOR: u8 = b'F';
-    pub(super) const SHARE_GROUP: u8 = b'g';
-    pub(super) const SKIPPED: u8 = b'k';
-    pub(super) const RETAINED: u8 = b'r';
-    pub(super) const SCHEDULED: u8 = b'D';
-    pub(super) const EXPIRIES: u8 = b'X';
-    pub(super) const OUTBOX: u8 = b'o';
-    /// The rows of kept messages. Snapshots also carry messages from the log as rows of this table.
-    pub(super) const KEPT: u8 = b'm';
-    pub(super) const HISTORY: u8 = b'H';
-    pub(super) const SINKS: u8 = b'S';
-    pub(super) const TRIMMED: u8 = b't';
-    pub(super) const VERSION: u8 = b'v';
-    pub(super) const TOPIC_MEMBERSHIP: u8 = b'M';
-    pub(super) const UNCONFIRMED_USER: u8 = b'U';
 }
 
 impl PartitionState {
@@ -486,8 +454,12 @@ impl StateMachine for PartitionState {
             }
             PartitionCommand::ForgetKept { positions } => self.kept.forget(&positions, changed),
             PartitionCommand::ReleaseErasures { upto } => self.release_erasures(index, upto),
-            PartitionCommand::ForgetErasures { upto } => {
-                self.erasures.forget(upto, self.version, changed)
+            PartitionCommand::ForgetErasures { upto } => self.forget_erasures(index, upto, None),
+            PartitionCommand::CompleteErasures { upto, now_ms } => {
+                self.forget_erasures(index, upto, Some(now_ms))
+            }
+            PartitionCommand::TrimErasureRecord(limits) => {
+                self.erasure_record.trim(limits, changed)
             }
             PartitionCommand::Assign { assignments } => {
                 for group in &assignments {
@@ -562,12 +534,15 @@ impl StateMachine for PartitionState {
     fn take_changed(&mut self) -> Vec<Row> {
         self.kept.copied();
         let keys = std::mem::take(&mut self.changed);
-        keys.into_iter()
+        let rows = keys
+            .into_iter()
             .map(|key| Row {
                 value: self.value(&key),
                 key,
             })
-            .collect()
+            .collect();
+        self.erasure_record.written();
+        rows
     }
 
     fn rows(&self) -> Vec<Row> {

@@ -7,6 +7,7 @@ mod key;
 mod lost;
 mod progress;
 mod publish;
+mod recorded_erasure;
 mod replay;
 mod scheduled;
 mod session;
@@ -32,8 +33,9 @@ pub(crate) use progress::{
 };
 pub use publish::{Condition, Dedup, Publish, PublishHead, encode_publish, published_ms};
 pub(crate) use publish::{is_publish, skim, stamp};
+pub use recorded_erasure::{NAME_DIGEST_CHARS, RecordedErasure, name_digest};
 pub use replay::{REPLAYED, Replay, ReplayChange, ReplayCursor, ReplayRecord, StoredReplays};
-pub use scheduled::{Authority, ScheduleLimits, ScheduleRecord, ScheduleSize};
+pub use scheduled::{Permit, ScheduleLimits, ScheduleRecord, ScheduleSize};
 pub use share::ShareSession;
 pub(crate) use share::{
     put_positions, put_session, read_join_id, read_position, read_positions, read_session,

@@ -30,7 +30,7 @@ const fn rising(
     }
 }
 
-pub(super) const RISING: [Rising; 19] = [
+pub(super) const RISING: [Rising; 20] = [
     rising(
         Critical,
         "magpie_publish_checks_total",
@@ -60,6 +60,12 @@ pub(super) const RISING: [Rising; 19] = [
         "magpie_history_losses_total",
         "",
         "ranges of history were lost because no replica has an intact copy: the log names the rules; check the disks, and keep the last backup",
+    ),
+    rising(
+        Warning,
+        "magpie_history_damaged_files_total",
+        "",
+        "history files were found damaged, and are copied from another replica: the node's log names the files; check its disk",
     ),
     rising(
         Critical,

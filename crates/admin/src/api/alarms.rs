@@ -7,7 +7,7 @@ use magpie_failpoint::wall_ms;
 use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
-use crate::alarms::{Counts, of_node, of_sinks, of_stalled_members};
+use crate::alarms::{Counts, of_api_key, of_node, of_sinks, of_stalled_members};
 use crate::error::ApiError;
 use crate::peer_query::{self, MissingNode, PeerQuery};
 use crate::route::Route;
@@ -53,6 +53,13 @@ impl PeerQuery for AlarmsQuery {
         );
         alarms.extend(crate::alarms::of_settings(&state.cluster()?.loads()));
         alarms.extend(of_sinks(state.cluster()?, &status).await);
+        let policy = state.cluster()?.policy().borrow().clone();
+        alarms.extend(
+            policy
+                .tables()
+                .api_keys()
+                .filter_map(|key| of_api_key(key, wall_ms())),
+        );
         if state.cluster()?.has_overdue_erasures() {
             alarms.push(Alarm {
                 severity: Severity::Warning,

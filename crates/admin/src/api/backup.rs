@@ -6,9 +6,10 @@ use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse as _, Response};
 use futures::{StreamExt as _, stream};
-use magpie_access::Scope::Admin;
-use magpie_cluster::BackupError;
+use magpie_access::Scope::Backup;
+use magpie_cluster::{BackupBase, BackupError};
 use magpie_failpoint::wall_ms;
+use magpie_state::ClusterId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -26,15 +27,13 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::post("/backup", take)
             .with_query()
-            .scopes(&[Admin])
-            .audited("backup")
+            .scopes(&[Backup]).audited("backup")
             .doc("takeBackup", "Download a backup of the cluster. If it fails after the response has begun, the connection is aborted.")
             .file("The backup file, which `magpie inspect` verifies.")
             .response(409, "Another backup is running.")
             .response(507, "This node has too little free disk space to collect a backup."),
         Route::put("/backup/last", record)
-            .scopes(&[Admin])
-            .audited("backup.record")
+            .scopes(&[Backup]).audited("backup.record")
             .doc("recordBackup", "Record that a backup was stored. This sets the metric and `last_backup_ms` in `/status`.")
             .response(204, "The time is recorded, unless a later one was.")
             .response(409, "The cluster has not been upgraded to data format 4."),
@@ -50,6 +49,57 @@ pub struct StoredBackup {
     pub started_ms: Option<u64>,
 }
 
+/// The request for a backup.
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct NewBackup {
+    /// Asks for an incremental backup. The response is a full one if this chain cannot be continued.
+    pub base: Option<BaseBackup>,
+}
+
+/// The newest backup of a chain. The file that `magpie ctl backup` writes beside it has these fields.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct BaseBackup {
+    /// Its file name, of up to 255 bytes.
+    pub name: String,
+    /// The cluster that it is from.
+    pub cluster_id: String,
+    /// For each partition, the log index at which it ends.
+    pub indexes: Vec<u64>,
+    /// The same for the chain's full backup.
+    pub full_indexes: Vec<u64>,
+}
+
+impl BaseBackup {
+    fn check(self) -> Result<BackupBase, ApiError> {
+        let Self {
+            name,
+            cluster_id,
+            indexes,
+            full_indexes,
+        } = self;
+        if name.len() > 255 {
+            return Err(
+                ApiError::bad_request(&"the name is longer than 255 bytes").field("base.name")
+            );
+        }
+        let cluster = ClusterId::parse(&cluster_id);
+        let cluster = cluster.ok_or_else(|| {
+            ApiError::bad_request(&"a cluster id has 32 hexadecimal digits")
+                .field("base.cluster_id")
+        })?;
+        Ok(BackupBase {
+            cluster,
+            name,
+            indexes,
+            full_indexes,
+        })
+    }
+}
+
 /// The options of a backup.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -62,7 +112,9 @@ struct BackupQuery {
 async fn take(
     State(state): State<SharedState>,
     Query(query): Query<BackupQuery>,
+    OptionalBody(new): OptionalBody<NewBackup>,
 ) -> Result<Response, ApiError> {
+    let base = new.base.map(BaseBackup::check).transpose()?;
     let backup = state.formed_cluster()?.backup().await.map_err(|error| {
         let status = match error {
             BackupError::Busy(_) => StatusCode::CONFLICT,
@@ -71,7 +123,9 @@ async fn take(
         };
         ApiError::new(status, error.to_string())
     })?;
-    let backup = backup.omitting_history(query.history == Some(false));
+    let backup = backup
+        .omitting_history(query.history == Some(false))
+        .continuing(base);
     // The task ends when the body is dropped, which closes the channel.
     let (output, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
     let task = tokio::spawn(backup.run(output));

@@ -10,7 +10,8 @@ import { moment } from './words.js';
 /** @typedef {{ name: string, scope: string, topics: string[], created_ms: number, expires_ms: number | null, expired: boolean }} Key */
 
 const SCOPES = [
-  ['read', 'read: monitoring and this dashboard'], ['publish', 'publish: messages by HTTP'], ['backend', 'backend: publish, devices and groups'], ['admin', 'admin: everything'],
+  ['read', 'read: monitoring and this dashboard'], ['publish', 'publish: messages by HTTP'], ['backend', 'backend: publish, devices and groups'],
+  ['backup', 'backup: download backups of all data'], ['admin', 'admin: everything'],
 ];
 const DAY_S = 86_400;
 const LIFETIMES = [['', 'never'], ...[1, 7, 30, 90, 365].map((days) => [String(days * DAY_S), days === 1 ? 'in 1 day' : `in ${days} days`])];

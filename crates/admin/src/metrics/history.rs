@@ -30,6 +30,18 @@ pub(super) fn describe() {
         "History that this node has copied from other replicas.",
     );
     count(
+        "magpie_history_verified_bytes_total",
+        "History that this node has read in the background to find damage.",
+    );
+    describe_gauge!(
+        "magpie_history_verified_timestamp_seconds",
+        "When this node last finished verifying all its history files, as Unix time; absent before the first time."
+    );
+    count(
+        "magpie_history_damaged_files_total",
+        "History files in which the background verification on this node has found damage.",
+    );
+    count(
         "magpie_history_losses_total",
         "Ranges of history that this node gave up because no replica has an intact copy.",
     );

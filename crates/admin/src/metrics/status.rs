@@ -71,6 +71,10 @@ fn report_access(cluster: &Cluster) {
     gauge!("magpie_acl_rules").set(tables.rules().len() as f64);
     gauge!("magpie_bans").set(tables.ban_count() as f64);
     gauge!("magpie_api_keys").set(tables.api_keys().count() as f64);
+    let expiring = tables
+        .api_keys()
+        .filter_map(|it| it.expires_soon_in_ms(magpie_failpoint::wall_ms()));
+    gauge!("magpie_api_keys_expiring").set(expiring.count() as f64);
     gauge!("magpie_access_revision").set(tables.revision() as f64);
     for (node, depth) in cluster.link_depths() {
         gauge!("magpie_link_queued_messages", "node" => node.to_string()).set(depth as f64);
@@ -304,6 +308,10 @@ fn describe_cluster() {
     describe_gauge!(
         "magpie_zone_dependent_groups",
         "Raft groups that the loss of this zone would leave without a majority."
+    );
+    describe_gauge!(
+        "magpie_api_keys_expiring",
+        "API keys that expire within 14 days and are in the last quarter of their life. Keys made for less than a day do not count."
     );
     describe_gauge!(
         "magpie_api_keys",

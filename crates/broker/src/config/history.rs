@@ -6,7 +6,7 @@ use bytesize::ByteSize;
 use magpie_config::Problem;
 use serde::{Deserialize, Serialize};
 
-/// Limits on reading message history, and the removal of expired messages.
+/// Limits on reading message history, the removal of expired messages, and the verification of its files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct HistoryConfig {
@@ -30,10 +30,17 @@ pub struct HistoryConfig {
     /// its log and its store, and reads its queued messages. Use the same value on all nodes. Default 24h.
     #[serde(with = "humantime_serde")]
     pub expire_within: Duration,
+    /// How often the node reads all its history files to find damage, which it then repairs from other replicas; 0s means never. The first time
+    /// is 10 minutes after its start. Default 7d.
+    #[serde(with = "humantime_serde")]
+    pub verify_every: Duration,
+    /// The bytes per second that it reads for that. Default 8MiB.
+    pub verify_rate: ByteSize,
 }
 
 impl Default for HistoryConfig {
     fn default() -> Self {
+        let cluster = magpie_cluster::Config::default();
         Self {
             requests_per_second: 100,
             pending_requests: 32,
@@ -41,7 +48,9 @@ impl Default for HistoryConfig {
             concurrent_reads: 32,
             replays_per_client: 2048,
             concurrent_replay_reads: 16,
-            expire_within: magpie_cluster::Config::default().expire_within,
+            expire_within: cluster.expire_within,
+            verify_every: cluster.verify_every,
+            verify_rate: ByteSize(cluster.verify_bytes_per_s),
         }
     }
 }

@@ -30,8 +30,8 @@ impl Driver {
         }
         // Without permissions, the message is denied next.
         if let Some(permissions) = &self.permissions {
-            let authority = delayed::authority(permissions.identity(), outgoing);
-            outgoing.purpose = Purpose::delayed(&self.node.cluster, seconds, authority);
+            let permit = delayed::permit(permissions.identity(), outgoing);
+            outgoing.purpose = Purpose::delayed(&self.node.cluster, seconds, permit);
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use magpie_access::Policy;
 use magpie_auth::{By, Identity};
 use magpie_cluster::Cluster;
 use magpie_codec::TopicName;
-use magpie_state::{Authority, ScheduleLimits, Version};
+use magpie_state::{Permit, ScheduleLimits, Version};
 
 use super::refusal::{Cause, Refusal};
 use super::{Outgoing, Purpose};
@@ -15,15 +15,15 @@ const PREFIX: &str = "$delayed/";
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Delay {
     pub(crate) seconds: u32,
-    pub(crate) authority: Authority,
+    pub(crate) permit: Permit,
     pub(crate) limits: ScheduleLimits,
 }
 
 impl Purpose {
-    pub(crate) fn delayed(cluster: &Cluster, seconds: u32, authority: Authority) -> Self {
+    pub(crate) fn delayed(cluster: &Cluster, seconds: u32, permit: Permit) -> Self {
         Self::Delayed(Box::new(Delay {
             seconds,
-            authority,
+            permit,
             limits: cluster.schedule_limits(),
         }))
     }
@@ -75,7 +75,7 @@ false => Err(Cause::NotEnabled.because("scheduled messages need data format 5: r
 }
 
 /// The source of a client's permission for a message. The rules of a token are not stored, so they are evaluated now.
-pub(crate) fn authority(identity: &Identity, outgoing: &Outgoing) -> Authority {
+pub(crate) fn permit(identity: &Identity, outgoing: &Outgoing) -> Permit {
     let subject = &identity.subject;
     let is_allowed_alone = || {
         Policy::default()
@@ -83,11 +83,11 @@ pub(crate) fn authority(identity: &Identity, outgoing: &Outgoing) -> Authority {
             .contains(outgoing.qos, outgoing.retain)
     };
     match &subject.own_rules {
-        _ if matches!(identity.by, By::Users | By::Scram) => Authority::User,
-        _ if subject.is_superuser => Authority::Unrestricted,
-        None => Authority::Client,
-        Some(_) if is_allowed_alone() => Authority::OwnRules,
-        Some(own) if own.is_exhaustive => Authority::Member,
-        Some(_) => Authority::RestrictedClient,
+        _ if matches!(identity.by, By::Users | By::Scram) => Permit::User,
+        _ if subject.is_superuser => Permit::Unrestricted,
+        None => Permit::Client,
+        Some(_) if is_allowed_alone() => Permit::OwnRules,
+        Some(own) if own.is_exhaustive => Permit::Member,
+        Some(_) => Permit::RestrictedClient,
     }
 }

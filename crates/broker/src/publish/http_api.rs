@@ -11,7 +11,7 @@ use magpie_cluster::{Exception, Submitted};
 use magpie_codec::{Message, MessageId, QoS, ReasonCode, Text};
 use magpie_router::CacheLimits;
 use magpie_session::{Answer, Ticket};
-use magpie_state::{Authority, ClientId, Epoch, PartitionId, Version};
+use magpie_state::{ClientId, Epoch, PartitionId, Permit, Version};
 use magpie_transport::Peer;
 
 use super::amendment::{Claim, Editor};
@@ -179,7 +179,7 @@ async fn prepare(
         check: None,
         original: None,
         purpose: delay.map_or(Purpose::Plain, |seconds| {
-            Purpose::delayed(cluster, seconds, Authority::Unrestricted)
+            Purpose::delayed(cluster, seconds, Permit::Unrestricted)
         }),
     };
     if outgoing.key.is_some() && (new.qos == QoS::AtMostOnce || outgoing.is_direct(cluster)) {

@@ -45,7 +45,7 @@ enum Command {
     List,
 }
 
-fn scopes() -> [PossibleValue; 4] {
+fn scopes() -> [PossibleValue; 5] {
     [
         (
             "read",
@@ -55,6 +55,10 @@ fn scopes() -> [PossibleValue; 4] {
         (
             "backend",
             "Publishing, and users' devices, subscriptions and memberships",
+        ),
+        (
+            "backup",
+            "Taking backups, which contain all data, and exporting erasures",
         ),
         ("admin", "Everything"),
     ]

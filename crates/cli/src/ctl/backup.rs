@@ -2,9 +2,8 @@
 
 mod destination;
 mod download;
-mod progress_bar;
+mod transfer;
 
-use std::io::{self, Read};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -12,126 +11,259 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow};
 use bytesize::ByteSize;
 use clap::Args;
-use magpie_admin::api::backup::StoredBackup;
-use magpie_backup::{Error, Header, Reader};
+use jiff::{SignedDuration, Timestamp};
+use magpie_admin::api::backup::{BaseBackup, StoredBackup};
+use magpie_backup::Name;
+use magpie_failpoint::wall_ms;
+use magpie_repository::{Listing, Location, Output, Recipient, Sidecar, Upload, Wanted};
 use serde_json::json;
 
 use crate::interrupt::Interrupt;
 use crate::node_http::{Method, NodeHttp};
-use destination::Destination;
+use destination::{Destination, cannot_write};
 use download::Download;
-use progress_bar::ProgressBar;
+use transfer::Stored;
 
 /// After a signal, the command has this long to remove its partial file.
 const CLEAN_UP_WITHIN: Duration = Duration::from_secs(3);
+/// How far the newest name may be ahead of the clock without being taken for a mistake.
+const AHEAD_MAX: SignedDuration = SignedDuration::from_mins(1);
 
 /// Where the backup goes, and what it holds.
 #[derive(Args, Debug)]
 pub(super) struct BackupArgs {
-    /// The file to write or replace; - is standard output. In a directory, the file is named after the time
+    /// The file to write or replace; - is standard output. In a directory or under s3://BUCKET/PREFIX, the file is named after the time.
+    /// S3 takes the usual AWS_* variables
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// If FILE is a directory: keep the newest COUNT backups there, and remove older ones
+    /// In a directory or S3: keep the newest COUNT full backups, each with its incremental ones, and remove older ones
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
+    /// In a directory or S3: leave out the history that the newest backup there has. Takes a full backup if that cannot be continued
+    #[arg(long)]
+    incremental: bool,
+    /// With --incremental: take a full backup when the last one is this old
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = humantime::parse_duration, requires = "incremental")]
+    full_every: Duration,
+    /// Encrypt to this public key of age-keygen; may be repeated, and any one of the private keys can decrypt
+    #[arg(long, value_name = "AGE_RECIPIENT")]
+    encrypt_to: Vec<String>,
     /// Leave out message history. It then begins at the restore
     #[arg(long)]
     no_history: bool,
 }
 
+/// One run of the command.
+struct Job<'a> {
+    args: &'a BackupArgs,
+    node: &'a NodeHttp,
+    json: bool,
+    recipients: Vec<Recipient>,
+    interrupt: Interrupt,
+    started: Instant,
+}
+
 impl BackupArgs {
     pub(super) fn run(&self, node: &NodeHttp, json: bool) -> anyhow::Result<()> {
-        let started = Instant::now();
-        let interrupt = Interrupt::listen(Some(CLEAN_UP_WITHIN))?;
-        let mut destination = Destination::open(&self.file, self.keep)?;
-        let download = Download::start(node, self.no_history, interrupt);
-        let (header, bytes) = copy(download, &mut destination)?;
-        let stored = destination.commit()?;
+        // Clap's own error would repeat the value, which may be a private key.
+        let recipients = self
+            .encrypt_to
+            .iter()
+            .map(|it| it.parse().map_err(|why| anyhow!("--encrypt-to: {why}")));
+        let job = Job {
+            args: self,
+            node,
+            json,
+            recipients: recipients.collect::<Result<_, _>>()?,
+            interrupt: Interrupt::listen(Some(CLEAN_UP_WITHIN))?,
+            started: Instant::now(),
+        };
+        let needs_directory = self
+            .keep
+            .map(|_| "--keep")
+            .or_else(|| self.incremental.then_some("--incremental"));
+        match Destination::open(&self.file, needs_directory)? {
+            Destination::File(upload, path) => println!("{}", job.take_as(upload, path)?),
+            // The stream may be standard output, also under another name.
+            Destination::Stream(upload, path) => eprintln!("{}", job.take_as(upload, path)?),
+            Destination::Dated(location) => job.take_dated(&location)?,
+        }
+        Ok(())
+    }
+}
+
+impl Job<'_> {
+    /// Takes a full backup, and returns its summary.
+    fn take_as(&self, upload: Box<dyn Upload>, path: PathBuf) -> anyhow::Result<String> {
+        let stored = transfer::copy(self.download(None), |_, _| self.output(Ok(upload), path))?;
+        Ok(self.report(&stored))
+    }
+
+    fn take_dated(&self, location: &Location) -> anyhow::Result<()> {
+        let args = self.args;
+        let listing = Listing::of(location)
+            .with_context(|| format!("{} cannot be listed", args.file.display()))?;
+        let now = Timestamp::from_second((wall_ms() / 1000).cast_signed())?;
+        let mut recipients = Vec::from_iter(self.recipients.iter().map(Recipient::to_string));
+        recipients.sort_unstable();
+        let wanted = Wanted {
+            now,
+            full_every: args.full_every,
+            recipients: &recipients,
+            omits_history: args.no_history,
+        };
+        let base = args.incremental.then(|| listing.base(&wanted));
+        // Scripts that were written for plain backups expect no other files in their directory.
+        let has_sidecar = args.incremental
+            || !recipients.is_empty()
+            || Location::is_url(&args.file)
+            || listing.has_sidecars();
+        // The names of a chain must be in order, whatever the clock says.
+        let time = listing.next_time(
+            now,
+            if has_sidecar {
+                SignedDuration::MAX
+            } else {
+                AHEAD_MAX
+            },
+        );
+        if time.duration_since(now) > AHEAD_MAX {
+            eprintln!(
+                "magpie: warning: the newest backup is dated after this machine's clock, so this one is named {time}. Correct the clock, or move the misdated backups away"
+            );
+        }
+        let name = |is_incremental| Name {
+            time,
+            is_incremental,
+            is_encrypted: !recipients.is_empty(),
+        };
+
+        let offered = base.as_ref().and_then(|it| it.as_ref().ok());
+        let stored = transfer::copy(self.download(offered), |header, bytes| {
+            let name = name(header.base.is_some()).to_string();
+            self.output(location.create(&name, bytes), location.path(&name))
+        })?;
+        let (name, continued) = (
+            name(stored.header.base.is_some()),
+            offered.filter(|_| stored.header.base.is_some()),
+        );
+        if has_sidecar {
+            let written = stored
+                .sidecar(name, recipients.clone(), continued)
+                .write(location);
+            written.with_context(|| format!("the backup is complete, but the next one cannot continue it: {}.json cannot be written", stored.path.display()))?;
+        }
+        if let (Some(base), None) = (&base, continued) {
+            eprintln!(
+                "magpie: this is a full backup, because {}",
+                base.as_ref()
+                    .map_or_else(String::clone, |it| why_refused(it, &stored).to_owned())
+            );
+        }
+        println!("{}", self.report(&stored));
+        if let Some(keep) = args.keep {
+            let foreign =
+                Listing::of(location).and_then(|it| it.prune(name, stored.header.cluster, keep));
+            if let Some(first) = foreign
+                .context("the backup is complete, but older ones cannot be removed")?
+                .first()
+            {
+                eprintln!(
+                    "magpie: warning: {} is of another cluster, so --keep does not remove it. Give each cluster a place of its own",
+                    location.path(&first.to_string()).display()
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn download(&self, base: Option<&Sidecar>) -> Download {
+        let base = base.cloned().map(|it| BaseBackup {
+            name: it.name,
+            cluster_id: it.cluster_id,
+            indexes: it.indexes,
+            full_indexes: it.full_indexes,
+        });
+        Download::start(
+            self.node,
+            self.args.no_history,
+            base,
+            self.interrupt.clone(),
+        )
+    }
+
+    fn output(
+        &self,
+        upload: std::io::Result<Box<dyn Upload>>,
+        path: PathBuf,
+    ) -> anyhow::Result<(Output, PathBuf)> {
+        let output = upload.and_then(|it| Output::new(it, &self.recipients));
+        Ok((output.with_context(|| cannot_write(&path))?, path))
+    }
+
+    /// Records the backup in the cluster, and returns its summary.
+    fn report(
+        &self,
+        Stored {
+            path,
+            header,
+            bytes,
+            ..
+        }: &Stored,
+    ) -> String {
         let started_ms = Some(header.started_ms);
-        if let Err(error) = node.send(Method::Put, "/backup/last", &StoredBackup { started_ms }) {
+        if let Err(error) =
+            self.node
+                .send(Method::Put, "/backup/last", &StoredBackup { started_ms })
+        {
             eprintln!(
                 "magpie: warning: the backup is complete, but monitoring will not show it: {error:#}"
             );
         }
-        let name = stored.path.display();
-        let summary = match json {
-            true => {
-                let (file, cluster) = (name.to_string(), header.cluster.to_string());
-                let summary = json!({ "file": file, "bytes": bytes, "cluster_id": cluster, "started_ms": started_ms });
-                format!("{summary:#}")
-            }
-            false => {
-                let seconds = started.elapsed().as_secs_f64();
-                format!("wrote {name}: {} in {seconds:.1} s", ByteSize(bytes))
-            }
-        };
-        match stored.is_stream {
-            // The stream may be standard output, also under another name.
-            true => eprintln!("{summary}"),
-            false => println!("{summary}"),
-        }
-        match self.keep {
-            Some(keep) => destination::prune(&stored.path, keep)
-                .context("the backup is complete, but older ones cannot be removed"),
-            None => Ok(()),
+        let (file, seconds) = (
+            path.display().to_string(),
+            self.started.elapsed().as_secs_f64(),
+        );
+        let (cluster, base) = (
+            header.cluster.to_string(),
+            header.base.as_ref().map(|it| &it.name),
+        );
+        match self.json {
+            true => format!(
+                "{:#}",
+                json!({ "file": file, "bytes": bytes, "cluster_id": cluster, "started_ms": started_ms, "base": base })
+            ),
+            false => format!("wrote {file}: {} in {seconds:.1} s", ByteSize(*bytes)),
         }
     }
 }
 
-/// Copies the backup to its destination, and verifies all checksums. Returns its header and size.
-fn copy(download: Download, destination: &mut Destination) -> anyhow::Result<(Header, u64)> {
-    let mut tee = Tee {
-        download,
-        destination,
-        failure: None,
-    };
-    let error = match verify(&mut tee) {
-        Ok(verified) => return Ok(verified),
-        Err(error) => error,
-    };
-    Err(match (tee.failure, error) {
-        (Some(failure), _) => failure,
-        (None, error @ Error::Failed(_)) => error.into(),
-        (None, error) => anyhow!("the node sent an unusable backup: {error}"),
-    })
-}
-
-fn verify(input: impl Read) -> Result<(Header, u64), Error> {
-    let mut bar = ProgressBar::new();
-    let mut reader = Reader::open_with_progress(input, |progress| bar.collecting(progress))?;
-    while reader.next_section()?.is_some() {
-        while reader.next_row()?.is_some() {
-            bar.downloading(reader.offset(), reader.offset());
+impl Stored {
+    fn sidecar(&self, name: Name, recipients: Vec<String>, base: Option<&Sidecar>) -> Sidecar {
+        Sidecar {
+            name: name.to_string(),
+            cluster_id: self.header.cluster.to_string(),
+            started_ms: self.header.started_ms,
+            bytes: self.bytes,
+            sha256: self.sha256.clone(),
+            recipients,
+            omits_history: self.header.omits_history,
+            base: base.map(|it| it.name.clone()),
+            increments: base.map_or(0, |it| it.increments + 1),
+            indexes: self.manifest.indexes(),
+            full_indexes: base
+                .map_or_else(|| self.manifest.indexes(), |it| it.full_indexes.clone()),
         }
     }
-    let (rows_bytes, mut history_bytes) = (reader.offset(), 0);
-    while reader.next_piece()?.is_some() {
-        // Each row of a piece is a block of messages.
-        while let Some((_, block)) = reader.next_row()? {
-            history_bytes += block.len() as u64;
-            bar.downloading(rows_bytes + history_bytes, reader.offset());
-        }
-    }
-    Ok((reader.header().clone(), reader.offset()))
 }
 
-/// Writes everything that is read from the download to the destination.
-struct Tee<'a> {
-    download: Download,
-    destination: &'a mut Destination,
-    /// The full description of the error that a read has returned.
-    failure: Option<anyhow::Error>,
-}
-
-impl Read for Tee<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let copied = self.download.read(buffer).and_then(|count| {
-            self.destination.write(&buffer[..count])?;
-            Ok(count)
-        });
-        copied.map_err(|failure| {
-            self.failure = Some(failure);
-            io::ErrorKind::Other.into()
-        })
+/// Why the node has not continued the chain that it was offered.
+fn why_refused(base: &Sidecar, stored: &Stored) -> &'static str {
+    if base.cluster_id != stored.header.cluster.to_string() {
+        "the newest one is of another cluster, or from before a restore"
+    } else if stored.header.data_format < magpie_state::Version::FIFTH {
+        "incremental backups need data format 5: run `magpie ctl upgrade` once all nodes have this release"
+    } else {
+        "the record of erasures does not reach back to the last full one. If this repeats, raise cluster.erasure_record_bytes or cluster.erasure_record_age"
     }
 }

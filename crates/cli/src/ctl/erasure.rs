@@ -56,6 +56,10 @@ enum Command {
     ///
     /// Every node copies its log and its store. Fails if a node is down; the other nodes are done by then.
     Flush,
+    /// Print the record of erasures as JSON: the evidence that they were carried out, and the input of `magpie restore --erasures`
+    ///
+    /// It has digests in place of topics and user names, and no payloads.
+    Export,
 }
 
 impl ErasureArgs {
@@ -72,6 +76,7 @@ impl ErasureArgs {
                 }
                 erase(node, &segment(topic), *wait)?
             }
+            Command::Export => return super::erasure_export::print(node),
             Command::Status => node.get("/erasures")?,
             Command::Flush => {
                 node.within(ERASE_WITHIN)

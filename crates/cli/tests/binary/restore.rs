@@ -34,10 +34,11 @@ impl<'a> Node<'a> {
     /// Starts on the directory `name`. A node that `flushes` writes its history files several times a second; another one only has its log.
     fn start(home: &'a Path, name: &str, flushes: bool) -> Self {
         let log_retain = if flushes { "300ms" } else { "1h" };
-        let (process, http, mqtt_port) = node_in(
-            &home.join(name),
-            &[("MAGPIE_CLUSTER__LOG_RETAIN", log_retain)],
-        );
+        Self::start_with(home, name, &[("MAGPIE_CLUSTER__LOG_RETAIN", log_retain)])
+    }
+
+    fn start_with(home: &'a Path, name: &str, variables: &[(&str, &str)]) -> Self {
+        let (process, http, mqtt_port) = node_in(&home.join(name), variables);
         Self {
             home,
             http,

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::Cluster;
 use crate::erasure::lead::{completed_by, measure};
 use crate::erasure::recent::Source;
-use crate::partitions::query::{RetryPause, partition_id};
+use crate::partitions::query::{Query, RetryPause, partition_id};
 use crate::stream::Done;
 use crate::{Error, proto};
 
@@ -268,7 +268,7 @@ impl Cluster {
         try_join_all(drained).await.map(drop)
     }
 
-    async fn erasure_status(
+    pub(super) async fn erasure_status(
         &self,
         partition: PartitionId,
         drains_outbox: bool,
@@ -278,20 +278,34 @@ impl Cluster {
             is_linearizable: true,
             drains_outbox,
         };
+        let late =
+            "a partition has no leader, or a backup is holding its outbox; repeat the request";
+        self.ask_leader(partition, request)
+            .await
+            .ok_or(Error::NotProposed(late))
+    }
+
+    /// Repeats a query until the partition's leader answers, or the publish deadline has passed.
+    pub(super) async fn ask_leader<Q: Query + Clone>(
+        &self,
+        partition: PartitionId,
+        request: Q,
+    ) -> Option<Q::Answer> {
         let within = self.inner.publish_deadline;
         let asking = async {
             let mut again = RetryPause::new(&self.inner.leaders);
             loop {
-                match self.asking().leader(partition, request, within).await {
+                match self
+                    .asking()
+                    .leader(partition, request.clone(), within)
+                    .await
+                {
                     Some(reply) => return reply,
                     None => again.pause().await,
                 }
             }
         };
-        let late = Error::NotProposed(
-            "a partition has no leader, or a backup is holding its outbox; repeat the request",
-        );
-        timeout(within, asking).await.map_err(|_| late)
+        timeout(within, asking).await.ok()
     }
 
     async fn erasure_reports(&self) -> Result<Vec<Report>, Error> {

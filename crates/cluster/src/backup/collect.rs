@@ -7,14 +7,15 @@ use std::collections::HashMap;
 
 use futures::future::{join_all, try_join_all};
 use magpie_backup::{Group, Header, Progress, Section, Writer};
+use magpie_history::Span;
 use magpie_state::control::ControlCommand;
 use magpie_state::partition::OutboxNumbers;
 use magpie_state::{NodeId, PartitionId, Position};
 use tokio::sync::watch;
 
-use super::BackupError;
 use super::source_client::{SourceClient, Sources};
 use super::spool::{self, Spool};
+use super::{BackupBase, BackupError};
 use crate::api::Cluster;
 use crate::interface::group_ids::{CONTROL, group_of};
 use crate::proto::backup_request::Step;
@@ -28,6 +29,7 @@ pub(super) struct Attempt<'a> {
     pub(super) failed_nodes: &'a [NodeId],
     pub(super) started_ms: u64,
     pub(super) omits_history: bool,
+    pub(super) base: Option<&'a BackupBase>,
     pub(super) progress: &'a watch::Sender<Progress>,
 }
 
@@ -35,8 +37,8 @@ pub(super) struct Attempt<'a> {
 pub(super) struct Collected {
     /// It has written all sections.
     pub(super) writer: Writer<Spool>,
-    /// The last position in each partition's section.
-    pub(super) ends: Vec<Position>,
+    /// For each partition, the positions from the end of the base to the end of its section.
+    pub(super) spans: Vec<Span>,
 }
 
 /// The node whose replica is read, by Raft group.
@@ -111,6 +113,10 @@ impl Attempt<'_> {
     /// Copies the pinned rows into a new spool file, one group after the other, and checks the outbox numbers.
     async fn copy(&mut self, chosen: &Chosen) -> Result<Collected, BackupError> {
         let (cluster, progress) = (self.cluster, self.progress);
+        let base = match self.base {
+            Some(base) => base.if_usable(cluster).await?,
+            None => None,
+        };
         let header = cluster.inner.control.state(|state| Header {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             data_format: state.version(),
@@ -118,6 +124,7 @@ impl Attempt<'_> {
             partitions: state.settings().partitions,
             started_ms: self.started_ms,
             omits_history: self.omits_history,
+            base: base.clone(),
         });
         let mut writer = Spool::create(cluster, header).await?;
         let mut numbers = OutboxNumbers::default();
@@ -131,8 +138,14 @@ impl Attempt<'_> {
             return Err(self.unavailable(problem));
         }
         let partitions = writer.sections().skip(1);
-        let ends = partitions.map(|it| Position::end_of(it.index)).collect();
-        Ok(Collected { writer, ends })
+        let spans = partitions.enumerate().map(|(at, section)| Span {
+            above: base.as_ref().map_or(0, |it| {
+                Position::end_of(it.indexes[at].min(section.index)).0
+            }),
+            upto: Position::end_of(section.index).0,
+        });
+        let spans = spans.collect();
+        Ok(Collected { writer, spans })
     }
 
     /// Runs a step on all sources concurrently.

@@ -1,4 +1,4 @@
-//! The last part of a backup: each partition's history and sink backlogs, up to the end of its section.
+//! The last part of a backup: each partition's history and sink backlogs, from the end of the base to the end of its section.
 //!
 //! Pages go from a replica straight to the client, one at a time. What expires or is erased meanwhile is left out.
 
@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magpie_backup::{Piece, Writer};
+use magpie_history::Span;
 use magpie_state::partition::SinkProgress;
-use magpie_state::{NodeId, PartitionId, Position, Version};
+use magpie_state::{NodeId, PartitionId, Version};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -24,17 +25,17 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The series that a backup has yet to copy.
 pub(super) struct Export {
     cluster: Cluster,
-    /// Each with its partition, and the last position to copy.
-    series: Vec<(PartitionId, Position, HistorySeries)>,
+    /// Each with its partition, and the positions to copy.
+    series: Vec<(PartitionId, Span, HistorySeries)>,
     /// The node that answered last. It is asked first, so that a stalled one does not delay every page.
     source: NodeId,
 }
 
 impl Export {
-    /// Lists the series of all partitions, whose sections end at `ends`.
+    /// Lists the series of all partitions, each of which has its entry in `spans`.
     pub(super) async fn list(
         cluster: Cluster,
-        ends: Vec<Position>,
+        spans: Vec<Span>,
         omits_history: bool,
     ) -> Result<Self, BackupError> {
         let mut this = Self {
@@ -45,15 +46,15 @@ impl Export {
         if !this.cluster.allows(Version::FOURTH) {
             return Ok(this);
         }
-        for (partition, end) in (0..).map(PartitionId).zip(ends) {
+        for (partition, span) in (0..).map(PartitionId).zip(spans) {
             let listed = this
-                .ask(partition, request(partition, None, 0, end.0))
+                .ask(partition, request(partition, None, span.above, span.upto))
                 .await?
                 .series;
             let wanted = listed
                 .into_iter()
                 .filter(|it| is_backlog(it) || !omits_history);
-            this.series.extend(wanted.map(|it| (partition, end, it)));
+            this.series.extend(wanted.map(|it| (partition, span, it)));
         }
         // Backlogs shrink as their sinks deliver them, so they come first.
         this.series.sort_by_key(|(.., it)| !is_backlog(it));
@@ -72,7 +73,7 @@ impl Export {
         output: &mpsc::Sender<Bytes>,
     ) -> Result<u64, BackupError> {
         let mut sent = 0;
-        for (partition, end, HistorySeries { id, .. }) in std::mem::take(&mut self.series) {
+        for (partition, span, HistorySeries { id, .. }) in std::mem::take(&mut self.series) {
             let piece = |above, upto, dropped_ms| Piece {
                 partition,
                 series: id,
@@ -82,8 +83,8 @@ impl Export {
                 lost_until_ms: None,
             };
             let (mut next, mut floor, mut floor_ms) =
-                (request(partition, Some(id), 0, end.0), 0, 0);
-            while next.above < end.0 {
+                (request(partition, Some(id), span.above, span.upto), 0, 0);
+            while next.above < span.upto {
                 let page = self.ask(partition, next.clone()).await?;
                 (floor, floor_ms) = (page.floor.max(floor), page.floor_ms.max(floor_ms));
                 let above = next.above.max(page.floor);
@@ -94,7 +95,7 @@ impl Export {
                         after: Some(after),
                         ..request(partition, Some(id), above, page.upto)
                     },
-                    None => request(partition, Some(id), page.upto, end.0),
+                    None => request(partition, Some(id), page.upto, span.upto),
                 };
                 // The copy itself may find damage, after the partition's state was read.
                 let gaps = page.gaps.iter().map(|gap| Piece {
@@ -102,7 +103,7 @@ impl Export {
                     ..piece(gap.above, gap.upto, None)
                 });
                 let ends = gaps.chain([piece(0, floor, Some(floor_ms))]);
-                let ends: Vec<_> = ends.filter(|_| next.above >= end.0).collect();
+                let ends: Vec<_> = ends.filter(|_| next.above >= span.upto).collect();
                 let compress = move || {
                     begins.map_or(Ok(()), |piece| writer.piece(piece))?;
                     if !page.entries.is_empty() {

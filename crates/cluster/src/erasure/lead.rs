@@ -7,8 +7,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use magpie_failpoint::wall_ms;
 use magpie_state::partition::{PartitionCommand, PartitionState};
-use magpie_state::{NodeId, PartitionId, Position};
+use magpie_state::{NodeId, PartitionId, Position, Version};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -102,7 +103,14 @@ impl Eraser {
         let completed = completed_by(self.control.asking(), partition, group.members().all()).await;
         let upto = completed.into_iter().map(|(_, upto)| upto).min()??;
         let upto = Some(upto.min(progress.released)).filter(|upto| *upto > progress.forgotten)?;
-        propose(group, &PartitionCommand::ForgetErasures { upto }).await
+        let command = match self.control.allows(Version::FIFTH) {
+            true => PartitionCommand::CompleteErasures {
+                upto,
+                now_ms: wall_ms(),
+            },
+            false => PartitionCommand::ForgetErasures { upto },
+        };
+        propose(group, &command).await
     }
 }
 
@@ -156,6 +164,7 @@ pub(crate) async fn serve_status(
         oldest_ms,
         released: progress.released.0,
         forgotten: progress.forgotten.0,
+        unrecorded: group.with_state(PartitionState::unrecorded_erasure).0,
         completed: groups.archive(partition).map_or(0, |it| it.store.erased()),
         members: group.members().all().map(|node| node.0).collect(),
     })

@@ -27,10 +27,13 @@ pub(crate) async fn serve(
         ..proto::HistoryExportReply::default()
     };
     let Some(id) = request.series else {
-        let listed = archive.all().into_iter().map(|it| proto::HistorySeries {
-            id: it.spec.id,
-            bytes: it.series.view().runs().map(|run| run.bytes).sum::<u64>()
-                + it.series.buffered_bytes() as u64,
+        let listed = archive.all().into_iter().map(|it| {
+            let view = it.series.view();
+            let wanted = view.runs().filter(|run| run.span.upto > request.above);
+            proto::HistorySeries {
+                id: it.spec.id,
+                bytes: wanted.map(|run| run.bytes).sum::<u64>() + it.series.buffered_bytes() as u64,
+            }
         });
         reply.series = listed.collect();
         return Ok(reply);

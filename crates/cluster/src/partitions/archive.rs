@@ -309,7 +309,9 @@ pub const fn entry_of(archived: Archived<'_>, position: Position) -> Entry<'_> {
     }
 }
 
-pub(crate) const fn archived_of<'a>(entry: &Entry<'a>) -> Archived<'a> {
+/// An entry of history as the parts of a message.
+#[must_use]
+pub const fn archived_of<'a>(entry: &Entry<'a>) -> Archived<'a> {
     Archived {
         topic: entry.topic,
         published_ms: entry.time_ms,

@@ -162,6 +162,13 @@ impl proto::partitions_server::Partitions for PartitionService {
         self.answer(request).await
     }
 
+    async fn erasure_record(
+        &self,
+        request: Request<proto::ErasureRecordRequest>,
+    ) -> Result<Response<proto::ErasureRecordReply>, Status> {
+        self.answer(request).await
+    }
+
     async fn erasure_status(
         &self,
         request: Request<proto::ErasureStatusRequest>,

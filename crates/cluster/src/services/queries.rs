@@ -42,6 +42,7 @@ questions! {
     SinkStatusRequest -> SinkStatusReply: sink_status, crate::sinks::status::serve;
     SinkSkipsRequest -> SinkSkipsReply: sink_skips, crate::sinks::status::serve_skips;
     ErasureStatusRequest -> ErasureStatusReply: erasure_status, crate::erasure::lead::serve_status;
+    ErasureRecordRequest -> ErasureRecordReply: erasure_record, crate::erasure::record::serve;
     NeededRequest -> NeededReply: needed, crate::queued::undelivered::serve;
     FetchRequest -> FetchReply: fetch, crate::queued::fetch::serve;
     QueuedCopiesRequest -> QueuedCopiesReply: queued_copies, crate::queued::repair::serve;

@@ -70,7 +70,7 @@ impl Scheduler {
         partition: PartitionId,
         due: Vec<(Position, Scheduled)>,
     ) -> Option<()> {
-        let publishes = Vec::from_iter(due.iter().map(|(_, it)| (it.authority, it.publish())));
+        let publishes = Vec::from_iter(due.iter().map(|(_, it)| (it.permit, it.publish())));
         let allowed = permission::check(&self.control, &self.memberships, &publishes).await?;
         let published_ms = wall_ms();
         let records =

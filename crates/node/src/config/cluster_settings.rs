@@ -51,6 +51,13 @@ pub(crate) struct ClusterSettings {
     /// precedence. Use the same value on all nodes.
     #[serde(with = "humantime_serde")]
     pub(crate) erase_within: Duration,
+    /// How long a completed erasure stays in the record that restores apply and `magpie ctl erasure export` prints. Keep it at least as long as
+    /// your backups. Use the same value on all nodes.
+    #[serde(with = "humantime_serde")]
+    pub(crate) erasure_record_age: Duration,
+    /// The most disk space for that record, which every backup contains; each partition gets an equal share. An erasure takes 67 bytes. Above the
+    /// limit, the oldest of the most numerous kind are dropped. Use the same value on all nodes.
+    pub(crate) erasure_record_bytes: ByteSize,
     /// Up to 64 retention rules for queued messages by topic, in the file only: `[[cluster.retention]]` with `filter = "telemetry/#"` and one or both
     /// of `age = "1h"` and `bytes = "1GiB"`. `bytes` applies to the whole cluster; for a filter with a wildcard, each partition gets an equal share.
     pub(crate) retention: Vec<RetentionSetting>,
@@ -162,6 +169,8 @@ impl Default for ClusterSettings {
             message_hold_bytes: ByteSize::b(config.message_hold_bytes),
             message_hold_age: config.message_hold_age,
             erase_within: config.erase_within,
+            erasure_record_age: config.erasure_record_age,
+            erasure_record_bytes: ByteSize(config.erasure_record_bytes),
             retention: Vec::new(),
             sessions_max: config.sessions_max,
             user_sessions_max: config.user_sessions_max,
@@ -203,6 +212,8 @@ impl ClusterSettings {
         config.will_wait = self.will_wait;
         config.log_retain = self.log_retain;
         config.erase_within = self.erase_within;
+        config.erasure_record_age = self.erasure_record_age;
+        config.erasure_record_bytes = self.erasure_record_bytes.as_u64();
         config.message_hold_bytes = self.message_hold_bytes.as_u64();
         config.message_hold_age = self.message_hold_age;
         config.retention = self.retention.iter().map(RetentionSetting::rule).collect();

@@ -162,6 +162,8 @@ impl NodeConfig {
             direct_filters: settings.direct_filters.clone(),
             publish_deadline: settings.session.publish_deadline,
             expire_within: settings.history.expire_within,
+            verify_every: settings.history.verify_every,
+            verify_bytes_per_s: settings.history.verify_rate.as_u64(),
             ..magpie_cluster::Config::default()
         };
         let adjusted = settings.cluster.apply(&mut cluster);

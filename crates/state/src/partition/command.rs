@@ -6,6 +6,7 @@ mod version;
 use bytes::{BufMut, Bytes, BytesMut};
 use magpie_codec::{QoS, TopicName};
 
+use super::RecordLimits;
 use super::append::Append;
 use super::limits::PartitionLimits;
 use super::push::PushStep;
@@ -101,6 +102,15 @@ pub enum PartitionCommand {
         /// The position of the last erasure.
         upto: Position,
     },
+    /// As [`ForgetErasures`](Self::ForgetErasures), but adds them to the record of erasures.
+    CompleteErasures {
+        /// The position of the last erasure.
+        upto: Position,
+        /// The leader's wall clock, in Unix milliseconds.
+        now_ms: u64,
+    },
+    /// Drops what is beyond the limits from the record of erasures.
+    TrimErasureRecord(RecordLimits),
     /// Assigns messages of the log to members of share groups. An assignment is ignored if an earlier one or the member's leaving has made it stale.
     Assign {
         /// One entry for each share group.
@@ -239,6 +249,8 @@ const PUSH: u8 = 40;
 const HISTORY: u8 = 60;
 const SINKS: u8 = 65;
 const CONFIRM_MEMBERSHIPS: u8 = 30;
+const COMPLETE_ERASURES: u8 = 31;
+const TRIM_ERASURE_RECORD: u8 = 32;
 
 impl PartitionCommand {
     /// Encodes the command as a log entry.
@@ -310,6 +322,16 @@ impl PartitionCommand {
             Self::ForgetErasures { upto } => {
                 out.put_u8(FORGET_ERASURES);
                 out.put_u64_le(upto.0);
+            }
+            Self::CompleteErasures { upto, now_ms } => {
+                out.put_u8(COMPLETE_ERASURES);
+                out.put_u64_le(upto.0);
+                out.put_u64_le(*now_ms);
+            }
+            Self::TrimErasureRecord(RecordLimits { from_ms, bytes_max }) => {
+                out.put_u8(TRIM_ERASURE_RECORD);
+                out.put_u64_le(*from_ms);
+                out.put_u64_le(*bytes_max);
             }
             Self::Assign { assignments } => {
                 out.put_u8(ASSIGN);
@@ -430,6 +452,14 @@ impl PartitionCommand {
             FORGET_ERASURES => Self::ForgetErasures {
                 upto: read_position(buf)?,
             },
+            COMPLETE_ERASURES => Self::CompleteErasures {
+                upto: read_position(buf)?,
+                now_ms: read_u64(buf, "time of an erasure")?,
+            },
+            TRIM_ERASURE_RECORD => Self::TrimErasureRecord(RecordLimits {
+                from_ms: read_u64(buf, "time of an erasure")?,
+                bytes_max: read_u64(buf, "size of the record")?,
+            }),
             ASSIGN => Self::Assign {
                 assignments: read_list(buf, "assignments", read_group)?,
             },

@@ -58,8 +58,7 @@ pub struct ErasureProgress {
     pub released_at: u64,
     /// Up to here, all replicas have cleared their disks, and the erasures are no longer known.
     pub forgotten: Position,
-    /// No forgotten erasure above this position named messages. A copy of the partition from before it may have messages that were erased,
-    /// and nothing identifies them any more. Before data format 5, it equals `forgotten`.
+    /// No forgotten erasure above this position named messages. Before data format 5, it equals `forgotten`.
     pub last_forgotten: Position,
 }
 
@@ -177,9 +176,16 @@ impl Pending {
         self.by_position.insert(at, pending);
     }
 
-    pub(super) fn forget(&mut self, upto: Position, version: Version, changed: &mut Changed) {
+    /// Returns the forgotten erasures, oldest first.
+    pub(super) fn forget(
+        &mut self,
+        upto: Position,
+        version: Version,
+        changed: &mut Changed,
+    ) -> Vec<(Position, PendingErasure)> {
+        let mut forgotten = Vec::new();
         if upto <= self.progress.forgotten || upto > self.progress.released {
-            return;
+            return forgotten;
         }
         let before = std::mem::take(self);
         self.progress = ErasureProgress {
@@ -195,11 +201,13 @@ impl Pending {
                 if pending.erasure.names_messages() {
                     self.progress.last_forgotten = at;
                 }
+                forgotten.push((at, pending));
             }
         }
         if version < Version::FIFTH {
             self.progress.last_forgotten = upto;
         }
+        forgotten
     }
 
     /// Resets the progress, so that the new cluster's replicas repeat the pending erasures and do not count an earlier one as missed.

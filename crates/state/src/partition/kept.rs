@@ -100,6 +100,13 @@ impl Kept {
         }
     }
 
+    /// Removes messages that a restore has not stored.
+    pub(super) fn leave_out(&mut self, positions: &[Position]) {
+        for position in positions {
+            self.rows.remove(position);
+        }
+    }
+
     pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         let trimmed = (self.trimmed > 0).then(trimmed_key);
         self.rows

@@ -62,18 +62,13 @@ impl PartitionState {
         match record {
             ScheduleRecord::Add {
                 due_ms,
-                authority,
+                permit,
                 limits,
                 publish,
             } => self.once(at, true, &publish, outcome, |state| {
                 state
                     .scheduled
-                    .add(
-                        at,
-                        (due_ms, authority, limits),
-                        &publish,
-                        &mut state.changed,
-                    )
+                    .add(at, (due_ms, permit, limits), &publish, &mut state.changed)
                     .map_err(Dropped::Rejected)
             }),
             ScheduleRecord::Cancel(position) => {

@@ -152,6 +152,7 @@ impl PartitionState {
             retained: _,
             scheduled: _,
             expiries: _,
+            erasure_record: _,
             limits: _,
         } = self;
         *streams = streams::Streams::default();

@@ -142,6 +142,21 @@ impl RetainedMessages {
         }
     }
 
+    /// Removes the messages that pass a test.
+    pub(super) fn erase_if(
+        &mut self,
+        is_erased: impl Fn(&Archived<'_>, Position) -> bool,
+        changed: &mut Changed,
+    ) {
+        let erased = self.by_topic.iter().filter(|(_, it)| {
+            Archived::of_record(&it.record).is_some_and(|parts| is_erased(&parts, it.position))
+        });
+        for topic in Vec::from_iter(erased.map(|(topic, _)| topic.clone())) {
+            self.remove(topic.as_str());
+            changed.insert(key(topic.as_str()));
+        }
+    }
+
     /// Removes the messages that have expired by `now_ms`, the oldest first [MQTT-3.3.2-5].
     pub(super) fn expire(&mut self, now_ms: u64, changed: &mut Changed) {
         for _ in 0..EXPIRED_AT_ONCE_MAX {

@@ -8,10 +8,11 @@ use crate::{DecodeError, Row, RowValue, Version};
 
 impl PartitionState {
     pub(super) fn row_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
-        self.replicated_keys().chain(self.kept.keys())
+        let pages = self.erasure_record.unwritten().map(|(key, _)| key);
+        self.replicated_keys().chain(self.kept.keys()).chain(pages)
     }
 
-    /// Keys of the rows that are identical on every replica. This excludes the rows of messages, which differ.
+    /// Keys of the rows that are identical on every replica. This excludes the rows of messages, which differ, and those that are only in the store.
     pub(super) fn replicated_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         self.streams
             .keys()
@@ -26,6 +27,7 @@ impl PartitionState {
             .chain(self.fences.keys())
             .chain(self.predecessors.keys())
             .chain(self.erasures.keys())
+            .chain(self.erasure_record.keys())
             .chain(self.topic_memberships.keys())
             .chain(self.share_groups.keys())
             .chain(self.skipped.keys())
@@ -61,6 +63,8 @@ impl PartitionState {
             table::FENCE => self.fences.value(key),
             table::PREDECESSOR => self.predecessors.value(key),
             table::ERASURE => self.erasures.value(key),
+            table::ERASURE_RECORD => self.erasure_record.value(key),
+            table::ERASURE_PAGE => self.erasure_record.page(key),
             table::SHARE_GROUP => self.share_groups.value(key),
             table::SKIPPED => self.skipped.value(key),
             table::RETAINED => self.retained.value(key),
@@ -110,6 +114,8 @@ impl PartitionState {
             table::FENCE => self.fences.load(key, value),
             table::PREDECESSOR => self.predecessors.load(key, value),
             table::ERASURE => self.erasures.load(key, value),
+            table::ERASURE_RECORD => self.erasure_record.load(&key, value),
+            table::ERASURE_PAGE => Ok(()),
             table::SHARE_GROUP => self.share_groups.load(key, value),
             table::SKIPPED => self.skipped.load(key, value),
             table::RETAINED => self.retained.load(value),

@@ -10,7 +10,7 @@ use super::{Changed, PartitionState, Rejection, table};
 use crate::record::read_position;
 use crate::wire::read_u64;
 use crate::{
-    Archived, Authority, DecodeError, Erasure, Position, Publish, PublishHead, ScheduleLimits,
+    Archived, DecodeError, Erasure, Permit, Position, Publish, PublishHead, ScheduleLimits,
     ScheduleSize, encode_publish,
 };
 
@@ -20,7 +20,7 @@ pub struct Scheduled {
     /// In Unix milliseconds.
     pub due_ms: u64,
     /// Decides how the publisher's permission is checked again.
-    pub authority: Authority,
+    pub permit: Permit,
     /// Its publish record, in an allocation of its own.
     pub record: Bytes,
 }
@@ -82,7 +82,7 @@ impl Schedule {
     pub(super) fn add(
         &mut self,
         at: Position,
-        (due_ms, authority, limits): (u64, Authority, ScheduleLimits),
+        (due_ms, permit, limits): (u64, Permit, ScheduleLimits),
         publish: &Publish,
         changed: &mut Changed,
     ) -> Result<(), Rejection> {
@@ -99,7 +99,7 @@ impl Schedule {
         encode_publish(&head, &publish.message, &mut record);
         let new = Scheduled {
             due_ms,
-            authority,
+            permit,
             record: Bytes::copy_from_slice(&record),
         };
         let exceeds = |size: ScheduleSize, limit: ScheduleSize| {
@@ -181,6 +181,21 @@ impl Schedule {
         }
     }
 
+    /// Removes the messages that pass a test.
+    pub(super) fn erase_if(
+        &mut self,
+        is_erased: impl Fn(&Archived<'_>, Position) -> bool,
+        changed: &mut Changed,
+    ) {
+        let erased = self
+            .by_position
+            .iter()
+            .filter(|(at, it)| is_erased(&it.parts(), **at));
+        for at in Vec::from_iter(erased.map(|(at, _)| *at)) {
+            self.remove(at, changed);
+        }
+    }
+
     /// Gives each message to the child that has its topic.
     pub(super) fn split(&self, children: &mut super::split::Children<'_>) {
         for (at, it) in &self.by_position {
@@ -199,27 +214,20 @@ impl Schedule {
         let it = self
             .by_position
             .get(&Position(u64::from_le_bytes(key.try_into().ok()?)))?;
-        Some(
-            [
-                &it.due_ms.to_le_bytes()[..],
-                &[it.authority as u8],
-                &it.record,
-            ]
-            .concat(),
-        )
+        Some([&it.due_ms.to_le_bytes()[..], &[it.permit as u8], &it.record].concat())
     }
 
     pub(super) fn load(&mut self, mut key: Bytes, mut value: Bytes) -> Result<(), DecodeError> {
-        let (due_ms, authority) = (
+        let (due_ms, permit) = (
             read_u64(&mut value, "due time")?,
-            Authority::decode(&mut value)?,
+            Permit::decode(&mut value)?,
         );
         Publish::decode(&mut value.clone())?;
         self.insert(
             read_position(&mut key)?,
             Scheduled {
                 due_ms,
-                authority,
+                permit,
                 record: value,
             },
         );

@@ -201,6 +201,7 @@ impl Children<'_> {
             history,
             sinks,
             erasures,
+            erasure_record,
             skipped,
             limits,
             version,
@@ -240,6 +241,7 @@ impl Children<'_> {
             child.keys = keys.inherit(|it| split.holder(id, it).is_none_or(|holder| holder == id));
             child.sinks = sinks.inherit(split.rank(id) == 0);
             child.erasures.clone_from(erasures);
+            child.erasure_record.clone_from(erasure_record);
             child.expiries.clone_from(expiries);
             child.push_cursor.clone_from(push_cursor);
             (child.limits, child.version) = (*limits, *version);

@@ -5,6 +5,7 @@ mod cohorts;
 mod deliveries;
 mod digest;
 mod earlier;
+mod erasure_record;
 mod erasures;
 mod events;
 mod history;
@@ -224,7 +225,19 @@ impl Replica {
                 None => self.checkpoint.remove(&key),
             };
         }
-        assert_eq!(self.checkpoint, rows, "changed rows add up");
+        // The pages of the record of erasures are only in the checkpoint.
+        let in_memory = |rows: &BTreeMap<Vec<u8>, RowValue>| {
+            Vec::from_iter(
+                rows.clone()
+                    .into_iter()
+                    .filter(|it| !it.0.starts_with(PartitionState::ERASURE_PAGES)),
+            )
+        };
+        assert_eq!(
+            in_memory(&self.checkpoint),
+            in_memory(&rows),
+            "changed rows add up"
+        );
         answer
     }
 

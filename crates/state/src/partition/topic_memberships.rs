@@ -312,6 +312,14 @@ impl TopicMemberships {
         self.by_filter.remove(&(filter, user))
     }
 
+    /// Removes all memberships of some users, for a restore.
+    pub(super) fn erase_users(&mut self, is_erased: impl Fn(&str) -> bool) {
+        let erased = self.by_user.keys().filter(|(user, _)| is_erased(user));
+        for (user, filter) in Vec::from_iter(erased.cloned()) {
+            self.remove(&user, &filter);
+        }
+    }
+
     pub(super) fn confirm(&mut self, upto: Position, changed: &mut Changed) {
         self.confirmed = self.confirmed.max(upto.min(self.revision));
         changed.insert(unconfirmed_key(""));

@@ -15,7 +15,7 @@ pub enum ScheduleRecord {
         /// In Unix milliseconds.
         due_ms: u64,
         /// Decides how the permission is checked again when the message is due.
-        authority: Authority,
+        permit: Permit,
         /// Those of the sending node's configuration.
         limits: ScheduleLimits,
         /// The message, with its real topic.
@@ -30,7 +30,7 @@ pub enum ScheduleRecord {
 /// The source of a publisher's permission, as far as it can be checked without the publisher's credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Authority {
+pub enum Permit {
     /// The HTTP API, or a superuser of an external authenticator: only a ban stops the message.
     Unrestricted = 0,
     /// A user of the cluster, who must still exist and be allowed by the ACL or a membership.
@@ -72,11 +72,11 @@ impl ScheduleRecord {
         match self {
             Self::Add {
                 due_ms,
-                authority,
+                permit,
                 limits: ScheduleLimits { all, user },
                 publish,
             } => {
-                out.put_slice(&[ADD, *authority as u8]);
+                out.put_slice(&[ADD, *permit as u8]);
                 for number in [*due_ms, all.messages, all.bytes, user.messages, user.bytes] {
                     out.put_u64_le(number);
                 }
@@ -102,7 +102,7 @@ impl ScheduleRecord {
         };
         Ok(match read_u8(buf, "schedule record")? {
             ADD => Self::Add {
-                authority: Authority::decode(buf)?,
+                permit: Permit::decode(buf)?,
                 due_ms: read_u64(buf, "due time")?,
                 limits: ScheduleLimits {
                     all: size(buf)?,
@@ -123,10 +123,10 @@ impl From<ScheduleRecord> for Record {
     }
 }
 
-impl Authority {
+impl Permit {
     pub(crate) fn decode(buf: &mut Bytes) -> Result<Self, DecodeError> {
         let (number, all) = (
-            read_u8(buf, "authority")?,
+            read_u8(buf, "permit")?,
             [
                 Self::Unrestricted,
                 Self::User,
@@ -138,6 +138,6 @@ impl Authority {
         );
         all.into_iter()
             .find(|it| *it as u8 == number)
-            .ok_or(DecodeError::new("authority", "unknown"))
+            .ok_or(DecodeError::new("permit", "unknown"))
     }
 }

@@ -48,7 +48,7 @@ impl Record {
             | Self::CountLost { client: _, epoch: _, messages: _ } => Version::FOURTH,
             Self::Erase { erasure: Erasure::Expired { until_ms: _ }, at_ms: _ } => Version::FIFTH,
             Self::Schedule(record) => match &**record {
-                ScheduleRecord::Add { due_ms: _, authority: _, limits: _, publish } => publish.head().version(&publish.message).max(Version::FIFTH),
+                ScheduleRecord::Add { due_ms: _, permit: _, limits: _, publish } => publish.head().version(&publish.message).max(Version::FIFTH),
                 ScheduleRecord::Cancel(_) | ScheduleRecord::CancelUser(_) => Version::FIFTH,
             },
             Self::TopicMembership(record) => match &**record {

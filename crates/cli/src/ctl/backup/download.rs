@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use bytes::{Buf as _, Bytes};
+use magpie_admin::api::backup::{BaseBackup, NewBackup};
 
 use crate::interrupt::Interrupt;
 use crate::node_http::NodeHttp;
@@ -29,7 +30,12 @@ pub(super) struct Download {
 
 impl Download {
     /// Sends the request. If the node refuses it, the first read fails.
-    pub(super) fn start(node: &NodeHttp, omits_history: bool, interrupt: Interrupt) -> Self {
+    pub(super) fn start(
+        node: &NodeHttp,
+        omits_history: bool,
+        base: Option<BaseBackup>,
+        interrupt: Interrupt,
+    ) -> Self {
         let (sender, chunks) = mpsc::sync_channel(CHUNKS_AHEAD);
         let node = node.within(TOTAL_MAX);
         let path = if omits_history {
@@ -38,7 +44,7 @@ impl Download {
             "/backup"
         };
         std::thread::spawn(move || {
-            if let Err(error) = receive(&node, path, &sender) {
+            if let Err(error) = receive(&node, path, &NewBackup { base }, &sender) {
                 // The receiver is gone if the command has already failed.
                 let _ = sender.send(Err(error));
             }
@@ -78,9 +84,10 @@ impl Download {
 fn receive(
     node: &NodeHttp,
     path: &str,
+    request: &NewBackup,
     chunks: &SyncSender<anyhow::Result<Bytes>>,
 ) -> anyhow::Result<()> {
-    let mut body = node.download(path)?;
+    let mut body = node.download(path, request)?;
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let count = body.read(&mut buffer);

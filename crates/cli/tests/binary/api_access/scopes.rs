@@ -8,15 +8,17 @@ use serde_json::{Value, json};
 use super::node::{Node, TOKEN, until};
 use crate::common::Process;
 
-const SCOPES: [&str; 4] = ["read", "publish", "backend", "admin"];
+const SCOPES: [&str; 5] = ["read", "publish", "backend", "backup", "admin"];
 
 /// Every route, by the scopes that may call it. This is written from the manual, not derived from the declarations.
-const EXPECTED: [(&str, &[&str]); 6] = [
+const EXPECTED: [(&str, &[&str]); 8] = [
     (
-        "read publish backend admin",
+        "read publish backend backup admin",
         &["GET /whoami", "GET /openapi.json"],
     ),
     ("publish backend admin", &["POST /publish"]),
+    ("backup admin", &["POST /backup", "PUT /backup/last"]),
+    ("backend backup admin", &["GET /erasures/record"]),
     (
         "read admin",
         &[
@@ -112,8 +114,6 @@ const EXPECTED: [(&str, &[&str]); 6] = [
             "POST /upgrade",
             "DELETE /upgrade",
             "POST /reload",
-            "POST /backup",
-            "PUT /backup/last",
             "DELETE /drain",
             "POST /drain",
         ],

@@ -308,6 +308,7 @@ fn erasures(api: &mut Api) {
     api.call("DELETE /users/eve/data?messages=true", &NO_BODY, 200);
     api.list("GET /erasures", "partitions");
     api.call("POST /erasures/flush", &NO_BODY, 200);
+    api.list("GET /erasures/record", "erasures");
 }
 
 fn sinks(api: &mut Api) {

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use super::{Ids, Node, TOPICS, files_with, offline, wait_flushed};
 use crate::backup::sh;
@@ -88,10 +89,9 @@ fn pages_and_replays_report_the_messages_that_restores_have_lost() {
     }
 }
 
-#[test]
-fn an_older_source_replaces_history_files_only_if_nothing_was_erased_since() {
-    let home = tempfile::tempdir().unwrap();
-    let (home, mut ids) = (home.path(), Ids::new());
+/// Restores from a directory whose files with the first messages are lost, and from sources that are older than an erasure. Returns the output.
+fn restore_with_older_sources(home: &Path, keeps_record: bool) -> String {
+    let mut ids = Ids::new();
     let node = Node::start(home, "old", true);
     node.ctl("history set 'chat/#' --for 1d");
     node.add("first", &mut ids);
@@ -99,10 +99,19 @@ fn an_older_source_replaces_history_files_only_if_nothing_was_erased_since() {
     node.ctl("backup old.backup");
     drop(node);
     assert_eq!(sh(home, "", "cp -a old copy").0, 0);
-    let node = Node::start(home, "old", true);
+    let age = (
+        "MAGPIE_CLUSTER__ERASURE_RECORD_AGE",
+        if keeps_record { "1d" } else { "0s" },
+    );
+    let node = Node::start_with(home, "old", &[("MAGPIE_CLUSTER__LOG_RETAIN", "300ms"), age]);
     node.ctl(&format!("erasure message chat/0 {} --wait", ids[&0][0]));
     node.add("second", &mut ids);
     node.ctl("erasure flush");
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while node.ctl("erasure export").contains(r#""message""#) != keeps_record {
+        assert!(Instant::now() < deadline, "the record is not as configured");
+        std::thread::sleep(Duration::from_millis(500));
+    }
     drop(node);
     for (number, path) in files_with(&home.join("old"), "first")
         .into_iter()
@@ -115,7 +124,25 @@ fn an_older_source_replaces_history_files_only_if_nothing_was_erased_since() {
     }
 
     let line = "restore --from-data-dir old copy old.backup --data-dir new --yes --resume-sessions";
-    let output = offline(home, line, 0);
+    offline(home, line, 0)
+}
+
+#[test]
+fn an_older_source_replaces_history_files_without_what_was_erased_since() {
+    let home = tempfile::tempdir().unwrap();
+    let output = restore_with_older_sources(home.path(), true);
+    assert!(!output.contains("warning"), "{output}");
+    let node = Node::start(home.path(), "new", false);
+    assert_eq!(node.page(0, ""), "second");
+    for topic in 1..TOPICS {
+        assert_eq!(node.page(topic, ""), "second first");
+    }
+}
+
+#[test]
+fn an_older_source_is_not_used_if_the_record_lacks_a_later_erasure() {
+    let home = tempfile::tempdir().unwrap();
+    let (home, output) = (home.path(), restore_with_older_sources(home.path(), false));
     assert!(output.contains("erased later"), "{output}");
     let node = Node::start(home, "new", false);
     assert_eq!(node.page(0, ""), "second gap");

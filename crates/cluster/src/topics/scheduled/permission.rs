@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use magpie_access::{Action, OwnRules, Policy, Subject};
 use magpie_codec::Text;
 use magpie_failpoint::wall_ms;
-use magpie_state::{Authority, Publish, TopicMembership, any_covering};
+use magpie_state::{Permit, Publish, TopicMembership, any_covering};
 
 use crate::control::ControlPlane;
 use crate::sessions::topic_memberships::TopicMemberships;
@@ -24,13 +24,13 @@ enum Verdict<'a> {
 pub(super) async fn check(
     control: &ControlPlane,
     memberships: &TopicMemberships,
-    due: &[(Authority, Publish)],
+    due: &[(Permit, Publish)],
 ) -> Option<Vec<bool>> {
     control.confirm_policy(Duration::ZERO).await;
     let policy = Arc::clone(&control.policy().borrow());
     let verdicts = Vec::from_iter(
         due.iter()
-            .map(|(authority, publish)| verdict(&policy, *authority, publish)),
+            .map(|(permit, publish)| verdict(&policy, *permit, publish)),
     );
     let users = verdicts.iter().filter_map(|it| match it {
         Verdict::ByMembership(user) => Some((user.as_str(), *user)),
@@ -55,7 +55,7 @@ pub(super) async fn check(
     Some(verdicts.into_iter().zip(due).map(is_allowed).collect())
 }
 
-fn verdict<'a>(policy: &Policy, authority: Authority, publish: &'a Publish) -> Verdict<'a> {
+fn verdict<'a>(policy: &Policy, permit: Permit, publish: &'a Publish) -> Verdict<'a> {
     let (user, topic) = (publish.user(), publish.message.topic.as_str());
     if policy
         .name_ban(&publish.client.0, user.map(Text::as_str), wall_ms())
@@ -67,24 +67,24 @@ fn verdict<'a>(policy: &Policy, authority: Authority, publish: &'a Publish) -> V
         username: user.cloned(),
         ..Subject::anonymous(publish.client.0.clone())
     };
-    match authority {
-        Authority::Unrestricted => return Verdict::Decided(true),
-        Authority::User => match user.and_then(|name| policy.user(name)) {
+    match permit {
+        Permit::Unrestricted => return Verdict::Decided(true),
+        Permit::User => match user.and_then(|name| policy.user(name)) {
             Some(user) => subject.is_superuser = user.is_superuser,
             None => return Verdict::Decided(false),
         },
-        Authority::Client => {}
-        Authority::RestrictedClient | Authority::Member | Authority::OwnRules => {
+        Permit::Client => {}
+        Permit::RestrictedClient | Permit::Member | Permit::OwnRules => {
             subject.own_rules = Some(Arc::new(OwnRules {
                 rules: Vec::new(),
-                is_exhaustive: authority == Authority::Member,
+                is_exhaustive: permit == Permit::Member,
             }));
         }
     }
     let is_undenied = policy
         .undenied(&subject, Action::Publish, topic)
         .contains(publish.qos, publish.retain);
-    if authority == Authority::OwnRules {
+    if permit == Permit::OwnRules {
         return Verdict::Decided(is_undenied);
     }
     let by_acl = policy

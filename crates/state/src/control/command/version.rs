@@ -33,6 +33,7 @@ impl Requirement {
     const MEMBERSHIPS: Self = Self::new(Version::FOURTH, None, "memberships need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const BACKUP_TIME: Self = Self::new(Version::FOURTH, None, "recording the time of a backup needs data format {}; run `magpie ctl upgrade`");
     const API_KEYS: Self = Self::new(Version::FOURTH, None, "API keys need data format {}: upgrade all nodes, then run `magpie ctl upgrade`");
+    const BACKUP_SCOPE: Self = Self::new(Version::FIFTH, Some("scope"), "the scope backup needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const USER_LIMITS: Self = Self::new(Version::THIRD, None, "limits of a user need data format {}: see magpie ctl upgrade");
     const REHASH: Self = Self::new(Version::THIRD, None, "replacing an imported hash needs data format {}");
     const RULE_LISTS: Self = Self::new(Version::THIRD, None, "several rules at once need data format {}: run magpie ctl upgrade, and add them again");
@@ -107,6 +108,7 @@ fn of_access(change: &Change) -> Vec<Requirement> {
         Change::AddRules { rules } => of_rules(rules).chain([Requirement::RULE_LISTS]).collect(),
         Change::AddApiKey { key } => match key.scope {
             Scope::Read | Scope::Publish | Scope::Backend | Scope::Admin => vec![Requirement::API_KEYS],
+            Scope::Backup => vec![Requirement::BACKUP_SCOPE],
         },
         Change::RemoveApiKey { name: _ } => vec![Requirement::API_KEYS],
         Change::AddBan { target, ban: _, now_ms: _ } | Change::RemoveBan { target, now_ms: _ } => match target {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{APPEND, PartitionCommand};
 use crate::Version;
-use crate::partition::{HistoryCommand, PartitionLimits, SinkCommand};
+use crate::partition::{HistoryCommand, PartitionLimits, RecordLimits, SinkCommand};
 
 impl PartitionCommand {
     /// The oldest data format that has this command. Applying it raises the partition to that format, so a released result must never change.
@@ -38,6 +38,7 @@ impl PartitionCommand {
             | Self::Push(_)
             | Self::ExpireRetained { now_ms: _ }
             | Self::ConfirmMemberships { upto: _ } => Version::FOURTH,
+            Self::CompleteErasures { upto: _, now_ms: _ } | Self::TrimErasureRecord(RecordLimits { from_ms: _, bytes_max: _ }) => Version::FIFTH,
             Self::Sinks(command) => match **command {
                 SinkCommand::Rules(_) | SinkCommand::Step(_) => Version::FOURTH,
             },

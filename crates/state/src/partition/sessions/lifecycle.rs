@@ -275,6 +275,24 @@ impl Sessions {
         }
     }
 
+    /// Ends the sessions of some users without their wills, for a restore.
+    pub(in super::super) fn erase_users(
+        &mut self,
+        is_erased: impl Fn(&str) -> bool,
+        changed: &mut Changed,
+    ) {
+        let erased = self
+            .table
+            .iter()
+            .filter(|(_, it)| it.owner.as_deref().is_some_and(&is_erased));
+        for number in Vec::from_iter(erased.map(|(number, _)| number)) {
+            self.take_attachment(number);
+            self.timers.unset(self.table.at(number));
+            self.table.at_mut(number).take_delayed_will();
+            self.end(number, None, changed);
+        }
+    }
+
     /// Advances the clock, and handles the cooldowns, wills and session expiries that are due.
     pub(in super::super) fn tick(&mut self, elapsed_ms: u32, changed: &mut Changed) {
         self.timers.advance(elapsed_ms);

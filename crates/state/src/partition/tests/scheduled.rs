@@ -1,7 +1,7 @@
 //! The table of scheduled messages.
 
 use super::*;
-use crate::{Authority, Condition, Erasure, ScheduleLimits, ScheduleRecord, ScheduleSize};
+use crate::{Condition, Erasure, Permit, ScheduleLimits, ScheduleRecord, ScheduleSize};
 
 const LIMITS: ScheduleLimits = ScheduleLimits {
     all: ScheduleSize {
@@ -25,7 +25,7 @@ pub(super) fn add(
     (message.sender, message.payload) = (user.map(Text::from_static), vec![0; bytes].into());
     ScheduleRecord::Add {
         due_ms,
-        authority: Authority::Client,
+        permit: Permit::Client,
         limits: LIMITS,
         publish,
     }

@@ -1,4 +1,4 @@
-//! The progress of a backup, on standard error if that is a terminal.
+//! The progress of taking or reading a backup, on standard error if that is a terminal.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ const WIDTH: u64 = 30;
 const DRAW_EVERY: Duration = Duration::from_millis(100);
 
 /// One line that is redrawn, and erased when this value is dropped.
-pub(super) struct ProgressBar {
+pub(crate) struct ProgressBar {
     is_shown: bool,
     drawn: Option<Instant>,
     /// The size of the backup, as last reported.
@@ -18,7 +18,7 @@ pub(super) struct ProgressBar {
 }
 
 impl ProgressBar {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             is_shown: io::stderr().is_terminal(),
             drawn: None,
@@ -27,18 +27,24 @@ impl ProgressBar {
     }
 
     /// The node is collecting the rows.
-    pub(super) fn collecting(&mut self, progress: Progress) {
+    pub(crate) fn collecting(&mut self, progress: Progress) {
         self.total_bytes = progress.bytes + progress.history_bytes;
         let (done, total) = (progress.groups_done.into(), progress.groups.into());
         self.draw("collecting ", done, total, progress.bytes);
     }
 
+    /// The expected size of the backup before compression.
+    pub(crate) const fn total_bytes(&self) -> u64 {
+        self.total_bytes
+    }
+
     /// So many bytes of the backup have arrived. `done` is the same with history at its size before compression.
-    pub(super) fn downloading(&mut self, done: u64, bytes: u64) {
+    pub(crate) fn downloading(&mut self, done: u64, bytes: u64) {
         self.draw("downloading", done, self.total_bytes, bytes);
     }
 
-    fn draw(&mut self, phase: &str, done: u64, total: u64, bytes: u64) {
+    /// Shows that `done` of `total` is done, which is so many `bytes`.
+    pub(crate) fn draw(&mut self, phase: &str, done: u64, total: u64, bytes: u64) {
         if !self.is_shown || self.drawn.is_some_and(|at| at.elapsed() < DRAW_EVERY) {
             return;
         }

@@ -1,0 +1,186 @@
+//! Finds and verifies the backups that a restore needs: an incremental one, its base, and so on back to a full one.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, Read};
+use std::path::PathBuf;
+
+use crate::{Error, Header, Manifest, Name, Reader};
+
+/// The place where a backup is, with any others of its chain.
+pub trait Repository: Send {
+    /// The backups that have dated names, oldest first.
+    ///
+    /// # Errors
+    /// The place cannot be listed.
+    fn list(&self) -> io::Result<Vec<Name>>;
+
+    /// Opens a file, and decrypts it.
+    ///
+    /// # Errors
+    /// It is missing, unreadable, or encrypted to another key.
+    fn open(&self, name: &str) -> io::Result<Box<dyn Read + Send>>;
+
+    /// A file's path or URL, for messages.
+    fn path(&self, name: &str) -> PathBuf;
+}
+
+/// One verified backup.
+#[derive(Debug, Clone)]
+pub struct Link {
+    /// Its name in the repository.
+    pub name: String,
+    /// Its header.
+    pub header: Header,
+    /// Its manifest.
+    pub manifest: Manifest,
+    /// Its size, without encryption.
+    pub bytes: u64,
+}
+
+/// A backup with all those that it continues.
+#[derive(Debug)]
+pub struct Chain {
+    /// Newest first. The last is a full backup.
+    pub links: Vec<Link>,
+}
+
+/// A backup of a chain is unusable. The message continues a sentence that names the file.
+#[derive(Debug)]
+pub struct ChainError {
+    /// That file.
+    pub path: PathBuf,
+    /// The cause.
+    pub error: Error,
+    /// The newest earlier backup whose chain is intact.
+    pub restorable: Option<Name>,
+}
+
+/// Reads as much of a backup as it wants.
+type Visit<'a> = &'a mut dyn FnMut(&mut Reader<Box<dyn Read + Send>>) -> Result<(), Error>;
+
+/// The links that are verified so far, so that none is read twice.
+struct Search<'a> {
+    repository: &'a dyn Repository,
+    intact: BTreeMap<String, Link>,
+}
+
+impl Chain {
+    /// Verifies the backup `name` and those that it continues, and passes each to `visit`, the newest first.
+    ///
+    /// # Errors
+    /// The newest of them that is missing, damaged or unreadable.
+    pub fn verify(
+        repository: &dyn Repository,
+        name: &str,
+        visit: Visit<'_>,
+    ) -> Result<Self, Box<ChainError>> {
+        let mut search = Search {
+            repository,
+            intact: BTreeMap::new(),
+        };
+        search.chain(name, visit).map_err(|(broken, error)| {
+            Box::new(ChainError {
+                path: repository.path(&broken),
+                restorable: Name::parse(&broken)
+                    .filter(|_| error.is_damage())
+                    .and_then(|it| search.intact_before(it)),
+                error,
+            })
+        })
+    }
+}
+
+impl Search<'_> {
+    fn chain(&mut self, name: &str, visit: Visit<'_>) -> Result<Chain, (String, Error)> {
+        let mut links = vec![
+            self.link(name, visit)
+                .map_err(|error| (name.to_owned(), error))?,
+        ];
+        let mut listed = None;
+        while let Some(Link {
+            name: later,
+            header,
+            ..
+        }) = links.last()
+            && let Some(base) = &header.base
+        {
+            let names = match &listed {
+                Some(names) => names,
+                None => listed.insert(
+                    self.repository
+                        .list()
+                        .map_err(|error| (base.name.clone(), Error::Open(error)))?,
+                ),
+            };
+            // The operator may have decrypted or encrypted the file since.
+            let wanted = Name::parse(&base.name).map(|it| (it.time, it.is_incremental));
+            let found = names
+                .iter()
+                .find(|it| Some((it.time, it.is_incremental)) == wanted);
+            let name = found
+                .ok_or_else(|| (base.name.clone(), Error::MissingBase(later.clone())))?
+                .to_string();
+            let link = self
+                .link(&name, visit)
+                .map_err(|error| (name.clone(), error))?;
+            let is_base = (link.header.cluster, link.header.omits_history)
+                == (header.cluster, header.omits_history)
+                && link.manifest.indexes() == base.indexes;
+            if !is_base || links.iter().any(|it| it.name == name) {
+                return Err((name, Error::WrongBase(later.clone())));
+            }
+            links.push(link);
+        }
+        Ok(Chain { links })
+    }
+
+    fn link(&mut self, name: &str, visit: Visit<'_>) -> Result<Link, Error> {
+        if let Some(link) = self.intact.get(name) {
+            return Ok(link.clone());
+        }
+        let mut reader = Reader::open(self.repository.open(name).map_err(Error::Open)?)?;
+        reader.check_data_format()?;
+        visit(&mut reader)?;
+        let manifest = reader.finish()?;
+        let link = Link {
+            name: name.to_owned(),
+            header: reader.header().clone(),
+            manifest,
+            bytes: reader.offset(),
+        };
+        self.intact.insert(link.name.clone(), link.clone());
+        Ok(link)
+    }
+
+    fn intact_before(&mut self, mut broken: Name) -> Option<Name> {
+        for name in self.repository.list().ok()?.into_iter().rev() {
+            if name.time < broken.time {
+                match self.chain(&name.to_string(), &mut |_| Ok(())) {
+                    Ok(_) => return Some(name),
+                    Err((other, error)) if error.is_damage() => {
+                        broken = Name::parse(&other).unwrap_or(name)
+                    }
+                    Err(_) => return None,
+                }
+            }
+        }
+        None
+    }
+}
+
+impl fmt::Display for ChainError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.error.fmt(f)?;
+        match self.restorable {
+            Some(name) => write!(
+                f,
+                ". The newest backup that can be restored is {name}: name that file, or its directory with --at {}",
+                name.time
+            ),
+            None => Ok(()),
+        }
+    }
+}
+
+impl std::error::Error for ChainError {}

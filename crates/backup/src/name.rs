@@ -1,0 +1,48 @@
+//! The names of the backups in a directory or a bucket.
+
+use std::fmt;
+
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+
+const DATED: &str = "magpie-%Y%m%dT%H%M%SZ";
+
+/// `magpie-TIME.backup` or `magpie-TIME.incremental`, with `.age` if it is encrypted. Names sort by time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Name {
+    /// When the backup was requested, in whole seconds.
+    pub time: Timestamp,
+    /// Whether it continues another backup.
+    pub is_incremental: bool,
+    /// Whether it is encrypted.
+    pub is_encrypted: bool,
+}
+
+impl Name {
+    /// Returns `None` for the name of any other file.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (dated, kind) = text.split_once('.')?;
+        let name = Self {
+            time: Offset::UTC
+                .to_timestamp(DateTime::strptime(DATED, dated).ok()?)
+                .ok()?,
+            is_incremental: kind.starts_with("incremental"),
+            is_encrypted: kind.ends_with("age"),
+        };
+        (name.to_string() == text).then_some(name)
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.is_incremental {
+            "incremental"
+        } else {
+            "backup"
+        };
+        let encrypted = if self.is_encrypted { ".age" } else { "" };
+        write!(f, "{}.{kind}{encrypted}", self.time.strftime(DATED))
+    }
+}

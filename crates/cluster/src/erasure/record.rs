@@ -1,0 +1,84 @@
+//! The record of completed erasures: a partition's leader keeps it within its limits, and serves it in pages. See ADR 36.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use magpie_failpoint::wall_ms;
+use magpie_state::partition::{PartitionCommand, PartitionState, RecordLimits};
+use magpie_state::{PartitionId, Position};
+use tonic::Status;
+
+use super::Eraser;
+use crate::partitions::groups::Groups;
+use crate::partitions::leader_gauges::LeaderGauges;
+use crate::partitions::query::{partition_id, replica, unavailable};
+use crate::partitions::replica_task::{Partition, propose};
+use crate::proto;
+
+const TRIM_EVERY: Duration = Duration::from_secs(10);
+/// The most pending erasures in a reply.
+const PENDING_MAX: usize = 2048;
+/// The size at which a reply with completed erasures ends.
+const PAGE_BYTES: usize = 128 << 10;
+
+impl Eraser {
+    /// Trims the partition's record during one term.
+    pub(super) async fn trim_record(self, partition: PartitionId, group: Partition) {
+        let gauges = LeaderGauges::new(partition, &["magpie_erasure_record_bytes"]);
+        let age_ms = u64::try_from(self.config.erasure_record_age.as_millis()).unwrap_or(u64::MAX);
+        loop {
+            gauges.set([group.with_state(PartitionState::erasure_record_bytes)]);
+            // The clock is read before the sleep, so that the other nodes have had time to contradict it.
+            let from_ms = wall_ms().saturating_sub(age_ms);
+            magpie_task::tick(TRIM_EVERY).await;
+            let partitions = self
+                .control
+                .state(|state| state.settings().partitions.max(1));
+            let limits = RecordLimits {
+                from_ms,
+                bytes_max: self.config.erasure_record_bytes / u64::from(partitions),
+            };
+            if !self.control.has_wrong_clock()
+                && group.with_state(|state| state.exceeds_erasure_record(limits))
+            {
+                propose(&group, &PartitionCommand::TrimErasureRecord(limits)).await;
+            }
+        }
+    }
+}
+
+/// Serves the pending erasures and then the completed ones. In this order, one that is completed between two pages is not missed.
+pub(crate) async fn serve(
+    groups: &Groups,
+    request: proto::ErasureRecordRequest,
+) -> Result<proto::ErasureRecordReply, Status> {
+    let group = replica(groups, partition_id(request.partition)?)?;
+    group.catch_up().await.map_err(unavailable)?;
+    let (pages, mut erasures) = (PartitionState::ERASURE_PAGES, Vec::new());
+    let next = if request.after.starts_with(pages) {
+        let index = group.with_state(PartitionState::erasure_record_changed_at);
+        let rows = group
+            .stored_rows(index, pages, request.after.to_vec(), PAGE_BYTES)
+            .await;
+        let rows = rows.map_err(unavailable)?;
+        erasures.extend(rows.iter().flat_map(|(_, page)| page));
+        rows.last().map(|(key, _)| key.clone())
+    } else {
+        let above = request
+            .after
+            .last_chunk()
+            .map_or(Position::START, |it| Position(u64::from_be_bytes(*it)));
+        let pending: Vec<_> =
+            group.with_state(|state| state.pending_as_recorded(above).take(PENDING_MAX).collect());
+        pending.iter().for_each(|it| it.encode(&mut erasures));
+        Some(match pending.get(PENDING_MAX - 1) {
+            // The zero keeps it from looking like the key of a page.
+            Some(last) => [&[0][..], &last.at.0.to_be_bytes()].concat(),
+            None => pages.to_vec(),
+        })
+    };
+    Ok(proto::ErasureRecordReply {
+        erasures: erasures.into(),
+        next: next.map(Bytes::from),
+    })
+}

@@ -1,0 +1,78 @@
+//! Reads all history files of this node in the background, so that damage is found while other replicas still have intact copies.
+//! A damaged file becomes a hole, which `repair` fills.
+
+use std::time::Duration;
+
+use magpie_failpoint::wall_ms;
+use magpie_history::{Check, Error, Series};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{HistoryTasks, blocking};
+
+/// The first pass leaves a node this long to catch up.
+const FIRST_AFTER: Duration = Duration::from_secs(600);
+const STEP_BYTES: u64 = 256 << 10;
+/// A step counts as at least this much, which bounds the rate at which small files are opened.
+const STEP_BYTES_MIN: u64 = 16 << 10;
+
+impl HistoryTasks {
+    /// Begins a pass over all files in each `verify_every`.
+    pub(super) async fn verify(self) {
+        let every = self.config.verify_every;
+        if every.is_zero() {
+            return;
+        }
+        sleep(every.min(FIRST_AFTER)).await;
+        loop {
+            let began = Instant::now();
+            let mut partitions = self.groups.partitions();
+            // A node that restarts more often than a pass takes must not always verify the same files.
+            let first = wall_ms() as usize % partitions.len().max(1);
+            partitions.rotate_left(first);
+            let mut is_complete = true;
+            for (partition, _) in partitions {
+                let archive = self.groups.archive(partition);
+                is_complete &= archive.is_some();
+                for it in archive.map(|it| it.all()).unwrap_or_default() {
+                    for check in it.series.view().checks() {
+                        match self.check(&it.series, check).await {
+                            Ok(()) => {}
+                            Err(error @ Error::Damaged { .. }) => {
+                                metrics::counter!("magpie_history_damaged_files_total")
+                                    .increment(1);
+                                tracing::warn!(%partition, %error, "a history file is damaged, and will be copied from another replica");
+                            }
+                            Err(error) => {
+                                is_complete = false;
+                                tracing::warn!(%partition, %error, "cannot verify a history file");
+                            }
+                        }
+                    }
+                }
+            }
+            if is_complete {
+                metrics::gauge!("magpie_history_verified_timestamp_seconds")
+                    .set((wall_ms() / 1000) as f64);
+            }
+            sleep_until(began + every).await;
+        }
+    }
+
+    /// Verifies one file, unless the series replaces it meanwhile.
+    async fn check(&self, series: &Series, mut check: Check) -> Result<(), Error> {
+        loop {
+            let step;
+            (step, check) = blocking(move || Ok((check.step(STEP_BYTES), check))).await?;
+            if !check.applies_to(&series.view()) {
+                return Ok(());
+            }
+            let (bytes, is_complete) = step?;
+            metrics::counter!("magpie_history_verified_bytes_total").increment(bytes);
+            let micros = bytes.max(STEP_BYTES_MIN) * 1_000_000 / self.config.verify_bytes_per_s;
+            sleep(Duration::from_micros(micros)).await;
+            if is_complete {
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! A local file that gets its name only when it is complete and on disk. Only its owner can read it.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use magpie_failpoint::wall_clock;
+use tempfile::TempPath;
+
+use crate::Upload;
+
+const PARTIAL_PREFIX: &str = ".magpie-backup-";
+const PARTIAL_SUFFIX: &str = ".partial";
+/// A partial file that has not changed for this long was left by a killed command.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+
+/// An open file. Dropping it removes what was written.
+pub struct NewFile {
+    file: File,
+    partial: TempPath,
+    path: PathBuf,
+}
+
+impl NewFile {
+    /// Begins the file that is to replace `path`.
+    ///
+    /// # Errors
+    /// Its directory cannot be written.
+    pub fn create(path: &Path) -> io::Result<Self> {
+        // Replace the target of a symbolic link, not the link.
+        let path = match path.is_symlink() {
+            true => path.canonicalize()?,
+            false => path.to_owned(),
+        };
+        let directory = directory_of(&path);
+        remove_abandoned(directory)?;
+        // Temporary files have mode 0600.
+        let mut partial = tempfile::Builder::new();
+        let partial = partial.prefix(PARTIAL_PREFIX).suffix(PARTIAL_SUFFIX);
+        let (file, partial) = partial.tempfile_in(directory)?.into_parts();
+        Ok(Self {
+            file,
+            partial,
+            path,
+        })
+    }
+}
+
+impl Write for NewFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Upload for NewFile {
+    fn commit(self: Box<Self>) -> io::Result<()> {
+        self.file.sync_all()?;
+        self.partial.persist(&self.path)?;
+        File::open(directory_of(&self.path))?.sync_all()
+    }
+}
+
+/// Standard output, a pipe or a device.
+impl Upload for File {
+    fn commit(self: Box<Self>) -> io::Result<()> {
+        // Standard output may be a file, too.
+        match self.metadata()?.is_file() {
+            true => self.sync_all(),
+            false => Ok(()),
+        }
+    }
+}
+
+fn remove_abandoned(directory: &Path) -> io::Result<()> {
+    let is_partial =
+        |name: &str| name.starts_with(PARTIAL_PREFIX) && name.ends_with(PARTIAL_SUFFIX);
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let modified = || entry.metadata().and_then(|metadata| metadata.modified());
+        if entry.file_name().to_str().is_some_and(is_partial)
+            && modified().is_ok_and(|it| it + ABANDONED_AFTER < wall_clock())
+        {
+            // It may belong to another user.
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+    Ok(())
+}
+
+fn directory_of(path: &Path) -> &Path {
+    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+    parent.unwrap_or_else(|| Path::new("."))
+}

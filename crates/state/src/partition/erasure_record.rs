@@ -1,0 +1,272 @@
+//! The record of a partition's completed erasures, which a restore applies to older sources. See ADR 36. Since data format 5.
+//!
+//! It consists of numbered pages. A page's row is written once, and then stays in the store: the state keeps only its summary.
+
+use std::collections::BTreeMap;
+
+use bytes::{BufMut as _, Bytes};
+
+use super::{Changed, PartitionState, table};
+use crate::record::read_position;
+use crate::wire::{finish, read_u8, read_u64};
+use crate::{DecodeError, Erasure, Position, RecordedErasure};
+
+/// The most erasures in one page. All replicas must use the same value.
+const PAGE_ERASURES_MAX: usize = 1024;
+/// The cost of a page beside its erasures: its summary in memory, and two rows.
+const PAGE_OVERHEAD_BYTES: u64 = 256;
+
+/// The limits on a partition's record of erasures.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecordLimits {
+    /// The erasures that were completed before this time are dropped, in Unix milliseconds.
+    pub from_ms: u64,
+    /// Above this size, the oldest of the most numerous kind are dropped. So users' deletes do not displace an operator's erasures.
+    pub bytes_max: u64,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct ErasureRecord {
+    summaries: BTreeMap<u64, Summary>,
+    /// The pages that no checkpoint has taken yet.
+    unwritten: BTreeMap<u64, Vec<u8>>,
+    /// The newest erasure of messages that is neither pending nor recorded. `None` before the record has begun.
+    unrecorded: Option<Position>,
+    /// The log index of the last change since this replica started. It is not stored.
+    changed_at: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Summary {
+    /// See [`kind_of`].
+    kind: u8,
+    bytes: u64,
+    completed_ms: u64,
+    /// Its newest erasure that names messages.
+    last: Position,
+}
+
+impl PartitionState {
+    /// The prefix of the keys of the rows that hold the record's pages. Each value is a [sequence](RecordedErasure::decode_all) of erasures.
+    pub const ERASURE_PAGES: &[u8] = &[table::ERASURE_PAGE];
+
+    /// No erasure of messages above this position is missing from both the pending ones and the record. A copy of the partition from
+    /// before it may have messages that were erased, and nothing identifies them any more.
+    #[must_use]
+    pub fn unrecorded_erasure(&self) -> Position {
+        self.erasure_record
+            .unrecorded
+            .unwrap_or_else(|| self.erasure_progress().last_forgotten)
+    }
+
+    /// A checkpoint that includes this log index has all pages of the record.
+    #[must_use]
+    pub const fn erasure_record_changed_at(&self) -> u64 {
+        self.erasure_record.changed_at
+    }
+
+    /// The size of the record.
+    #[must_use]
+    pub fn erasure_record_bytes(&self) -> u64 {
+        self.erasure_record
+            .summaries
+            .values()
+            .map(|it| it.bytes)
+            .sum()
+    }
+
+    /// Whether [`TrimErasureRecord`](super::PartitionCommand::TrimErasureRecord) would drop anything.
+    #[must_use]
+    pub fn exceeds_erasure_record(&self, limits: RecordLimits) -> bool {
+        !self.erasure_record.excess(limits).is_empty()
+    }
+
+    /// The pending erasures above a position, in the form of the record.
+    pub fn pending_as_recorded(&self, above: Position) -> impl Iterator<Item = RecordedErasure> {
+        self.erasures_above(above)
+            .filter_map(|(at, it)| RecordedErasure::new(at, &it.erasure, it.at_ms, None))
+    }
+
+    /// Forgets the erasures up to a position. They enter the record if the time of their completion is given.
+    pub(super) fn forget_erasures(
+        &mut self,
+        index: u64,
+        upto: Position,
+        completed_ms: Option<u64>,
+    ) {
+        let unrecorded = self.unrecorded_erasure();
+        let forgotten = self.erasures.forget(upto, self.version, &mut self.changed);
+        let (record, changed) = (&mut self.erasure_record, &mut self.changed);
+        if completed_ms.is_some() {
+            let recorded = forgotten.iter().filter_map(|(at, it)| {
+                RecordedErasure::new(*at, &it.erasure, it.at_ms, completed_ms)
+            });
+            record.add(recorded.collect(), changed);
+            record.raise_unrecorded(unrecorded, changed);
+            record.changed_at = index;
+        } else if let Some((at, _)) = forgotten
+            .iter()
+            .rfind(|(_, it)| it.erasure.names_messages())
+            && record.unrecorded.is_some()
+        {
+            record.raise_unrecorded(*at, changed);
+        }
+    }
+}
+
+impl ErasureRecord {
+    /// The record of a restored partition. Its sources are of another cluster, so nothing counts as unrecorded.
+    pub(super) fn of(erasures: Vec<RecordedErasure>) -> Self {
+        let mut record = Self {
+            unrecorded: (!erasures.is_empty()).then_some(Position::START),
+            ..Self::default()
+        };
+        record.add(erasures, &mut Changed::default());
+        record
+    }
+
+    /// Adds completed erasures, oldest first.
+    fn add(&mut self, mut erasures: Vec<RecordedErasure>, changed: &mut Changed) {
+        erasures.sort_by_key(kind_of);
+        let kinds =
+            erasures.chunk_by(|a, b| kind_of(a) == kind_of(b) && a.completed_ms == b.completed_ms);
+        for page in kinds.flat_map(|it| it.chunks(PAGE_ERASURES_MAX)) {
+            let mut bytes = Vec::new();
+            page.iter().for_each(|it| it.encode(&mut bytes));
+            let named = page.iter().filter(|it| it.erasure.names_messages());
+            let summary = Summary {
+                kind: kind_of(&page[0]),
+                bytes: bytes.len() as u64 + PAGE_OVERHEAD_BYTES,
+                completed_ms: page[0].completed_ms.unwrap_or(0),
+                last: named.map(|it| it.at).max().unwrap_or_default(),
+            };
+            let number = self.summaries.keys().next_back().map_or(0, |last| last + 1);
+            self.summaries.insert(number, summary);
+            self.unwritten.insert(number, bytes);
+            changed.extend(keys_of(number));
+        }
+    }
+
+    pub(super) fn trim(&mut self, limits: RecordLimits, changed: &mut Changed) {
+        for (number, last) in self.excess(limits) {
+            self.summaries.remove(&number);
+            self.unwritten.remove(&number);
+            changed.extend(keys_of(number));
+            self.raise_unrecorded(last, changed);
+        }
+    }
+
+    /// The pages that are beyond the limits, each with its last erasure of messages.
+    fn excess(&self, limits: RecordLimits) -> Vec<(u64, Position)> {
+        let mut excess = Vec::new();
+        // The size and the pages of each kind, newest first.
+        let mut kinds: BTreeMap<u8, (u64, Vec<u64>)> = BTreeMap::new();
+        for (number, page) in self.summaries.iter().rev() {
+            if page.completed_ms < limits.from_ms {
+                excess.push((*number, page.last));
+            } else {
+                let (bytes, numbers) = kinds.entry(page.kind).or_default();
+                *bytes += page.bytes;
+                numbers.push(*number);
+            }
+        }
+        while kinds.values().map(|it| it.0).sum::<u64>() > limits.bytes_max
+            && let Some((bytes, numbers)) = kinds.values_mut().max_by_key(|it| it.0)
+            && let Some(number) = numbers.pop()
+        {
+            let page = &self.summaries[&number];
+            *bytes -= page.bytes;
+            excess.push((number, page.last));
+        }
+        excess
+    }
+
+    fn raise_unrecorded(&mut self, to: Position, changed: &mut Changed) {
+        if self.unrecorded < Some(to) {
+            self.unrecorded = Some(to);
+            changed.insert(vec![table::ERASURE_RECORD]);
+        }
+    }
+
+    /// Records that a checkpoint has taken the new pages.
+    pub(super) fn written(&mut self) {
+        self.unwritten.clear();
+    }
+
+    /// The pages that are not in the store yet, with their keys.
+    pub(super) fn unwritten(&self) -> impl Iterator<Item = (Vec<u8>, &[u8])> {
+        self.unwritten
+            .iter()
+            .map(|(number, page)| (key(table::ERASURE_PAGE, *number), &page[..]))
+    }
+
+    /// The keys of all rows but the pages.
+    pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
+        let summaries = self
+            .summaries
+            .keys()
+            .map(|it| key(table::ERASURE_RECORD, *it));
+        summaries.chain(self.unrecorded.map(|_| vec![table::ERASURE_RECORD]))
+    }
+
+    pub(super) fn page(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.unwritten.get(&number_of(key)?).cloned()
+    }
+
+    pub(super) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
+        if key.is_empty() {
+            return self.unrecorded.map(|it| it.0.to_le_bytes().to_vec());
+        }
+        let Summary {
+            kind,
+            bytes,
+            completed_ms,
+            last,
+        } = *self.summaries.get(&number_of(key)?)?;
+        let mut out = vec![kind];
+        out.put_u64_le(bytes);
+        out.put_u64_le(completed_ms);
+        out.put_u64_le(last.0);
+        Some(out)
+    }
+
+    pub(super) fn load(&mut self, key: &[u8], mut value: Bytes) -> Result<(), DecodeError> {
+        const WHAT: &str = "record of erasures";
+        if key.is_empty() {
+            self.unrecorded = Some(read_position(&mut value)?);
+        } else {
+            let summary = Summary {
+                kind: read_u8(&mut value, WHAT)?,
+                bytes: read_u64(&mut value, WHAT)?,
+                completed_ms: read_u64(&mut value, WHAT)?,
+                last: read_position(&mut value)?,
+            };
+            self.summaries.insert(
+                number_of(key).ok_or(DecodeError::new(WHAT, "not 8 bytes"))?,
+                summary,
+            );
+        }
+        finish(&value, WHAT)
+    }
+}
+
+/// A page has erasures of one kind: single messages, whole topics and users, or expiries.
+const fn kind_of(recorded: &RecordedErasure) -> u8 {
+    match recorded.erasure {
+        Erasure::Message(..) => 0,
+        Erasure::Topic(_) | Erasure::Sender(_) => 1,
+        Erasure::Expired { .. } | Erasure::Leftovers { .. } => 2,
+    }
+}
+
+fn key(table: u8, number: u64) -> Vec<u8> {
+    [&[table][..], &number.to_be_bytes()].concat()
+}
+
+fn keys_of(number: u64) -> [Vec<u8>; 2] {
+    [table::ERASURE_RECORD, table::ERASURE_PAGE].map(|table| key(table, number))
+}
+
+fn number_of(key: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(key.try_into().ok()?))
+}
