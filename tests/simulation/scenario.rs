@@ -7,10 +7,11 @@ use tokio::task::{JoinSet, spawn_local};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::check;
-use crate::plan::{Action, EXPIRE_WITHIN, GROUPS, Leave, OPEN_CHATS, Role, Step};
+use crate::plan::{Action, EXPIRE_WITHIN, Fault, GROUPS, Leave, OPEN_CHATS, Role, Sources, Step};
 use crate::record::{At, Record, Violation};
 use crate::story::{count, tell};
 use crate::workload::api::Request;
+use crate::workload::backups;
 use crate::workload::device::Device;
 use crate::workload::{backend, changes, faults, moderator, other_broker, receiver, teardown};
 use crate::world::World;
@@ -72,6 +73,12 @@ async fn set_up(world: &Rc<World>) -> Result<Vec<Device>, Violation> {
 
 async fn follow_plan(world: &Rc<World>, devices: &[Device]) -> Result<(), Violation> {
     let (began, mut faults, mut calls) = (Instant::now(), JoinSet::new(), JoinSet::new());
+    let restores_backup = |step: &Step| matches!(step, Step::Fault(Fault::Restore { sources, .. }, _) if *sources != Sources::AllDirectories);
+    // Dropping the set ends the schedule.
+    let mut schedule = JoinSet::new();
+    if world.plan.steps.iter().any(|it| restores_backup(&it.1)) {
+        schedule.spawn_local(backups::follow_schedule(Rc::clone(world)));
+    }
     for (at_ms, step) in world.plan.steps.iter().cloned() {
         sleep_until(began + Duration::from_millis(at_ms)).await;
         let world = Rc::clone(world);

@@ -2,6 +2,7 @@
 
 pub(crate) mod api;
 pub(crate) mod backend;
+pub(crate) mod backups;
 pub(crate) mod changes;
 mod chats;
 pub(crate) mod device;

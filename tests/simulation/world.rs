@@ -15,6 +15,7 @@ use crate::network::{self, Links, Stacks};
 use crate::os::{self, threads};
 use crate::plan::Plan;
 use crate::record::{Record, Violation};
+use crate::workload::backups::Backups;
 use crate::workload::changes::Denials;
 use crate::{check, hooks, scenario};
 
@@ -43,6 +44,9 @@ pub(crate) struct World {
     pub(crate) fault_turn: RwLock<()>,
     /// Held by each [`Change`](crate::plan::Change).
     pub(crate) change_turn: Mutex<Denials>,
+    pub(crate) backups: RefCell<Backups>,
+    /// Held while a backup is added to them.
+    pub(crate) backup_turn: Mutex<()>,
 }
 
 /// Runs a plan on the calling thread, which becomes the simulation's driver. A process can do this once.
@@ -73,6 +77,8 @@ pub(crate) fn run(plan: Plan, dir: &Path) -> Vec<Violation> {
         acknowledged: Notify::new(),
         fault_turn: RwLock::default(),
         change_turn: Mutex::default(),
+        backups: RefCell::default(),
+        backup_turn: Mutex::default(),
         plan,
     });
     let directed = Rc::clone(&world);

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::record::{At, MessageId, Violation};
 use crate::story::count;
 use crate::workload::api::Request;
-use crate::workload::operator::take_backup;
+use crate::workload::backups::take_backup;
 use crate::workload::receiver::rejects;
 use crate::world::World;
 
@@ -78,7 +78,7 @@ pub(crate) async fn leftovers(world: &World, within: Duration) -> Result<(), Vio
 }
 
 async fn leftover(world: &World, have_keys_ended: bool) -> Result<Option<String>, Violation> {
-    let backup = world.within("a backup", take_backup(world)).await?.0;
+    let backup = world.within("a backup", take_backup(world)).await?;
     let (nodes, partitions) = (world.machines.len(), world.partitions.get() as usize);
     for ((group, table), rows) in rows(&backup).expect("a verified backup") {
         let most = match (group, table) {
@@ -93,6 +93,8 @@ async fn leftover(world: &World, have_keys_ended: bool) -> Result<Option<String>
             (Group::Partition(_), 'h') => nodes,
             // The sequence number of its outbox to each partition.
             (Group::Partition(_), 'o') => partitions,
+            // The record of erasures outlasts a run.
+            (Group::Partition(_), 'R' | 'B') => usize::MAX,
             (Group::Partition(_), 'i' | 'k') if !have_keys_ended => usize::MAX,
             _ => 0,
         };

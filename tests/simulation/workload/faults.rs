@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::backups::{self, Backups};
 use super::operator;
 use crate::hooks::ARMED;
 use crate::machine::Machine;
@@ -27,7 +28,8 @@ pub(crate) async fn inject(world: Rc<World>, fault: Fault, ms: u64) {
         _ => None,
     };
     if matches!(fault, Fault::Restore { sources, .. } if sources != Sources::AllDirectories) {
-        backup = Some(operator::take_backup(&world).await);
+        let span = backups::extend_chain(&world).await;
+        backup = Some((world.backups.borrow().clone(), span));
         sleep(time).await;
     }
     let (_shared, _exclusive) = match fault {
@@ -67,7 +69,7 @@ async fn apply(
     world: &World,
     fault: &Fault,
     time: Duration,
-    backup: Option<(Vec<u8>, Span)>,
+    backup: Option<(Backups, Span)>,
 ) -> Result<(), Violation> {
     let (machines, links) = (&world.machines, &world.links);
     let name = |node: usize| machines[node].name.as_str();

@@ -6,6 +6,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::api::{RETRY_AFTER, Request};
+use super::backups::Backups;
 use crate::machine::Machine;
 use crate::plan::Sources;
 use crate::record::{Restore, Span, Violation};
@@ -117,26 +118,12 @@ pub(super) async fn unmount(world: &World, time: Duration) -> Result<(), Violati
     })
 }
 
-/// Repeats it until it has a whole one.
-pub(crate) async fn take_backup(world: &World) -> (Vec<u8>, Span) {
-    loop {
-        let span = Span::begin();
-        if let Ok((200, backup)) = Request::new("POST", "backup").send(world.any_node()).await {
-            match magpie_backup::Reader::open(&backup[..]).and_then(magpie_backup::Reader::finish) {
-                Ok(_) => return (backup.into(), span),
-                Err(error) => tell("operator", format_args!("the backup has failed: {error}")),
-            }
-        }
-        sleep(RETRY_AFTER * 2).await;
-    }
-}
-
-/// Loses the whole cluster, and follows the recovery guide. `backup` is the file with its request.
+/// Loses the whole cluster, and follows the recovery guide. `backup` is the chain with its last request.
 pub(super) async fn restore(
     world: &World,
     sources: Sources,
     doubles_partitions: bool,
-    backup: Option<(Vec<u8>, Span)>,
+    backup: Option<(Backups, Span)>,
 ) -> Result<(), Violation> {
     world.all_ready().await?;
     tell("operator", "the cluster is lost");
@@ -161,23 +148,16 @@ pub(super) async fn restore(
     }
     // The first is among the seeds.
     let first = world.nodes().next().expect("a node");
-    let (target, file) = (
-        first.disk.root.clone(),
-        first.disk.root.with_extension("backup"),
-    );
-    let backup = backup.map(|it| {
-        std::fs::write(&file, it.0)
-            .map(|()| file)
-            .expect("a writable file")
-    });
+    let (target, backup) = (first.disk.root.clone(), backup.map(|it| it.0.into_source()));
     let partitions = world.partitions.get() * (1 + u32::from(doubles_partitions));
     world.partitions.set(partitions);
     let restoring = first.run_tool(move || {
         let sources = magpie_restore::Sources {
             directories,
             backup,
+            erasures: None,
         };
-        magpie_restore::Restore::prepare(&sources, &target, Some(partitions))?.run(!is_lossy)
+        magpie_restore::Restore::prepare(sources, &target, Some(partitions))?.run(!is_lossy)
     });
     let restored = restoring
         .await

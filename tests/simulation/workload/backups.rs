@@ -1,0 +1,116 @@
+//! The operator's backups: single ones, and chains that span the run.
+
+use std::collections::BTreeMap;
+use std::io::{self, Cursor, Read};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
+
+use magpie_backup::{Header, Manifest, Name, Reader, Repository};
+use magpie_restore::BackupSource;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::api::{RETRY_AFTER, Request};
+use crate::record::Span;
+use crate::story::{count, tell};
+use crate::world::World;
+
+/// The interval of the scheduled backups.
+const EVERY: Duration = Duration::from_secs(7);
+
+/// All backups of a run, as a directory would hold them.
+#[derive(Clone, Default)]
+pub(crate) struct Backups {
+    files: BTreeMap<Name, Vec<u8>>,
+    /// The request's `base` for the next one.
+    base: Value,
+}
+
+impl Backups {
+    /// The newest backup with its chain.
+    pub(super) fn into_source(self) -> BackupSource {
+        let newest = self
+            .files
+            .keys()
+            .next_back()
+            .expect("a backup was taken")
+            .to_string();
+        BackupSource::Stored(Box::new(self), newest)
+    }
+
+    fn add(&mut self, file: Vec<u8>, header: &Header, manifest: &Manifest) {
+        let mut name = Name::parse("magpie-20270101T000000Z.backup").expect("a valid name");
+        name.time += Duration::from_secs(self.files.len() as u64);
+        name.is_incremental = header.base.is_some();
+        let full = if name.is_incremental {
+            self.base["full_indexes"].take()
+        } else {
+            json!(manifest.indexes())
+        };
+        self.base = json!({ "name": name.to_string(), "cluster_id": header.cluster.to_string(), "indexes": manifest.indexes(), "full_indexes": full });
+        self.files.insert(name, file);
+    }
+}
+
+impl Repository for Backups {
+    fn list(&self) -> io::Result<Vec<Name>> {
+        Ok(self.files.keys().copied().collect())
+    }
+
+    fn open(&self, name: &str) -> io::Result<Box<dyn Read + Send>> {
+        let file = Name::parse(name)
+            .and_then(|it| self.files.get(&it))
+            .ok_or(io::ErrorKind::NotFound)?;
+        Ok(Box::new(Cursor::new(file.clone())))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        name.into()
+    }
+}
+
+/// Takes backups on a schedule, so that the chain of a restore has erasures, expiries and faults between its links. Never returns.
+pub(crate) async fn follow_schedule(world: Rc<World>) {
+    loop {
+        extend_chain(&world).await;
+        sleep(EVERY).await;
+    }
+}
+
+/// Continues the run's chain, as `ctl backup --incremental` does. Returns the request that succeeded.
+pub(crate) async fn extend_chain(world: &World) -> Span {
+    let _turn = world.backup_turn.lock().await;
+    let base = world.backups.borrow().base.clone();
+    let (file, header, manifest, span) = take(world, &base).await;
+    count(match (&header.base, base.is_null()) {
+        (Some(_), _) => "backup: incremental",
+        (None, false) => "backup: a chain ends",
+        (None, true) => "backup: the first",
+    });
+    world.backups.borrow_mut().add(file, &header, &manifest);
+    span
+}
+
+/// Takes a full backup that is not kept.
+pub(crate) async fn take_backup(world: &World) -> Vec<u8> {
+    take(world, &Value::Null).await.0
+}
+
+/// Repeats it until it has a whole one.
+async fn take(world: &World, base: &Value) -> (Vec<u8>, Header, Manifest, Span) {
+    loop {
+        let (span, request) = (
+            Span::begin(),
+            Request::new("POST", "backup").with(json!({ "base": base })),
+        );
+        if let Ok((200, file)) = request.send(world.any_node()).await {
+            match Reader::open(&file[..]).and_then(|mut it| Ok((it.header().clone(), it.finish()?)))
+            {
+                Ok((header, manifest)) => return (file.into(), header, manifest, span),
+                Err(error) => tell("operator", format_args!("the backup has failed: {error}")),
+            }
+        }
+        sleep(RETRY_AFTER * 2).await;
+    }
+}
