@@ -2,7 +2,7 @@
 #   cp -n .env.example .env  then set the secrets
 #   docker-compose up        or: docker compose up
 # MQTT clients connect to port 1883 of this host, browsers to ws://HOST:8083/mqtt. The dashboard is at http://127.0.0.1:9883/.
-# docs/guides/backup.md has a crontab line for daily backups.
+# For hourly backups, see backup.yml.
 # Anonymous access is enabled. For authentication and TLS, see secure.yml. For the ulimits that many clients need, see limits.yml.
 
 x-node: &node

@@ -1,4 +1,4 @@
-# A daily backup of the cluster, of which the last seven are kept. See docs/guides/backup.md.
+# A daily backup of the cluster, of which the last seven are kept. For hourly ones, see docs/guides/backup.md#schedule-backups.
 apiVersion: batch/v1
 kind: CronJob
 metadata:

@@ -110,6 +110,7 @@ def main():
             suite.step("the balancer has source ports and files for many clients", capacity, compose)
             suite.step("API requests are spread, and the dashboard stays on one node", spread, compose)
             suite.step("a client inside the network uses the plain listener", plain, compose)
+            suite.step("backup.yml continues a chain of backups with a key of the scope backup", backups, compose)
             suite.step("node2 is killed: its clients go on elsewhere", lose, compose, "node2")
             suite.step("node2 is started again", recover, compose)
             suite.step("without a quorum, the dashboard and the API still answer", lose_quorum, compose)
@@ -234,6 +235,29 @@ def spread(compose):
 
     check((nodes := serving()) == set(NODES), f"only {nodes} serve the API")
     check(len(nodes := serving({"magpie-dashboard": "1"})) == 1, f"the dashboard alternates between {nodes}")
+
+
+def backups(compose):
+    key = compose.run("exec", "-T", "node1", "magpie", "ctl", "api-key", "add", "backup", "--scope", "backup").strip()
+    before = compose.environment
+    with tempfile.TemporaryDirectory(prefix="magpie-outer-") as directory:
+        os.chown(directory, 10001, 10001)
+        compose.environment = before | {"COMPOSE_FILE": f"{before['COMPOSE_FILE']}:backup.yml", "BACKUP_API_KEY": key, "BACKUP_DIR": directory}
+        try:
+            # The service takes a backup at each start. Of three full ones, it would keep only two.
+            for count in (1, 2, 3):
+                compose.run("up", "--detach", "--no-build", "--no-deps", "backup")
+                wait_until(f"backup {count} is complete", 60, lambda count=count: len(list(Path(directory).glob("*.json"))) >= count, every=1)
+                compose.run("stop", "backup")
+                ended = json.loads(output(["docker", "inspect", compose.run("ps", "--all", "--quiet", "backup").strip()], 30))[0]["State"]["ExitCode"]
+                check(ended == 143, f"the service did not end on SIGTERM, but with {ended}")
+            compose.run("run", "--rm", "--no-deps", "-T", "--entrypoint", "magpie", "backup", "inspect", "/backups")
+        except Failure:
+            say(compose.run("logs", "--no-color", "backup"))
+            raise
+        finally:
+            compose.run("rm", "--stop", "--force", "-v", "backup")
+            compose.environment = before
 
 
 def lose_quorum(compose):

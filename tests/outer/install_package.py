@@ -88,12 +88,15 @@ def package(magpie):
             client.subscribe(("kept", 1))
             check([m.payload for m in client.take(1)] == [b"from before"], "the message is gone")
             client.close()
+            keeps_daily_backups(machine)
+            hourly_backups(machine)
 
             machine.run("apt-get remove --yes magpiemq")
+            check(not machine.succeeds("systemctl is-active --quiet magpie-backup-hourly.timer"), "the timer outlives the program")
             check(not machine.succeeds("command -v magpie || pgrep --exact magpie"), "the program is still there")
             check(machine.succeeds("test -s /etc/magpie/magpie.toml -a -s /var/lib/magpie/FORMAT"), "settings or data went with the program")
             machine.run("apt-get purge --yes magpiemq")
-            check(machine.succeeds("rm /var/backups/magpie/*.backup && rmdir /var/backups/magpie"), "the backups went with the package")
+            check(machine.succeeds("rm /var/backups/magpie/* && rmdir /var/backups/magpie"), "the backups went with the package")
             left = machine.run("find /etc /var /usr -name '*magpie*' -not -path '/var/lib/dpkg/*'")
             check(not left, f"left after the purge:\n{left}")
 
@@ -149,9 +152,39 @@ def backup(machine):
     """The timer can be enabled, and its service writes a backup and removes the oldest."""
     machine.run("cd /var/backups/magpie && touch magpie-2020010{1..7}T000000Z.backup", "magpie")
     machine.run("systemctl enable --now magpie-backup.timer && systemctl start magpie-backup || { journalctl --unit magpie-backup; false; }")
-    files = machine.run("ls /var/backups/magpie").split()
+    files = backups(machine)
     check(len(files) == 7 and "20200102" in files[0], f"the directory holds {files}")
     machine.run(f"magpie inspect /var/backups/magpie/{files[-1]} | grep 'retained messages  1'", "magpie")
+
+
+def backups(machine):
+    return machine.run("cd /var/backups/magpie && ls *.backup").split()
+
+
+def keeps_daily_backups(machine):
+    """After an upgrade, the daily timer still runs and keeps seven backups. The hourly one does not start beside it."""
+    check(machine.succeeds("systemctl is-active --quiet magpie-backup.timer"), "the upgrade has stopped the daily timer")
+    check(not machine.succeeds("systemctl is-enabled --quiet magpie-backup-hourly.timer"), "the upgrade has enabled the hourly timer")
+    check(not machine.succeeds("systemctl start magpie-backup-hourly.timer"), "both timers can run at once")
+    machine.run("systemctl start magpie-backup")
+    check(len(files := backups(machine)) == 7, f"the directory holds {files}")
+
+
+def hourly_backups(machine):
+    """The switch that docs/guides/backup.md describes, with a key of the scope backup."""
+    check(machine.run("stat --format %U:%a /etc/magpie/backup-hourly.env").strip() == "root:600", "other users can read the credentials")
+    machine.run("""
+        set -e
+        key=$(magpie ctl api-key add backup --scope backup)
+        echo "MAGPIE_API_TOKEN=$key" >>/etc/magpie/backup-hourly.env
+        systemctl disable --now magpie-backup.timer
+        systemctl enable --now magpie-backup-hourly.timer
+        rm /var/backups/magpie/*""")
+    # More than BACKUPS_KEPT, which counts only full backups. Files are named after the second.
+    machine.run("for _ in 1 2 3; do sleep 1; systemctl start magpie-backup-hourly || { journalctl --unit magpie-backup-hourly; exit 1; }; done")
+    files = machine.run("ls /var/backups/magpie").split()
+    check(sum(file.endswith(".json") for file in files) >= 3, f"the directory holds {files}")
+    machine.run("magpie inspect /var/backups/magpie | grep 'retained messages  1'", "magpie")
 
 
 CASES = {"the package is installed, used, upgraded, removed and purged": package}
