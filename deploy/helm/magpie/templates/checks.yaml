@@ -1,0 +1,77 @@
+{{- /* Refuses combinations of values that cannot work, with better messages than values.schema.json could give. It renders nothing. */}}
+{{- $name := include "magpie.name" . }}
+{{- /* A CronJob's name has at most 52 characters. */}}
+{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,43}[a-z0-9])?$" $name) }}
+  {{- fail (printf "%s cannot name the Services and the CronJob: set fullnameOverride to at most 45 lower-case letters, digits and hyphens, beginning with a letter" $name) }}
+{{- end }}
+{{- $_ := required "set image.repository to the repository to which you pushed the image" .Values.image.repository }}
+
+{{- $owners := dict
+  "clusterId" (list "cluster_id")
+  "clusterTls" (list "cluster_tls_cert" "cluster_tls_key" "cluster_tls_ca")
+  "fullnameOverride" (list "node_name" "seeds" "cluster_advertise")
+  "listeners" (list "mqtt_listen" "mqtts_listen" "ws_listen" "wss_listen" "http_listen" "https_listen" "cluster_listen")
+  "loadBalancer.proxyProtocol" (list "proxy_protocol" "mqtt_plain_listen")
+  "secret" (list "cluster_secret_file" "api_token_file")
+  "storage" (list "data_dir")
+  "tls" (list "tls_cert" "tls_key" "tls_client_ca")
+  "zones" (list "zone") }}
+{{- range $owner, $keys := $owners }}
+  {{- range $keys }}
+    {{- if hasKey $.Values.settings . }}
+      {{- fail (printf "settings.%s is managed by the chart: see the value %s" . $owner) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- range list "tls" "clusterTls" }}
+  {{- $tls := get $.Values . }}
+  {{- if and $tls.existingSecret $tls.certManager.issuerRef }}
+    {{- fail (printf "set only one of %s.existingSecret and %s.certManager.issuerRef" . .) }}
+  {{- end }}
+{{- end }}
+{{- if and .Values.tls.certManager.issuerRef (not .Values.tls.certManager.dnsNames) }}
+  {{- fail "set tls.certManager.dnsNames to the host names that clients use" }}
+{{- end }}
+{{- $usesTls := or .Values.listeners.mqtts .Values.listeners.wss .Values.listeners.https }}
+{{- if and $usesTls (not (include "magpie.tlsSecret" .)) }}
+  {{- fail "listeners.mqtts, wss and https need tls.existingSecret or tls.certManager.issuerRef" }}
+{{- end }}
+{{- if and (include "magpie.tlsSecret" .) (not $usesTls) }}
+  {{- fail "no listener uses the certificate in tls: enable listeners.mqtts, wss or https" }}
+{{- end }}
+{{- if and .Values.tls.clientCaSecret (not (or .Values.listeners.mqtts .Values.listeners.wss)) }}
+  {{- fail "tls.clientCaSecret needs listeners.mqtts or wss" }}
+{{- end }}
+
+{{- if not (include "magpie.mqttPorts" .) }}
+  {{- fail "enable at least one of listeners.mqtt, mqtts, ws and wss" }}
+{{- end }}
+{{- range .Values.loadBalancer.listeners }}
+  {{- if not (get $.Values.listeners .) }}
+    {{- fail (printf "loadBalancer.listeners names %s: enable listeners.%s" . .) }}
+  {{- end }}
+{{- end }}
+{{- with .Values.loadBalancer }}
+  {{- if and .proxyProtocol (not .enabled) }}
+    {{- fail "loadBalancer.proxyProtocol needs loadBalancer.enabled" }}
+  {{- end }}
+  {{- if and (ne .type "LoadBalancer") (or .className .sourceRanges) }}
+    {{- fail "loadBalancer.className and sourceRanges need the type LoadBalancer" }}
+  {{- end }}
+{{- end }}
+
+{{- with .Values.backup }}
+  {{- if and .s3.url .claim.existingClaim }}
+    {{- fail "set only one of backup.s3.url and backup.claim.existingClaim" }}
+  {{- end }}
+  {{- if and (not .s3.url) (or .s3.region .s3.endpoint .s3.existingSecret) }}
+    {{- fail "the other values of backup.s3 need backup.s3.url" }}
+  {{- end }}
+  {{- if and (hasPrefix "http://" .s3.endpoint) (not .s3.allowHttp) }}
+    {{- fail "backup.s3.endpoint is not encrypted: use https://, or set backup.s3.allowHttp" }}
+  {{- end }}
+  {{- if and .serviceAccount.annotations (not .serviceAccount.create) }}
+    {{- fail "backup.serviceAccount.annotations needs backup.serviceAccount.create" }}
+  {{- end }}
+{{- end }}

@@ -1,0 +1,77 @@
+{{- $name := include "magpie.name" . }}
+{{- $proxied := .Values.loadBalancer.proxyProtocol }}
+{{- if or (not $proxied) .Values.listeners.mqtt }}
+# Routes MQTT clients inside Kubernetes to ready nodes.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "magpie.labels" . | nindent 4 }}
+spec:
+  selector: {{- include "magpie.selector" . | nindent 4 }}
+  ports:
+    {{- if $proxied }}
+    # All other listeners expect the PROXY header.
+    - name: mqtt
+      port: 1883
+      targetPort: mqtt-plain
+    {{- else }}
+    {{- range $listener, $port := include "magpie.mqttPorts" . | fromYaml }}
+    - name: {{ $listener }}
+      port: {{ $port }}
+      targetPort: {{ $listener }}
+    {{- end }}
+    {{- end }}
+{{- end }}
+---
+# The API, the dashboard and the metrics.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-http
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "magpie.labels" . | nindent 4 }}
+    app.kubernetes.io/component: http
+spec:
+  selector: {{- include "magpie.selector" . | nindent 4 }}
+  ports:
+    - name: http
+      port: 9883
+      targetPort: http
+    {{- if .Values.listeners.https }}
+    - name: https
+      port: 9443
+      targetPort: https
+    {{- end }}
+---
+# Gives each node a DNS name before it is ready, because nodes become ready only after they have found each other.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-nodes
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "magpie.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "magpie.selector" . | nindent 4 }}
+  ports:
+    - name: cluster
+      port: 7883
+      targetPort: cluster
+---
+# Has a DNS record only while a pod is ready and not terminating. The preStop hook of the StatefulSet looks it up.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-ready
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "magpie.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  selector: {{- include "magpie.selector" . | nindent 4 }}
+  ports:
+    - name: cluster
+      port: 7883
+      targetPort: cluster

@@ -1,0 +1,193 @@
+{{- $name := include "magpie.name" . }}
+{{- $secrets := dict "tls" (include "magpie.tlsSecret" .) "client-ca" .Values.tls.clientCaSecret "cluster-tls" (include "magpie.clusterTlsSecret" .) -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "magpie.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ $name }}-nodes
+  replicas: {{ int .Values.replicas }}
+  # A cluster forms, and regains a lost quorum, only if pods start without waiting for each other.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "magpie.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- merge (include "magpie.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      # The checksum triggers a rolling restart when the settings change.
+      annotations: {{- merge (dict "checksum/config" (include "magpie.config" . | sha256sum)) .Values.podAnnotations | toYaml | nindent 8 }}
+    spec:
+      {{- include "magpie.pod" . | nindent 6 }}
+      # Limits the wait of the preStop hook. The shutdown itself takes seconds.
+      terminationGracePeriodSeconds: 86400
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      {{- with .Values.nodeSelector }}
+      nodeSelector: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.tolerations }}
+      tolerations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.separateHosts "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- include "magpie.selector" . | nindent 18 }}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{- include "magpie.selector" . | nindent 20 }}
+          {{- end }}
+      {{- if .Values.zones.enabled }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ eq .Values.zones.spread "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+          labelSelector:
+            matchLabels: {{- include "magpie.selector" . | nindent 14 }}
+      {{- end }}
+      containers:
+        - name: magpie
+          {{- include "magpie.container" . | nindent 10 }}
+          env:
+            - name: MAGPIE_NODE_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            {{- if .Values.zones.enabled }}
+            # Kubernetes copies this label from the host since 1.35. Without it, the node has no zone.
+            - name: MAGPIE_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
+            {{- end }}
+            - name: MAGPIE_CLUSTER_ADVERTISE
+              value: $(MAGPIE_NODE_NAME).{{ $name }}-nodes:7883
+            # The nodes that form the cluster. The list does not depend on `replicas`, so scaling restarts no pod.
+            - name: MAGPIE_SEEDS
+              value: {{ $name }}-0.{{ $name }}-nodes:7883,{{ $name }}-1.{{ $name }}-nodes:7883,{{ $name }}-2.{{ $name }}-nodes:7883
+            - name: MAGPIE_CLUSTER_SECRET
+              valueFrom:
+                secretKeyRef:
+                  name: {{ include "magpie.secret" . | quote }}
+                  key: {{ quote .Values.secret.clusterSecretKey }}
+            - name: MAGPIE_API_TOKEN
+              valueFrom:
+                secretKeyRef:
+                  name: {{ include "magpie.secret" . | quote }}
+                  key: {{ quote .Values.secret.apiTokenKey }}
+            - name: MAGPIE_CONFIG
+              value: /etc/magpie/config/magpie.toml
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          ports:
+            {{- range $listener, $port := include "magpie.mqttPorts" . | fromYaml }}
+            - name: {{ $listener }}
+              containerPort: {{ $port }}
+            {{- end }}
+            {{- if and .Values.loadBalancer.proxyProtocol .Values.listeners.mqtt }}
+            - name: mqtt-plain
+              containerPort: 1884
+            {{- end }}
+            - name: cluster
+              containerPort: 7883
+            - name: http
+              containerPort: 9883
+            {{- if .Values.listeners.https }}
+            - name: https
+              containerPort: 9443
+            {{- end }}
+          # With Parallel, a rollout deletes a pod even while another one is down. This hook keeps the node running until the cluster can
+          # spare it. It gives up if the node is unresponsive or no other pod is ready, as when the whole StatefulSet is deleted.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - |
+                    # Two pods may pass the check at once. So each drains, which the other notices, and checks again.
+                    may_stop() {
+                      magpie health --stoppable || return
+                      magpie ctl drain --force --yes --timeout 5
+                      sleep 3
+                      magpie health --stoppable && return
+                      magpie ctl undrain --timeout 1
+                      sleep "$(shuf -i 0-6 -n 1)"
+                      return 1
+                    }
+                    magpie health --stoppable >/dev/null 2>/proc/1/fd/2
+                    misses=0
+                    until [ "$misses" -ge 5 ] || may_stop; do
+                      if magpie health --live && getent hosts {{ $name }}-ready; then misses=0; else misses=$((misses + 1)); fi
+                      sleep 2
+                    done >/dev/null 2>&1
+          # A node without a quorum receives no new clients, and recovers without a restart. Unlike /readyz, this probe passes only once a
+          # started node has caught up and votes, so rollouts and the disruption budget wait for that.
+          readinessProbe:
+            httpGet:
+              path: /syncedz
+              port: http
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2
+          livenessProbe:
+            httpGet:
+              path: /livez
+              port: http
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+            terminationGracePeriodSeconds: 30
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/magpie
+            - name: config
+              mountPath: /etc/magpie/config
+            {{- range $volume, $secret := $secrets }}
+            {{- if $secret }}
+            - name: {{ $volume }}
+              mountPath: /etc/magpie/{{ $volume }}
+              readOnly: true
+            {{- end }}
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      volumes:
+        - name: config
+          configMap:
+            name: {{ $name }}
+        {{- range $volume, $secret := $secrets }}
+        {{- if $secret }}
+        - name: {{ $volume }}
+          secret:
+            secretName: {{ quote $secret }}
+        {{- end }}
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+  # Kubernetes refuses every change to these, so they have no labels with a version.
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes:
+          - ReadWriteOnce
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.storage.size }}
