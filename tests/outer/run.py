@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 # Name and time limit in seconds.
-SUITES = {"interop": 660, "popular": 300, "compare": 285, "stored": 285, "recovery": 660, "messenger": 480, "backend": 180, "push": 420, "chats": 285, "dashboard": 285, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 285, "examples": 170, "rolling": 420, "install": 330, "compose": 2400, "soak": 600, "zones": 420}
+SUITES = {"interop": 660, "popular": 300, "compare": 285, "stored": 285, "recovery": 660, "messenger": 480, "backend": 180, "push": 420, "chats": 285, "dashboard": 285, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 285, "examples": 170, "rolling": 420, "install": 330, "compose": 2400, "soak": 600, "zones": 420, "helm": 170, "backups": 285}
 # The flags and the time limit of the long variants.
 LONG = {
     "compare": (["--seconds", "600"], 900),
@@ -21,6 +21,7 @@ LONG = {
     "durable": (["--all"], 2400),
     "bytefuzz": (["--minutes", "10", "--seeds", "10"], 1200),
     "failpoints": (["--all"], 2700),
+    "helm": (["--long"], 900),
     "install": (["--long"], 330),
     "interop": (["--long"], 660),
     "recovery": (["--long"], 1800),

@@ -1,0 +1,185 @@
+"""Releases of the chart against a real API server: installed, upgraded, rolled back, adopted and uninstalled."""
+
+import collections
+import itertools
+import json
+import re
+
+from chart import CHART, ROOT, helm, kustomized, value_sets
+from compose import output
+from report import Failure, check, wait_until
+
+# The zones are unequal, so an even spread of pods is no accident.
+HOSTS = {f"host-{zone}{number}": zone for zone, count in {"a": 6, "b": 2, "c": 2}.items() for number in range(count)}
+CUSTOM_RESOURCES = {"Certificate": "cert-manager.io", "ServiceMonitor": "monitoring.coreos.com", "PrometheusRule": "monitoring.coreos.com"}
+NUMBERS = itertools.count()
+
+
+def prepare(plane):
+    """Creates hosts, and definitions without a schema for the kinds of cert-manager and the Prometheus Operator."""
+    capacity = {"cpu": "1000", "memory": "1000Gi", "pods": "1000"}
+    plane.apply({
+        "apiVersion": "v1", "kind": "Node", "status": {"capacity": capacity, "allocatable": capacity},
+        "metadata": {"name": host, "labels": {"kubernetes.io/hostname": host, "kubernetes.io/os": "linux", "topology.kubernetes.io/zone": zone}},
+    } for host, zone in HOSTS.items())
+    anything = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    plane.apply({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": f"{kind.lower()}s.{group}"},
+        "spec": {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": f"{kind.lower()}s"},
+                 "versions": [{"name": "v1", "served": True, "storage": True, "schema": anything}]},
+    } for kind, group in CUSTOM_RESOURCES.items())
+    plane.kubectl("wait", "--for=condition=Established", "customresourcedefinitions", "--all")
+
+
+class Namespace:
+    """A new namespace that admits only pods of the Pod Security Standard `restricted`."""
+
+    def __init__(self, plane, binary):
+        self.plane, self.binary, self.name = plane, binary, f"case-{next(NUMBERS)}"
+        self.helm_version = re.search(r"\d+", output([binary, "version", "--short"], 30))[0]
+        plane.apply([{"apiVersion": "v1", "kind": "Namespace",
+                      "metadata": {"name": self.name, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}])
+        self.kubectl("create", "secret", "generic", "magpie", "--from-literal=cluster-secret=first", "--from-literal=api-token=second")
+
+    def kubectl(self, *arguments):
+        return self.plane.kubectl("--namespace", self.name, *arguments)
+
+    def get(self, *arguments):
+        found = json.loads(self.kubectl("get", *arguments, "--output", "json"))
+        return found.get("items", found)
+
+    def helm(self, *arguments):
+        return output([self.binary, "--namespace", self.name, *arguments], 120, env=self.plane.environment)
+
+    def deploy(self, values="{}", *flags, release="magpie"):
+        return helm("upgrade", "--install", "--namespace", self.name, release, CHART, *flags, values=values, binary=self.binary, env=self.plane.environment)
+
+    def hosts(self, name, count):
+        """Provides a volume for each claim, and returns the hosts to which the scheduler assigns the pods with that name."""
+        hosts = []
+
+        def are_assigned():
+            volumes = [{
+                "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": claim["metadata"]["uid"]},
+                "spec": {"accessModes": claim["spec"]["accessModes"], "capacity": claim["spec"]["resources"]["requests"], "hostPath": {"path": "/unused"},
+                         "storageClassName": claim["spec"].get("storageClassName", ""), "claimRef": {"namespace": self.name, "name": claim["metadata"]["name"]}},
+            } for claim in self.get("persistentvolumeclaims") if claim["status"]["phase"] == "Pending"]
+            if volumes:
+                self.plane.apply(volumes)
+            hosts[:] = [pod["spec"].get("nodeName") for pod in self.get("pods", "--selector", f"app.kubernetes.io/name={name}")]
+            return len(hosts) == count and all(hosts)
+
+        try:
+            wait_until(f"{count} pods of {name} have a host", 90, are_assigned, every=0.5)
+        except Failure as error:
+            raise Failure(f"{error}\n{self.kubectl('get', 'events')}") from error
+        return hosts
+
+    def identities(self, kinds):
+        return {(found["kind"], found["metadata"]["name"]): found["metadata"]["uid"] for found in self.get(kinds)}
+
+
+def installs(first):
+    """The controllers create the pods of the nodes and of a backup job, and the scheduler finds hosts for them."""
+    for number, (name, values) in enumerate(value_sets().items()):
+        namespace = Namespace(first.plane, first.binary) if number else first
+        namespace.plane.apply([{"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "archive", "namespace": namespace.name},
+                                "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}])
+        notes = namespace.deploy(values)
+        (stateful_set,) = namespace.get("statefulsets")
+        release, replicas = stateful_set["metadata"]["name"], stateful_set["spec"]["replicas"]
+        namespace.plane.kubectl(*re.search(r"kubectl (.* create job .*)", notes)[1].split())
+        hosts = namespace.hosts(release, replicas)
+        namespace.hosts(f"{release}-backup", 1)
+        check(name == "trial" or len(set(hosts)) == replicas, f"{name}: nodes share a host: {hosts}")
+        if name == "cert-manager":
+            zones = collections.Counter(HOSTS[host] for host in hosts)
+            check(zones == {"a": 2, "b": 2, "c": 2}, f"the pods are in the zones {zones}")
+            custom = sorted(name for _, name in namespace.identities("certificates,servicemonitors,prometheusrules"))
+            check(custom == ["magpie", "magpie", "magpie-cluster-tls", "magpie-tls"], f"the custom resources are {custom}")
+    return ", ".join(value_sets())
+
+
+def upgrades(namespace):
+    def revision():
+        wait_until("the controller has seen the StatefulSet", 30, lambda: (found := namespace.get("statefulset", "magpie"))["status"].get(
+            "observedGeneration") == found["metadata"]["generation"], every=0.2)
+        return namespace.get("statefulset", "magpie")["status"]["updateRevision"]
+
+    namespace.deploy()
+    namespace.hosts("magpie", 3)
+    secret, first = namespace.get("secret", "magpie"), revision()
+    claims = namespace.identities("persistentvolumeclaims")
+    for values in ("{}", "replicas: 4"):
+        namespace.deploy(values)
+        check(revision() == first, f"an upgrade to {values} restarts the nodes")
+    namespace.hosts("magpie", 4)
+    # The defaults remove the load balancer, whose class cannot change.
+    for name in ("trial", "defaults", "cert-manager"):
+        namespace.deploy(value_sets()[name])
+    # This also returns from S3 to the claim that was kept, which a rollback of Helm 3 cannot do.
+    namespace.deploy("settings: {log_level: debug}")
+    check(revision() != first, "a new setting restarts no node")
+    check(not namespace.get("certificates,servicemonitors,prometheusrules"), "the upgrade leaves custom resources")
+    namespace.helm("rollback", "magpie", "1")
+    check(revision() == first, "the rollback leaves other pods than the first release had")
+    namespace.helm("uninstall", "magpie")
+    check(not (left := namespace.identities("statefulsets,services,cronjobs,networkpolicies,poddisruptionbudgets")), f"uninstall leaves {left}")
+    check(claims.items() <= namespace.identities("persistentvolumeclaims").items() and len(claims) == 4, "data or backups went with the release")
+    namespace.deploy()
+    check(claims.items() <= namespace.identities("persistentvolumeclaims").items(), "a new release does not use the claims that were kept")
+    check(namespace.get("secret", "magpie") == secret, "the Secret has changed")
+
+
+def larger_volumes(namespace):
+    """As docs/guides/install.md describes it, apart from the claims, which need a storage driver."""
+    namespace.deploy()
+    namespace.hosts("magpie", 3)
+    pods = namespace.identities("pods")
+    namespace.kubectl(*documented("kubectl delete statefulset"))
+    namespace.deploy("storage: {size: 100Gi}")
+    owner = namespace.get("statefulset", "magpie")["metadata"]["uid"]
+    wait_until("the new StatefulSet owns the pods", 30, lambda: all(
+        [reference["uid"] for reference in pod["metadata"].get("ownerReferences", ())] == [owner] for pod in namespace.get("pods")), every=0.5)
+    check(namespace.identities("pods") == pods, "pods were replaced")
+
+
+def adopts(namespace):
+    kinds = "statefulsets,services,cronjobs,persistentvolumeclaims,networkpolicies,poddisruptionbudgets"
+    namespace.plane.apply(kustomized().values(), "--namespace", namespace.name)
+    namespace.kubectl("patch", "service", "magpie", "--patch", '{"spec": {"type": "LoadBalancer"}}')
+    namespace.hosts("magpie", 3)
+    before = namespace.identities(kinds)
+    flags = documented("helm install magpie deploy/helm/magpie -f values.yaml --take-ownership")[5:]
+    namespace.deploy("{}", *(flags[:-1] if namespace.helm_version == "3" else flags))
+    check(namespace.identities(kinds) == before, "objects were replaced or added")
+    namespace.deploy("{replicas: 4, image: {tag: newer}}")
+    pod = namespace.get("statefulset", "magpie")["spec"]["template"]["spec"]
+    check((pod["containers"][0]["image"], pod["volumes"][0]["configMap"]["name"]) == ("magpiemq:newer", "magpie"), f"the pods are {pod}")
+    check(namespace.get("service", "magpie")["spec"]["type"] == "LoadBalancer", "clients have lost their load balancer")
+    check(namespace.get("cronjob", "magpie-backup")["spec"]["schedule"] == "0 * * * *", "the release has not taken over the CronJob")
+
+
+def side_by_side(namespace):
+    """The second has the longest name that the chart permits."""
+    names = ("magpie", "m" * 45)
+    for name in names:
+        namespace.deploy(release=name)
+    for name in names:
+        namespace.hosts(name, 3)
+    selectors = {json.dumps(found["spec"]["selector"]) for found in namespace.get("services")}
+    check(len(selectors) == 2, f"the Services select {selectors}")
+
+
+def documented(start):
+    """The arguments of the command in the manual that begins so."""
+    return re.search(rf"{re.escape(start)}[^`#\n]*", (ROOT / "docs" / "guides" / "install.md").read_text())[0].split()[1:]
+
+
+CASES = {
+    "each set of values installs, and its pods are admitted and scheduled": installs,
+    "upgrades, a rollback and a reinstallation keep the Secret and the claims": upgrades,
+    "the volume size changes without a restart": larger_volumes,
+    "a release adopts the plain manifests": adopts,
+    "two releases share a namespace": side_by_side,
+}
