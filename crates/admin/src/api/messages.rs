@@ -152,8 +152,10 @@ pub(super) mod schema {
         /// Its RETAIN flag.
         retain: bool,
         /// For a verified edit: the id of the original.
+        #[cfg_attr(test, serde(skip_serializing_if = "Option::is_none"))]
         edits: Option<String>,
         /// For a verified delete: the id of the original.
+        #[cfg_attr(test, serde(skip_serializing_if = "Option::is_none"))]
         deletes: Option<String>,
         /// The payload, if it is valid UTF-8.
         #[cfg_attr(test, serde(skip_serializing_if = "Option::is_none"))]
