@@ -18,7 +18,8 @@ MONITORING = HERE.parents[1] / "deploy" / "monitoring"
 
 def alerts(_magpie):
     output(["promtool", "check", "rules", str(MONITORING / "alerts.yml")], 30)
-    output(["promtool", "test", "rules", *map(str, sorted(HERE.glob("alerts*_test.yml")))], 30)
+    for file in sorted(HERE.glob("alerts*_test.yml")):
+        output(["promtool", "test", "rules", str(file)], 60)
 
 
 def dashboard(magpie):

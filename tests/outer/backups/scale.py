@@ -76,6 +76,7 @@ def main() -> None:
                     call(node, "DELETE", "/messages/chat%2Fgone?wait=true")
                 say("incremental: " + probed(cluster.nodes[1], lambda: measure(backup)))
         sidecars = [json.loads(s3.file(f"scale/{it}")) for it in s3.names("scale") if it.endswith(".json")]
+        del os.environ["MAGPIE_API_TOKEN"]
         say("sizes: " + ", ".join(f"{it['bytes'] / 2**20:.1f} MiB ({it['bytes'] / sidecars[0]['bytes']:.1%})" for it in sidecars))
         restored = operator.cluster(1, PARTITIONS="8")
         say("restore: " + measure([str(operator.magpie), "restore", place, "--identity", str(operator.identity), "--data-dir", str(restored.nodes[0].directory)]))

@@ -66,8 +66,9 @@ fn kill_9_loses_nothing_that_was_acknowledged() {
         for group in 0..GROUPS {
             let range = log.range(GroupId(group));
             let durable = acknowledged[group as usize];
+            // Indexes begin at 1, and the first kill may come before any append.
             assert!(
-                range.end > durable,
+                durable == 0 || range.end > durable,
                 "round {round} group {group}: {range:?}, {durable}"
             );
             assert_eq!(crate::common::read_all(&log, group), entries(range, 1));
