@@ -114,6 +114,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Nodes of {{ $labels.job }}, or nodes that call them, have different cluster secrets. Run magpie ctl alarms, and remove no old secret"
+      - alert: MagpiePartialPartition
+        expr: magpie_members_relayed > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nodes that {{ $labels.instance }} reaches only through a third one: {{ $value }}. Run magpie ctl alarms, and check the network"
       - alert: MagpieZoneCritical
         expr: max by (job, zone) (magpie_zone_dependent_groups) > 0
         for: 15m

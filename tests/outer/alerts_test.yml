@@ -239,3 +239,15 @@ tests:
         exp_alerts:
           - exp_labels: {job: m, severity: critical}
             exp_annotations: {summary: "Nodes of m differ in the settings of the publish check or of chats. Run magpie ctl alarms to list them"}
+
+  - name: a node reaches another only through the third
+    interval: 1m
+    input_series:
+      - {series: 'magpie_members_relayed{job="magpie",instance="a"}', values: '1x10'}
+      - {series: 'magpie_members_relayed{job="magpie",instance="c"}', values: '0x10'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: MagpiePartialPartition
+        exp_alerts:
+          - exp_labels: {job: magpie, instance: a, severity: warning}
+            exp_annotations: {summary: "Nodes that a reaches only through a third one: 1. Run magpie ctl alarms, and check the network"}

@@ -10,6 +10,7 @@ pub(crate) mod faults;
 pub(crate) mod moderator;
 pub(crate) mod operator;
 pub(crate) mod other_broker;
+mod partial_partition;
 pub(crate) mod receiver;
 mod session;
 pub(crate) mod teardown;

@@ -91,6 +91,7 @@ pub(crate) fn of_node(
 ) -> Vec<Alarm> {
     let mut alarms = of_cluster(status);
     alarms.extend(nodes::of_secrets(status));
+    alarms.extend(nodes::of_relays(status));
     let mut raise = |severity, text: String| {
         alarms.push(Alarm {
             severity,
@@ -281,6 +282,7 @@ mod tests {
             name: name.into(),
             state: state.into(),
             reachable: true,
+            relay: None,
             draining: false,
             incarnation: String::new(),
             cluster_addr: String::new(),

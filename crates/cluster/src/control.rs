@@ -7,7 +7,7 @@
 //! leaders, and [`addresses`] finds members that have moved. [`replicas`] starts and stops replicas according to the placement.
 //! [`control_leader`] and [`partition_leader`] hold the leaders' periodic tasks. [`consistency_check`] detects diverged replicas, and
 //! [`foreign_seeds`] detects seeds that are not members. [`secrets`] compares the cluster secrets, [`zones`] records the members' zones,
-//! and [`restart_safety`] decides whether this node may stop.
+//! and [`restart_safety`] decides whether this node may stop. [`relay`] routes around a partial network partition.
 
 mod access;
 mod addresses;
@@ -30,11 +30,13 @@ mod peers;
 mod ping;
 mod proto;
 mod readiness;
+mod relay;
 mod replicas;
 mod restart_safety;
 mod secrets;
 mod service;
 mod throttled_log;
+mod tunnel;
 mod versions;
 mod zones;
 
@@ -115,6 +117,7 @@ struct LocalMember {
     fatal: FatalSwitch,
     stop: CancellationToken,
     peers: Peers,
+    relays: relay::Relays,
     address_book: AddressBook,
     seed_check: foreign_seeds::SeedCheck,
     secret_check: secrets::SecretCheck,
@@ -181,6 +184,7 @@ impl ControlPlane {
                 fatal: parts.fatal,
                 stop: parts.stop,
                 peers: Peers::default(),
+                relays: relay::Relays::default(),
                 address_book: AddressBook::default(),
                 seed_check: foreign_seeds::SeedCheck::default(),
                 secret_check: secrets::SecretCheck::default(),
@@ -224,6 +228,7 @@ impl ControlPlane {
         magpie_task::spawn(this.clone().look_for_members());
         magpie_task::spawn(this.clone().check_seeds());
         magpie_task::spawn(this.clone().ping_all());
+        magpie_task::spawn(this.clone().restore_routes());
         magpie_task::spawn(this.clone().place_replicas());
         magpie_task::spawn(this.clone().lead_control());
         let LocalMember { groups, stop, .. } = &*this.inner;

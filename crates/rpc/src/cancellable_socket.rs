@@ -1,6 +1,6 @@
 //! A socket that can be closed from outside.
 //!
-//! tonic owns its connections and cannot be asked to close one. `channels` needs that when a node's address changes, and `admitted` when a
+//! tonic owns its connections and cannot be asked to close one. `channels` needs that when a node's address or route changes, and `admitted` when a
 //! secret is removed.
 
 use std::io;
@@ -52,7 +52,7 @@ impl AsyncRead for CancellableSocket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.cancelled.as_mut().poll(cx).is_ready() {
-            let reason = "the other node has changed its address or its cluster secret";
+            let reason = "the other node has changed its address, its route or its cluster secret";
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
                 reason,

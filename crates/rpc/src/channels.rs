@@ -3,39 +3,38 @@
 //! A channel connects at its first call and reconnects on demand, with exponential backoff. Each attempt takes the address from the
 //! [`Directory`] and resolves it again. The pool does not know which nodes are members or alive: `cluster` reports that to it.
 
+mod dialler;
+
 use std::collections::HashMap;
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use magpie_dial::Names;
+use magpie_dial::{Names, TcpStream};
 use magpie_state::NodeId;
 use magpie_task::OpaqueArc;
 use parking_lot::Mutex;
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio::io::DuplexStream;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
-use super::cancellable_socket::CancellableSocket;
 use super::directory::Directory;
 use super::identity::{Credentials, Identity};
 use super::serve::{
     CONNECTION_WINDOW_BYTES, KEEP_ALIVE_EVERY, KEEP_ALIVE_WITHIN, STREAM_WINDOW_BYTES,
 };
-use super::socket::Socket;
 use super::tls::NodeTls;
-
-/// The timeout of a TCP connect, not counting the DNS lookup.
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// The backoff after the first failed dial. It doubles up to [`BACKOFF_MAX`]. Calls fail immediately during a backoff.
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+use dialler::{CONNECT_WITHIN, Dialler};
 
 /// A channel that adds this node's credentials to every call. Cheap to clone; connects at the first call.
 pub type PeerChannel = InterceptedService<Channel, Credentials>;
+
+/// Opens a byte stream to the cluster port of a node, through another node. TLS and authentication remain end to end.
+pub type Tunnel =
+    Arc<dyn Fn() -> Pin<Box<dyn Future<Output = io::Result<DuplexStream>> + Send>> + Send + Sync>;
 
 /// A class of traffic. Each class has its own connection, so that it cannot starve the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -52,6 +51,8 @@ pub enum Purpose {
     Forwarding,
     /// Operators' queries, whose large responses must not delay messages.
     Operators,
+    /// [Tunnels](Tunnel) to other nodes.
+    Relay,
 }
 
 /// The pool of this node's channels. Cheap to clone. It must be used inside a tokio runtime, which then runs the connections.
@@ -66,6 +67,8 @@ struct ChannelPool {
     names: Names,
     tls: Option<Arc<NodeTls>>,
     open: Mutex<HashMap<(NodeId, Purpose), PooledChannel>>,
+    /// The nodes that are not dialled directly. Locked after `open`.
+    tunnels: Mutex<HashMap<NodeId, Tunnel>>,
 }
 
 struct PooledChannel {
@@ -94,6 +97,7 @@ impl Channels {
                 names: Names::default(),
                 tls,
                 open: Mutex::default(),
+                tunnels: Mutex::default(),
             }),
         }
     }
@@ -121,8 +125,8 @@ impl Channels {
     pub fn to(&self, node: NodeId, purpose: Purpose) -> PeerChannel {
         let mut open = self.inner.open.lock();
         let pooled = open.entry((node, purpose)).or_insert_with(|| {
-            let directory = self.inner.directory.clone();
-            self.dial(Some(node), move || directory.address(node))
+            let tunnel = self.inner.tunnels.lock().get(&node).cloned();
+            self.dial_node(node, tunnel)
         });
         pooled.channel.clone()
     }
@@ -152,6 +156,34 @@ impl Channels {
         }
     }
 
+    /// Connects to `node` through `tunnel` from now on, or directly with `None`. Closes the existing connections.
+    pub fn route(&self, node: NodeId, tunnel: Option<Tunnel>) {
+        let open = self.inner.open.lock();
+        let pooled = open.iter().filter(|((other, _), _)| *other == node);
+        pooled.for_each(|(_, pooled)| pooled.dialler.route(tunnel.clone()));
+        let mut tunnels = self.inner.tunnels.lock();
+        match tunnel {
+            Some(tunnel) => tunnels.insert(node, tunnel),
+            None => tunnels.remove(&node),
+        };
+    }
+
+    /// Creates an unpooled channel to `node`, to try a [route](Self::route).
+    #[must_use]
+    pub fn probe(&self, node: NodeId, tunnel: Option<Tunnel>) -> PeerChannel {
+        self.dial_node(node, tunnel).channel
+    }
+
+    /// Opens a TCP connection to `node`, for the far end of another node's [`Tunnel`].
+    ///
+    /// # Errors
+    /// The node has no address, or the connect failed.
+    pub async fn connect(&self, node: NodeId) -> io::Result<TcpStream> {
+        let address = self.inner.directory.address(node);
+        let address = address.ok_or_else(|| io::Error::other("the node's address is unknown"))?;
+        self.inner.names.connect(&address, CONNECT_WITHIN).await
+    }
+
     /// Reports that a different node responded at the address of `node`. Closes its connections and backs off before the next dial, by
     /// which time DNS may return another address.
     pub fn mistaken(&self, node: NodeId) {
@@ -161,14 +193,19 @@ impl Channels {
         let open = self.inner.open.lock();
         let pooled = open.iter().filter(|((other, _), _)| *other == node);
         for (_, pooled) in pooled {
-            *pooled.dialler.backoff.lock() = Backoff::after(BACKOFF_MAX, address.clone());
+            pooled
+                .dialler
+                .back_off(dialler::BACKOFF_MAX, address.clone());
             pooled.dialler.disconnect();
         }
     }
 
     /// Probes `node` with a TCP connect. `Some(true)` means that the connection was refused: the machine is up, but nothing listens.
-    /// `Some(false)` means that it was accepted. `None` means a timeout, any other error, or an unknown address.
+    /// `Some(false)` means that it was accepted. `None` means a timeout, any other error, an unknown address, or a node behind a tunnel.
     pub async fn is_refused(&self, node: NodeId, within: Duration) -> Option<bool> {
+        if self.inner.tunnels.lock().contains_key(&node) {
+            return None;
+        }
         let address = self.inner.directory.address(node)?;
         let dial = self.inner.names.connect(&address, within);
         match tokio::time::timeout(within, dial).await.ok()? {
@@ -182,7 +219,7 @@ impl Channels {
     #[must_use]
     pub fn stranger(&self, address: &str) -> PeerChannel {
         let address = address.to_owned();
-        self.dial(None, move || Some(address.clone())).channel
+        self.dial(None, None, move || Some(address.clone())).channel
     }
 
     /// Removes the channels to a former member from the pool. Each connection closes when its last user and call are gone.
@@ -191,6 +228,7 @@ impl Channels {
             .open
             .lock()
             .retain(|(other, _), _| *other != node);
+        self.inner.tunnels.lock().remove(&node);
     }
 
     /// Makes calls on a channel fail for `length`, as if a dial had just failed. For the tests of other crates.
@@ -201,24 +239,24 @@ impl Channels {
     pub fn pause(&self, node: NodeId, purpose: Purpose, length: Duration) {
         let _ = self.to(node, purpose);
         let address = self.inner.directory.address(node).expect("a known node");
-        *self.inner.open.lock()[&(node, purpose)]
+        self.inner.open.lock()[&(node, purpose)]
             .dialler
-            .backoff
-            .lock() = Backoff::after(length, address);
+            .back_off(length, address);
+    }
+
+    fn dial_node(&self, node: NodeId, tunnel: Option<Tunnel>) -> PooledChannel {
+        let directory = self.inner.directory.clone();
+        self.dial(Some(node), tunnel, move || directory.address(node))
     }
 
     fn dial(
         &self,
         target: Option<NodeId>,
+        tunnel: Option<Tunnel>,
         address: impl Fn() -> Option<String> + Send + Sync + 'static,
     ) -> PooledChannel {
-        let dialler = Arc::new(Dialler {
-            address: Box::new(address),
-            names: self.inner.names.clone(),
-            tls: self.inner.tls.clone(),
-            backoff: Mutex::default(),
-            cancel: Mutex::default(),
-        });
+        let (names, tls) = (self.inner.names.clone(), self.inner.tls.clone());
+        let dialler = Arc::new(Dialler::new(Box::new(address), names, tls, tunnel));
         let dials = Arc::clone(&dialler);
         let connector = service_fn(move |_: Uri| {
             let dialler = Arc::clone(&dials);
@@ -236,90 +274,5 @@ impl Channels {
             channel: InterceptedService::new(channel, credentials),
             dialler,
         }
-    }
-}
-
-/// Opens the connections of one channel, and backs off after each failure.
-struct Dialler {
-    address: Box<dyn Fn() -> Option<String> + Send + Sync>,
-    names: Names,
-    tls: Option<Arc<NodeTls>>,
-    backoff: Mutex<Backoff>,
-    /// Cancelling this token closes the current connection.
-    cancel: Mutex<CancellationToken>,
-}
-
-#[derive(Default)]
-struct Backoff {
-    length: Duration,
-    until: Option<Instant>,
-    /// The address that failed. A different address is dialled without waiting.
-    address: String,
-    /// The error of the failed dial, which calls receive during the backoff.
-    error: String,
-}
-
-impl Backoff {
-    fn after(length: Duration, address: String) -> Self {
-        Self {
-            length,
-            until: Some(Instant::now() + length),
-            address,
-            error: String::new(),
-        }
-    }
-}
-
-impl Dialler {
-    async fn dial(&self) -> io::Result<CancellableSocket> {
-        // Take the token before reading the address, so that a concurrent address change also cancels this connection.
-        let cancel = self.cancel.lock().clone();
-        let Some(address) = (self.address)() else {
-            return Err(io::Error::other("the node's address is unknown"));
-        };
-        {
-            let backoff = self.backoff.lock();
-            if backoff.address == address
-                && backoff.until.is_some_and(|until| Instant::now() < until)
-            {
-                return Err(io::Error::other(backoff.error.clone()));
-            }
-        }
-        let outcome = self.open(&address).await;
-        let mut backoff = self.backoff.lock();
-        *backoff = match &outcome {
-            Ok(_) => Backoff::default(),
-            Err(error) => Backoff {
-                error: error.to_string(),
-                ..Backoff::after(
-                    (backoff.length * 2).clamp(BACKOFF_MIN, BACKOFF_MAX),
-                    address,
-                )
-            },
-        };
-        outcome.map(|socket| CancellableSocket::new(socket, cancel))
-    }
-
-    async fn open(&self, address: &str) -> io::Result<Socket> {
-        let connect = || self.names.connect(address, CONNECT_WITHIN);
-        if let Some(tls) = &self.tls {
-            match tls.connect(address, connect().await?).await {
-                Ok(socket) => return Ok(socket),
-                Err(error) if tls.falls_back_after(&error) => {}
-                Err(error) => {
-                    tls.warn_handshake_failed(&address, &error);
-                    return Err(error);
-                }
-            }
-        }
-        connect().await.map(Socket::Tcp)
-    }
-
-    fn disconnect(&self) {
-        std::mem::take(&mut *self.cancel.lock()).cancel();
-    }
-
-    fn end_backoff(&self) {
-        self.backoff.lock().until = None;
     }
 }

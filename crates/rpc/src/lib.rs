@@ -15,7 +15,7 @@ mod serve;
 mod socket;
 mod tls;
 
-pub use channels::{Channels, PeerChannel, Purpose};
+pub use channels::{Channels, PeerChannel, Purpose, Tunnel};
 pub use directory::Directory;
 pub use guard::{Guard, MemberGuard, Peer, PeerSecrets, StrangerGuard};
 pub use identity::{Credentials, Identity, Secret};

@@ -16,7 +16,7 @@ use tonic::transport::Server;
 use tracing::debug;
 
 use super::cancellable_socket::CancellableSocket;
-use super::socket::Socket;
+use super::socket::{Socket, Wire};
 use super::tls::NodeTls;
 
 /// HTTP/2 flow control window of one stream.
@@ -117,6 +117,6 @@ async fn open(mut stream: TcpStream, tls: Option<&NodeTls>) -> io::Result<Option
     match (peeked?, tls) {
         (0, _) => Ok(None),
         (_, Some(tls)) if first == [TLS_HANDSHAKE] => tls.accept(stream).await.map(Some),
-        _ => Ok(Some(Socket::Tcp(stream))),
+        _ => Ok(Some(Socket::Plain(Wire::Left(stream)))),
     }
 }

@@ -6,23 +6,30 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use magpie_dial::TcpStream;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio_rustls::TlsStream;
+use tokio_util::either::Either;
+
+/// A TCP connection, or a tunnel through a third node.
+pub(super) type Wire = Either<TcpStream, DuplexStream>;
 
 /// An established connection to another node; with TLS, the handshake is complete.
 pub(super) enum Socket {
-    Tcp(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Plain(Wire),
+    Tls(Box<TlsStream<Wire>>),
 }
 
 impl Socket {
-    /// The IP address of the other end; `None` if it has disconnected.
+    /// The IP address of the other end; `None` if it has disconnected, or is behind a tunnel.
     pub(super) fn remote(&self) -> Option<IpAddr> {
-        let stream = match self {
-            Self::Tcp(it) => it,
+        let wire = match self {
+            Self::Plain(it) => it,
             Self::Tls(it) => it.get_ref().0,
         };
-        stream.peer_addr().ok().map(|address| address.ip())
+        match wire {
+            Either::Left(stream) => stream.peer_addr().ok().map(|address| address.ip()),
+            Either::Right(_) => None,
+        }
     }
 }
 
@@ -33,7 +40,7 @@ impl AsyncRead for Socket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Tcp(it) => Pin::new(it).poll_read(cx, buffer),
+            Self::Plain(it) => Pin::new(it).poll_read(cx, buffer),
             Self::Tls(it) => Pin::new(it).poll_read(cx, buffer),
         }
     }
@@ -46,7 +53,7 @@ impl AsyncWrite for Socket {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::Tcp(it) => Pin::new(it).poll_write(cx, bytes),
+            Self::Plain(it) => Pin::new(it).poll_write(cx, bytes),
             Self::Tls(it) => Pin::new(it).poll_write(cx, bytes),
         }
     }
@@ -57,28 +64,28 @@ impl AsyncWrite for Socket {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::Tcp(it) => Pin::new(it).poll_write_vectored(cx, slices),
+            Self::Plain(it) => Pin::new(it).poll_write_vectored(cx, slices),
             Self::Tls(it) => Pin::new(it).poll_write_vectored(cx, slices),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
-            Self::Tcp(it) => it.is_write_vectored(),
+            Self::Plain(it) => it.is_write_vectored(),
             Self::Tls(it) => it.is_write_vectored(),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Tcp(it) => Pin::new(it).poll_flush(cx),
+            Self::Plain(it) => Pin::new(it).poll_flush(cx),
             Self::Tls(it) => Pin::new(it).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Tcp(it) => Pin::new(it).poll_shutdown(cx),
+            Self::Plain(it) => Pin::new(it).poll_shutdown(cx),
             Self::Tls(it) => Pin::new(it).poll_shutdown(cx),
         }
     }

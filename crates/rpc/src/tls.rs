@@ -21,7 +21,7 @@ use tokio_rustls::rustls::{ClientConfig, Error, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tracing::warn;
 
-use super::socket::Socket;
+use super::socket::{Socket, Wire};
 
 /// The timeout of a TLS handshake.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
@@ -147,7 +147,7 @@ impl NodeTls {
     }
 
     /// Runs the client handshake. The server's certificate must be valid for the host in `address`, which is `host:port`.
-    pub(super) async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<Socket> {
+    pub(super) async fn connect(&self, address: &str, stream: Wire) -> io::Result<Socket> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
@@ -159,7 +159,7 @@ impl NodeTls {
     /// Runs the server handshake, which requires a client certificate.
     pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<Socket> {
         let acceptor = TlsAcceptor::from(Arc::clone(&self.configs.load().server));
-        let stream = with_timeout(acceptor.accept(stream)).await?;
+        let stream = with_timeout(acceptor.accept(Wire::Left(stream))).await?;
         Ok(Socket::Tls(Box::new(stream.into())))
     }
 }

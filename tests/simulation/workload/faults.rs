@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{self, Backups};
-use super::operator;
+use super::{operator, partial_partition};
 use crate::hooks::ARMED;
 use crate::machine::Machine;
 use crate::os::{lock, random};
@@ -129,13 +129,15 @@ async fn apply(
         Fault::Isolate(node) => isolate(world, node, time).await,
         Fault::Cut(a, b) => {
             links.cut(name(a), name(b));
-            sleep(time).await;
+            let observed = partial_partition::observe(world, time).await;
             links.heal(name(a), name(b));
+            observed?;
         }
         Fault::CutOneWay(from, to) => {
             links.cut_one_way(name(from), name(to));
-            sleep(time).await;
+            let observed = partial_partition::observe(world, time).await;
             links.heal(name(from), name(to));
+            observed?;
         }
         Fault::Delay(node) => {
             let end = Instant::now() + time;

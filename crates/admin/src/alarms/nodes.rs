@@ -1,4 +1,4 @@
-//! Alarms about missing replicas, and about cluster secrets that differ between nodes.
+//! Alarms about missing replicas, relayed nodes, and about cluster secrets that differ between nodes.
 
 use magpie_cluster::{SecretMatch, Status};
 
@@ -21,6 +21,19 @@ pub(super) fn of_replicas(partitions: &[u16]) -> Option<Alarm> {
              copied, start the nodes that are down, and check their free disk space"
         ),
     })
+}
+
+/// The reporting node's alarms about the members that it reaches only through another node.
+pub(super) fn of_relays(status: &Status) -> impl Iterator<Item = Alarm> {
+    let reachable = status.members.iter().filter(|it| it.reachable);
+    reachable.filter_map(|member| {
+let (name, address, relay) = (&member.name, &member.cluster_addr, member.relay.as_ref()?);
+Some(Alarm {
+severity: Severity::Warning,
+node: Some(status.node_name.clone()),
+text: format!("reaches {name} only through {relay}: check the network and the firewall between it and {address}, and do not stop {relay} meanwhile"),
+})
+})
 }
 
 /// The reporting node's alarms about the nodes whose cluster secret is not its own.

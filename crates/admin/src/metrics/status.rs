@@ -97,6 +97,11 @@ fn report(status: &Status) {
     let reachable = status.members.iter().filter(|it| it.reachable).count();
     gauge!("magpie_members_reachable").set(reachable as f64);
     gauge!("magpie_members_unreachable").set((status.members.len() - reachable) as f64);
+    let relayed = status
+        .members
+        .iter()
+        .filter(|it| it.reachable && it.relay.is_some());
+    gauge!("magpie_members_relayed").set(relayed.count() as f64);
     gauge!("magpie_foreign_seeds").set(status.foreign_seeds.len() as f64);
     gauge!("magpie_partitions_under_replicated").set(status.under_replicated.len() as f64);
     let with_secret = |wanted| {
@@ -287,6 +292,10 @@ fn describe_cluster() {
     describe_gauge!(
         "magpie_members_reachable",
         "Nodes that respond to this node, itself included."
+    );
+    describe_gauge!(
+        "magpie_members_relayed",
+        "Nodes that this node reaches only through a third one."
     );
     describe_gauge!(
         "magpie_members_unreachable",

@@ -69,6 +69,11 @@ impl ControlPlane {
                     MemberState::Down => "down",
                 }),
                 reachable: member.id == self.node() || self.hears(member.id),
+                relay: self
+                    .inner
+                    .relays
+                    .of(member.id)
+                    .and_then(|relay| Some(state.members().get(&relay)?.name.clone())),
                 draining: match member.id == self.node() {
                     true => self.is_draining(),
                     false => self

@@ -35,6 +35,8 @@ struct Known {
 pub(super) struct Answer {
     /// When the ping was sent.
     pub(super) asked: Instant,
+    /// When the reply arrived.
+    pub(super) received: Instant,
     /// The incarnation that replied.
     pub(super) id: NodeIncarnation,
     /// How far its clock is ahead of ours, in milliseconds.
@@ -144,6 +146,18 @@ impl Peers {
     /// Whether `node` answered a ping sent within the last `age`.
     pub(super) fn hears(&self, node: NodeId, age: Duration) -> bool {
         self.recent(node, age, |_| ()).is_some()
+    }
+
+    /// Whether the latest reply of `node` took no longer than `within`.
+    pub(super) fn was_prompt(&self, node: NodeId, within: Duration) -> bool {
+        self.recent(node, Duration::MAX, |answer| {
+            answer.received - answer.asked <= within
+        }) == Some(true)
+    }
+
+    /// Whether a reply of `node` has arrived since `time`.
+    pub(super) fn answered_since(&self, node: NodeId, time: Instant) -> bool {
+        self.recent(node, Duration::MAX, |answer| answer.received >= time) == Some(true)
     }
 
     /// Whether any node answered within the last `age`.
@@ -281,6 +295,7 @@ mod tests {
         let peers = Peers::default();
         let answer = |counter| Answer {
             asked: Instant::now(),
+            received: Instant::now(),
             id: id(counter),
             clock_ahead_ms: 0,
             hosted: HashSet::new(),

@@ -1,5 +1,6 @@
 //! Pings every member periodically, to learn whether it is alive and which groups it leads.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use magpie_failpoint::wall_ms;
@@ -7,7 +8,7 @@ use magpie_raft::{GroupId, Members, RaftGroup};
 use magpie_rpc::Purpose;
 use magpie_state::control::Zones;
 use magpie_state::{Incarnation, NodeId, NodeIncarnation};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::Code;
 
 use super::ControlPlane;
@@ -55,7 +56,18 @@ impl ControlPlane {
         let channel = self.inner.channels.to(node, Purpose::Control);
         let mut client = MembershipClient::new(channel);
         let call = client.ping(proto::PingRequest {});
-        let answer = match tokio::time::timeout(self.inner.config.quorum_lost_after, call).await {
+        let mut call = pin!(timeout(self.inner.config.quorum_lost_after, call));
+        let outcome = match timeout(self.ping_late_after(), &mut call).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                // A member that was already slow is busy, and probes would add to its load.
+                if self.inner.peers.was_prompt(node, self.ping_late_after()) {
+                    self.doubt_route(node);
+                }
+                call.await
+            }
+        };
+        let answer = match outcome {
             Ok(Ok(reply)) => Some(self.learn(node, asked, &reply.into_inner())),
             Ok(Err(status)) if status.code() == Code::PermissionDenied => {
                 // The peer considers this incarnation ended. A new announcement lets the control group decide.
@@ -73,18 +85,27 @@ impl ControlPlane {
                 }
                 None
             }
-            Ok(Err(_)) | Err(_) => None,
+            Ok(Err(_)) | Err(_) => {
+                self.doubt_route(node);
+                None
+            }
         };
         self.inner.peers.answered(node, answer);
     }
 
-    fn learn(&self, node: NodeId, asked: Instant, reply: &proto::PingReply) -> Answer {
+    /// Confirms the groups that `node` leads, from its reply to a ping.
+    pub(super) fn learn_leaders(&self, node: NodeId, asked: Instant, reply: &proto::PingReply) {
         for led in &reply.led {
             self.led(node, asked, led);
         }
+    }
+
+    fn learn(&self, node: NodeId, asked: Instant, reply: &proto::PingReply) -> Answer {
+        self.learn_leaders(node, asked, reply);
         let here_ms = wall_ms() as i64 - (asked.elapsed().as_millis() / 2) as i64;
         Answer {
             asked,
+            received: Instant::now(),
             id: NodeIncarnation {
                 node,
                 incarnation: Incarnation {

@@ -4,13 +4,13 @@ use magpie_rpc::{MESSAGE_BYTES_MAX, MemberGuard, Peer, StrangerGuard};
 use magpie_state::control::{ControlAnswer, ControlCommand, Member, MemberState};
 use magpie_state::{ClusterId, Incarnation, NodeId, Version};
 use tonic::service::interceptor::InterceptedService;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::ControlPlane;
 use super::forward::reply_of;
-use super::proto;
 use super::proto::formation_server::{Formation, FormationServer};
 use super::proto::membership_server::{Membership as Calls, MembershipServer};
+use super::{proto, tunnel};
 use crate::Readiness;
 use crate::control::identity_file::Founding;
 
@@ -312,6 +312,15 @@ impl Calls for ControlPlane {
     ) -> Result<Response<proto::ControlIndexReply>, Status> {
         let index = self.read_index_here().await.unwrap_or(0);
         Ok(Response::new(proto::ControlIndexReply { index }))
+    }
+
+    type RelayStream = tunnel::Frames;
+
+    async fn relay(
+        &self,
+        request: Request<Streaming<proto::RelayFrame>>,
+    ) -> Result<Response<tunnel::Frames>, Status> {
+        self.carry(request.into_inner()).await.map(Response::new)
     }
 }
 

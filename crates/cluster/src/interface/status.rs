@@ -161,6 +161,8 @@ pub struct MemberStatus {
     pub state: String,
     /// Whether it answered a recent ping from the reporting node. Unlike `state`, this needs no quorum to change.
     pub reachable: bool,
+    /// The name of the node through which the reporting node reaches it, during a partial network partition.
+    pub relay: Option<String>,
     /// Whether it is reachable, and has reported that it is draining or stopping.
     pub draining: bool,
     /// Its current incarnation, which changes with every start.

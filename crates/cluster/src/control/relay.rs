@@ -1,0 +1,170 @@
+//! Chooses the route to each member: direct, or through a [`tunnel`] while only a third node reaches it (ADR 37).
+//!
+//! A late or failed ping starts a search, which pings the member on new connections: directly, and through other members. Raft and the
+//! data path see only a connection that broke and came back, sooner than an election would begin.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::select_ok;
+use magpie_rpc::{Purpose, Tunnel};
+use magpie_state::NodeId;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::proto::membership_client::MembershipClient;
+use super::{ControlPlane, proto, tunnel};
+
+/// The most members that one search tries as a relay.
+const CANDIDATES_MAX: usize = 3;
+/// The direct route is tried at this interval, and used again after so many successes in a row. Each change breaks the connections.
+const RETRY_DIRECT_EVERY: Duration = Duration::from_secs(1);
+const DIRECT_SUCCESSES_MIN: u32 = 5;
+
+/// The members that this node reaches through others, and the tunnels that it carries for them.
+pub(super) struct Relays {
+    /// The relay of each member that has one.
+    chosen: Mutex<BTreeMap<NodeId, NodeId>>,
+    searching: Mutex<HashSet<NodeId>>,
+    pub(super) carried: Arc<Semaphore>,
+}
+
+impl Default for Relays {
+    fn default() -> Self {
+        Self {
+            chosen: Mutex::default(),
+            searching: Mutex::default(),
+            carried: Arc::new(Semaphore::new(tunnel::CARRIED_MAX)),
+        }
+    }
+}
+
+impl Relays {
+    /// The node through which this one reaches `node`, if any.
+    pub(super) fn of(&self, node: NodeId) -> Option<NodeId> {
+        self.chosen.lock().get(&node).copied()
+    }
+}
+
+impl ControlPlane {
+    /// The time after which a ping is late. A direct probe has as much longer than a relayed one, so a route changes only after a
+    /// silence of `pause_max`.
+    pub(super) fn ping_late_after(&self) -> Duration {
+        self.inner.config.election_timeout / 2
+    }
+
+    /// Starts a search for a route to `node`, unless one is running or has just ended.
+    pub(super) fn doubt_route(&self, node: NodeId) {
+        if !self.inner.relays.searching.lock().insert(node) {
+            return;
+        }
+        let this = self.clone();
+        magpie_task::spawn(async move {
+            let search = timeout(this.inner.config.quorum_lost_after, this.search(node));
+            if let Some(Ok(Some(relay))) = this.inner.stop.run_until_cancelled(search).await {
+                this.set_route(node, relay);
+            }
+            sleep(this.ping_late_after()).await;
+            this.inner.relays.searching.lock().remove(&node);
+        });
+    }
+
+    /// Returns a working route: `Some(None)` is the direct one. `None` means that there is none, or that the current one works after all.
+    async fn search(&self, node: NodeId) -> Option<Option<NodeId>> {
+        let mut routes: Vec<_> = self.relay_candidates(node).into_iter().map(Some).collect();
+        let current = self.inner.relays.of(node);
+        if routes.is_empty() && current.is_none() {
+            return None;
+        }
+        routes.push(None);
+        let began = Instant::now();
+        let probes = routes.into_iter().map(|route| {
+            let probe = async move {
+                self.probe(node, route).await.then_some(()).ok_or(())?;
+                // The member may have started or resumed only just now.
+                let again = || timeout(self.ping_late_after(), self.probe(node, None));
+                let is_direct = route.is_some() && route != current && again().await == Ok(true);
+                Ok::<_, ()>(route.filter(|_| !is_direct))
+            };
+            probe.boxed()
+        });
+        let (route, _) = select_ok(probes).await.ok()?;
+        let has_recovered = self.inner.peers.answered_since(node, began);
+        (route != current && !has_recovered).then_some(route)
+    }
+
+    /// Members that answer directly and promptly. Successive searches start with different ones, in case only a few reach `node`.
+    fn relay_candidates(&self, node: NodeId) -> Vec<NodeId> {
+        let mut others = self.reachable_others();
+        others.retain(|other| *other != node && self.inner.relays.of(*other).is_none());
+        others.retain(|other| self.inner.peers.was_prompt(*other, self.ping_late_after()));
+        if others.len() > CANDIDATES_MAX {
+            let first = self.inner.started.elapsed().as_secs() as usize % others.len();
+            others.rotate_left(first);
+            others.truncate(CANDIDATES_MAX);
+        }
+        others
+    }
+
+    /// Whether `node` answers a ping on a new connection.
+    async fn probe(&self, node: NodeId, relay: Option<NodeId>) -> bool {
+        let channel = self.inner.channels.probe(node, self.tunnel(node, relay));
+        let asked = Instant::now();
+        let reply = MembershipClient::new(channel)
+            .ping(proto::PingRequest {})
+            .await;
+        // Without this, the leaders on that node would be unconfirmed until the first ping on the new route.
+        reply
+            .map(|reply| self.learn_leaders(node, asked, reply.get_ref()))
+            .is_ok()
+    }
+
+    fn tunnel(&self, node: NodeId, relay: Option<NodeId>) -> Option<Tunnel> {
+        relay.map(|relay| tunnel::through(self.inner.channels.to(relay, Purpose::Relay), node))
+    }
+
+    fn set_route(&self, node: NodeId, relay: Option<NodeId>) {
+        let tunnel = self.tunnel(node, relay);
+        let mut chosen = self.inner.relays.chosen.lock();
+        if let Some(relay) = relay {
+            tracing::warn!(%node, %relay, "cannot reach a node directly; relaying through another");
+            chosen.insert(node, relay);
+        } else if chosen.remove(&node).is_some() {
+            tracing::info!(%node, "no longer relaying to a node");
+        } else {
+            return;
+        }
+        self.inner.channels.route(node, tunnel);
+    }
+
+    /// Returns to the direct route to each relayed member once that has been stable for a while. Runs until the node stops.
+    pub(super) async fn restore_routes(self) {
+        let mut successes: HashMap<NodeId, u32> = HashMap::new();
+        let rounds = async {
+            loop {
+                magpie_task::tick(RETRY_DIRECT_EVERY).await;
+                let relayed: Vec<_> = self.inner.relays.chosen.lock().keys().copied().collect();
+                successes.retain(|node, _| relayed.contains(node));
+                for node in relayed {
+                    let probe =
+                        timeout(self.inner.config.quorum_lost_after, self.probe(node, None));
+                    let count = successes.entry(node).or_default();
+                    *count = if probe.await == Ok(true) {
+                        *count + 1
+                    } else {
+                        0
+                    };
+                    let is_member = self.state(|state| state.members().contains_key(&node));
+                    if *count >= DIRECT_SUCCESSES_MIN || !is_member {
+                        successes.remove(&node);
+                        self.set_route(node, None);
+                    }
+                }
+            }
+        };
+        self.inner.stop.run_until_cancelled(rounds).await;
+    }
+}

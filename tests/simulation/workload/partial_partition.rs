@@ -1,0 +1,78 @@
+//! Observes the cluster while one link between two nodes is cut: all nodes stay ready, and leadership settles.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::api::Request;
+use crate::record::{At, Trouble, Violation};
+use crate::story::count;
+use crate::world::World;
+
+/// The promise: how long a partial partition may disturb the cluster.
+const RELAYED_WITHIN: Duration = Duration::from_secs(2);
+/// An election in that time is followed by a transfer back to the preferred leader.
+const SETTLED_WITHIN: Duration = Duration::from_secs(7);
+/// Earlier faults have no effect after this many seconds.
+const RECOVERY_S: u32 = 20;
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// Returns after `time`. It checks nothing if another fault may interfere.
+pub(super) async fn observe(world: &World, time: Duration) -> Result<(), Violation> {
+    let (began, start) = (At::now(), Instant::now());
+    let is_alone = || {
+        let record = world.record.borrow();
+        let faults = record.faults.iter().filter(|it| it.0 != Trouble::Outside);
+        faults
+            .filter(|it| !it.1.is_answered() || began < it.1.answered.plus_s(RECOVERY_S))
+            .count()
+            == 1
+    };
+    let mut settled = None;
+    sleep(time.min(RELAYED_WITHIN)).await;
+    while start.elapsed() < time && is_alone() {
+        if let Some(node) = world.nodes().find(|it| !it.is_ready()) {
+            let detail = format_args!("{} after {:?}", node.name, start.elapsed());
+            return Err(Violation::new(
+                "a partial partition leaves all nodes ready",
+                detail,
+            ));
+        }
+        if settled.is_none() && start.elapsed() > SETTLED_WITHIN {
+            settled = terms(world).await;
+        }
+        sleep(LOOK_EVERY).await;
+    }
+    if let Some(before) = settled
+        && let Some(after) = terms(world).await.filter(|_| is_alone())
+    {
+        count(format_args!("partial partition: leadership observed"));
+        if before != after {
+            let detail = format_args!("the terms went from {before:?} to {after:?}");
+            return Err(Violation::new(
+                "leadership settles in a partial partition",
+                detail,
+            ));
+        }
+    }
+    sleep_until(start + time).await;
+    Ok(())
+}
+
+/// The term of each replica of each node.
+async fn terms(world: &World) -> Option<Vec<Vec<u64>>> {
+    let mut terms = Vec::new();
+    for node in world.nodes() {
+        let status = Request::new("GET", "status").ask(node.index).await?;
+        let term = |group: &Value| group["term"].as_u64();
+        terms.push(
+            status["groups"]
+                .as_array()?
+                .iter()
+                .map(term)
+                .collect::<Option<_>>()?,
+        );
+    }
+    Some(terms)
+}
