@@ -22,6 +22,7 @@ mod report;
 mod scenario;
 mod sequence;
 mod stamp;
+mod storm;
 mod subscribe;
 mod subscriber;
 mod target;
@@ -54,6 +55,8 @@ enum Scenario {
     Fanin(scenario::FaninArgs),
     /// Connection rate, and the cost of an idle connection
     Connect(connect::ConnectBenchArgs),
+    /// Reconnect storm: clients with persistent sessions connect at once, and again when a server fails
+    Storm(storm::StormArgs),
     /// Subscription rate
     Subscribe(subscribe::SubscribeArgs),
     /// Queue messages for offline persistent sessions, then reconnect them all at once
@@ -86,6 +89,10 @@ impl BenchArgs {
             Scenario::Subscribe(args) => {
                 let report = runtime(args.target.threads)?.block_on(args.bench(&interrupt))?;
                 print(&report, args.target.json, true, None, &interrupt)
+            }
+            Scenario::Storm(args) => {
+                let report = runtime(args.threads)?.block_on(args.bench(&interrupt))?;
+                print(&report, args.json, report.kept_promises(), None, &interrupt)
             }
             Scenario::Connect(args) => {
                 let report = runtime(args.target.threads)?.block_on(args.bench(&interrupt))?;

@@ -9,17 +9,20 @@ use magpie_tls::{authorities, certificates, private_key, provider};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
+use tokio_rustls::rustls::client::{Resumption, WebPkiServerVerifier};
 use tokio_rustls::rustls::crypto::{
     CryptoProvider, verify_tls12_signature, verify_tls13_signature,
 };
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{
-    CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
+
+/// rustls keeps eight tickets per server, and evicts a server as soon as its cache is full.
+const OWN_SESSIONS_MAX: usize = 32;
 
 /// Whose certificates a client takes.
 #[derive(Clone, Copy, Debug)]
@@ -96,6 +99,20 @@ impl Tls {
             mqtt: TlsConnector::from(Arc::new(config)),
             web: TlsConnector::from(Arc::new(web)),
         })
+    }
+
+    /// The same settings with a session cache of their own, as a separate device has. Clones share theirs.
+    #[must_use]
+    pub fn with_own_sessions(&self) -> Self {
+        let own = |connector: &TlsConnector| {
+            let mut config = ClientConfig::clone(connector.config());
+            config.resumption = Resumption::in_memory_sessions(OWN_SESSIONS_MAX);
+            TlsConnector::from(Arc::new(config))
+        };
+        Self {
+            mqtt: own(&self.mqtt),
+            web: own(&self.web),
+        }
     }
 
     pub(crate) async fn handshake(

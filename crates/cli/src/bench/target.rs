@@ -129,10 +129,7 @@ impl Target {
         if matches!(spread, Spread::Cross) && addresses.len() < 2 {
             bail!("--cross needs at least two --hosts");
         }
-        let run = std::process::id()
-            ^ std::time::UNIX_EPOCH
-                .elapsed()
-                .map_or(0, |now| now.subsec_nanos());
+        let run = run_id();
         Ok(Self {
             addresses,
             spread,
@@ -383,6 +380,14 @@ impl Target {
         }
         Ok(())
     }
+}
+
+/// A number that sets the client ids and topics of this run apart.
+pub(super) fn run_id() -> u32 {
+    std::process::id()
+        ^ std::time::UNIX_EPOCH
+            .elapsed()
+            .map_or(0, |now| now.subsec_nanos())
 }
 
 /// Reads the next packet.
