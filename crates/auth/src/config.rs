@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use magpie_config::{Problem, list};
+use magpie_config::{Problem, Sharing, list};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::NameSource;
@@ -28,7 +28,7 @@ pub struct AuthConfig {
     pub password_memory: Duration,
     /// When nodes share that cache, so that clients reconnect quickly after a failover: `tls` (only if TLS between nodes is required), `always` or
     /// `never`. Default tls.
-    pub password_sharing: PasswordSharing,
+    pub password_sharing: Sharing,
     /// Which name in a client certificate (mTLS) is the user name: `cn`, `dns`, `uri` or `email`; the first of its kind. It replaces the user name
     /// in CONNECT, and no password is required. Default off.
     pub certificate_name: Option<NameSource>,
@@ -101,18 +101,6 @@ pub enum Kind {
     Http,
 }
 
-/// When a node sends its verified passwords to the other nodes, and accepts theirs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum PasswordSharing {
-    /// Only if it requires TLS between nodes.
-    Tls,
-    /// Also in plain text, on a network that the operator trusts.
-    Always,
-    /// Each node has only its own.
-    Never,
-}
-
 impl Default for AuthConfig {
     fn default() -> Self {
         Self {
@@ -120,7 +108,7 @@ impl Default for AuthConfig {
             password_threads: 0,
             password_queue: 1024,
             password_memory: Duration::from_secs(600),
-            password_sharing: PasswordSharing::Tls,
+            password_sharing: Sharing::Tls,
             certificate_name: None,
             jwt_secret_file: None,
             second_jwt_secret_file: None,

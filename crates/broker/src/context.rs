@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use magpie_cluster::Cluster;
 use magpie_config::Problem;
 use magpie_session::Limits;
-use magpie_transport::{BindError, Loaded, Tls};
+use magpie_transport::{BindError, Loaded, TicketKeys, Tls};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -66,6 +66,7 @@ pub(crate) struct NodeContext {
     pub(crate) replay_reads: tokio::sync::Semaphore,
     /// Set when the listeners are opened, if one of them uses TLS.
     tls: OnceLock<Tls>,
+    pub(crate) ticket_keys: Arc<TicketKeys>,
     pub(crate) access: Arc<Access>,
     connections: AtomicUsize,
     half_open: AtomicUsize,
@@ -119,6 +120,7 @@ impl NodeContext {
                 config.history.concurrent_replay_reads.into(),
             ),
             tls: OnceLock::new(),
+            ticket_keys: Arc::default(),
             access: Arc::new(access),
             connections: AtomicUsize::new(0),
             half_open: AtomicUsize::new(0),

@@ -2,19 +2,24 @@
 //!
 //! It reads no MQTT. A connection that passes continues in `connection`, on the same task.
 
+mod admission;
 mod refusal;
+pub(crate) mod ticket_sharing;
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use magpie_cluster::Attach;
 use magpie_codec::ReasonCode;
 use magpie_dial::TcpStream;
 use magpie_transport::{Kind, Listener, Peer, Stream, Transport, UpgradeRefusal};
+use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use self::admission::{Admission, Turn};
 use self::refusal::Denied;
 use crate::auth::credentials::Anonymity;
 use crate::connection::Opened;
@@ -23,17 +28,19 @@ use crate::{connection, task};
 
 /// Accepts connections until `stop` is cancelled.
 pub(crate) async fn run(listener: Listener, node: Arc<NodeContext>, stop: CancellationToken) {
+    let admission = Admission::new();
+    let renewing = admission.renew(|| node.cluster.writes_in_flight());
+    let work = async { tokio::join!(renewing, accept_all(&listener, &admission, &node)) };
+    stop.run_until_cancelled(work).await;
+}
+
+async fn accept_all(listener: &Listener, admission: &Arc<Admission>, node: &Arc<NodeContext>) {
     let mut pause = Pause::default();
     loop {
-        let accepted = tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            accepted = listener.socket.accept() => accepted,
-        };
-        match accepted {
+        match listener.socket.accept().await {
             Ok((socket, remote)) => {
                 pause = Pause::default();
-                accept(socket, remote, listener.kind, &node);
+                accept(socket, remote, listener.kind, admission, node);
             }
             Err(error) => {
                 node.metrics.accept_errors.increment(1);
@@ -44,7 +51,13 @@ pub(crate) async fn run(listener: Listener, node: Arc<NodeContext>, stop: Cancel
 }
 
 // [MQTT-4.2.0-1], [MQTT-7.1.1-1 v3.1.1]: TCP, TLS and WebSocket. A client needs no extension of MQTT [MQTT-7.0.0-2 v3.1.1].
-fn accept(socket: TcpStream, remote: SocketAddr, kind: Kind, node: &Arc<NodeContext>) {
+fn accept(
+    socket: TcpStream,
+    remote: SocketAddr,
+    kind: Kind,
+    admission: &Arc<Admission>,
+    node: &Arc<NodeContext>,
+) {
     let opened_at = Instant::now();
     let metrics = &node.metrics;
     let Some(slot) = node.take_slot() else {
@@ -66,6 +79,7 @@ fn accept(socket: TcpStream, remote: SocketAddr, kind: Kind, node: &Arc<NodeCont
         socket,
         remote,
         kind,
+        admission: Arc::clone(admission),
         half_open,
         opened_at,
     };
@@ -85,6 +99,7 @@ struct Incoming {
     socket: TcpStream,
     remote: SocketAddr,
     kind: Kind,
+    admission: Arc<Admission>,
     half_open: HalfOpen,
     opened_at: Instant,
 }
@@ -102,7 +117,7 @@ async fn open_in_time(node: &NodeContext, incoming: Incoming) -> Option<Opened> 
         return open_mqtt(node, incoming).await;
     }
     let deadline = incoming.opened_at + node.config.session.connect_timeout;
-    let opening = tokio::time::timeout_at(deadline.into(), open_mqtt(node, incoming));
+    let opening = timeout_at(deadline.into(), open_mqtt(node, incoming));
     opening.await.unwrap_or_else(|_| {
         node.metrics.refused_too_slow.increment(1);
         let why = "connection refused: the handshake exceeded session.connect_timeout";
@@ -116,6 +131,7 @@ async fn open_mqtt(node: &NodeContext, incoming: Incoming) -> Option<Opened> {
         mut socket,
         mut remote,
         kind,
+        admission,
         mut half_open,
         opened_at,
     } = incoming;
@@ -142,6 +158,14 @@ async fn open_mqtt(node: &NodeContext, incoming: Incoming) -> Option<Opened> {
         }
         refusal = Some(ReasonCode::ConnectionRateExceeded);
     }
+    let turn = match wait_for_turn(node, &socket, remote, kind, &admission, opened_at).await {
+        Ok(turn) => turn,
+        Err(NoTurn::Busy) if can_send_refusal(kind.transport, node) => {
+            refusal.get_or_insert(ReasonCode::ServerBusy);
+            None
+        }
+        Err(_) => return None,
+    };
     let (stream, peer) = if kind.transport == Transport::Tcp {
         (Stream::Tcp(socket), Peer::tcp(remote))
     } else {
@@ -150,7 +174,8 @@ async fn open_mqtt(node: &NodeContext, incoming: Incoming) -> Option<Opened> {
             client = forwarded;
             refusal::admit(node, &mut half_open, forwarded).map_err(UpgradeRefusal::from)
         });
-        match magpie_transport::open(socket, remote, kind, websocket, node.tls(), admit).await {
+        match magpie_transport::open(socket, remote, kind, websocket, node.tls(), admit, turn).await
+        {
             Ok(opened) => opened,
             Err(error) => {
                 refusal::handshake_failed(node, client, &error);
@@ -158,6 +183,11 @@ async fn open_mqtt(node: &NodeContext, incoming: Incoming) -> Option<Opened> {
             }
         }
     };
+    match stream.is_resumed() {
+        Some(true) => node.metrics.tls_resumed.increment(1),
+        Some(false) => node.metrics.tls_full.increment(1),
+        None => {}
+    }
     Some(Opened {
         stream,
         peer,
@@ -169,6 +199,50 @@ async fn open_mqtt(node: &NodeContext, incoming: Incoming) -> Option<Opened> {
         opened_at,
         refusal,
     })
+}
+
+/// Why a connection got no turn. It has been counted.
+enum NoTurn {
+    Busy,
+    Ended,
+}
+
+/// Waits for the client's first bytes, and then for its turn. A silent client on plain TCP needs none: its session times out at once.
+async fn wait_for_turn(
+    node: &NodeContext,
+    socket: &TcpStream,
+    remote: SocketAddr,
+    kind: Kind,
+    admission: &Arc<Admission>,
+    opened_at: Instant,
+) -> Result<Option<Turn>, NoTurn> {
+    let within = node.config.session.connect_timeout;
+    let begun = magpie_transport::begun(socket, kind, &node.config.websocket);
+    if kind.transport != Transport::Tcp {
+        begun.await.map_err(|error| {
+            refusal::handshake_failed(node, remote, &error);
+            NoTurn::Ended
+        })?;
+    } else if timeout_at((opened_at + within).into(), begun)
+        .await
+        .is_err()
+    {
+        return Ok(None);
+    }
+    let queued_at = Instant::now();
+    // A client that is admitted has at least half of its time left, so the work is not wasted.
+    let Some(turn) = admission.turn(opened_at + within / 2).await else {
+        node.metrics.refused_busy.increment(1);
+        let why = "connection refused: more clients are connecting than the node can admit";
+        refusal::log(node, remote, why, None);
+        return Err(NoTurn::Busy);
+    };
+    // An earlier end of stream may be a half-close by a client that sent everything at once.
+    if queued_at.elapsed() >= Attach::GIVES_UP_AFTER && magpie_transport::has_closed(socket).await {
+        node.metrics.refused_abandoned.increment(1);
+        return Err(NoTurn::Ended);
+    }
+    Ok(Some(turn))
 }
 
 /// Backs off after failed accepts, so that a lack of file descriptors does not cause a busy loop.

@@ -17,10 +17,14 @@ pub(crate) struct Metrics {
     pub(crate) refused_connect_rate_per_address: Counter,
     pub(crate) refused_banned: Counter,
     pub(crate) refused_too_slow: Counter,
+    pub(crate) refused_busy: Counter,
+    pub(crate) refused_abandoned: Counter,
     pub(crate) refused_tls: Counter,
     pub(crate) refused_upgrade: Counter,
     pub(crate) half_open: Gauge,
     pub(crate) certificate_ends: Gauge,
+    pub(crate) tls_full: Counter,
+    pub(crate) tls_resumed: Counter,
     pub(crate) tls_reloads: Counter,
     pub(crate) failed_tls_reloads: Counter,
     pub(crate) accept_errors: Counter,
@@ -138,10 +142,14 @@ impl Metrics {
             refused_connect_rate_per_address: refused("connect_rate_per_address"),
             refused_banned: refused("banned"),
             refused_too_slow: refused("handshake_timeout"),
+            refused_busy: refused("busy"),
+            refused_abandoned: refused("abandoned"),
             refused_tls: refused("tls_handshake"),
             refused_upgrade: refused("websocket_upgrade"),
             half_open: gauge!("magpie_half_open_connections"),
             certificate_ends: gauge!("magpie_tls_certificate_expires_seconds"),
+            tls_full: counter!("magpie_tls_handshakes_total", "kind" => "full"),
+            tls_resumed: counter!("magpie_tls_handshakes_total", "kind" => "resumed"),
             tls_reloads: counter!("magpie_tls_reloads_total", "outcome" => "loaded"),
             failed_tls_reloads: counter!("magpie_tls_reloads_total", "outcome" => "failed"),
             accept_errors: counter!("magpie_accept_errors_total"),
@@ -332,6 +340,10 @@ fn describe() {
     describe_gauge!(
         "magpie_tls_certificate_expires_seconds",
         "Expiry time of the listeners' TLS certificate, in Unix seconds."
+    );
+    describe_counter!(
+        "magpie_tls_handshakes_total",
+        "Completed TLS handshakes of MQTT clients, by kind: full or resumed."
     );
     describe_counter!(
         "magpie_tls_reloads_total",

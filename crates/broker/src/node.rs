@@ -107,6 +107,7 @@ impl Node {
             context.config.auth.password_sharing,
             context.stop.clone(),
         ));
+        task::spawn(listener::ticket_sharing::run(Arc::clone(&context)));
         task::spawn(sys_topics::run(Arc::clone(&context)));
         task::spawn(progress::run(
             context.cluster.clone(),
@@ -130,10 +131,12 @@ impl Node {
         }
         let config = &self.context.config.listener;
         if config.has_tls() && self.context.tls().is_none() {
-            let loaded = magpie_transport::load_tls(config).map_err(|problems| {
-                let first = problems.into_iter().next();
-                Error::Tls(first.expect("a failed load reports a problem"))
-            })?;
+            let loaded = magpie_transport::load_tls(config, &self.context.ticket_keys).map_err(
+                |problems| {
+                    let first = problems.into_iter().next();
+                    Error::Tls(first.expect("a failed load reports a problem"))
+                },
+            )?;
             self.context.note_certificate(&loaded);
             self.context.set_tls(Tls::new(loaded));
         }
@@ -164,15 +167,16 @@ impl Node {
     pub fn reload_tls(&self) -> Result<(), Vec<Problem>> {
         let metrics = &self.context.metrics;
         let loaded =
-            magpie_transport::load_tls(&self.context.config.listener).inspect_err(|problems| {
-                metrics.failed_tls_reloads.increment(1);
-                for problem in problems {
-                    error!(
-                        key = problem.key,
-                        "{}; the certificate from before stays", problem.what
-                    );
-                }
-            })?;
+            magpie_transport::load_tls(&self.context.config.listener, &self.context.ticket_keys)
+                .inspect_err(|problems| {
+                    metrics.failed_tls_reloads.increment(1);
+                    for problem in problems {
+                        error!(
+                            key = problem.key,
+                            "{}; the certificate from before stays", problem.what
+                        );
+                    }
+                })?;
         self.context.note_certificate(&loaded);
         match self.context.tls() {
             Some(tls) => tls.replace(loaded),

@@ -338,6 +338,14 @@ impl Cluster {
         u16::try_from(self.parts().streams.len()).expect("at most 1024 partitions")
     }
 
+    /// Resolves when all writes that this node has in flight now have been answered. It takes as long as a publisher waits at present.
+    pub async fn writes_in_flight(&self) {
+        let streams: Vec<_> = self.parts().streams.iter().map(Stream::in_flight).collect();
+        for stream in streams {
+            stream.await;
+        }
+    }
+
     /// Watches whether this node may accept clients.
     #[must_use]
     pub fn readiness(&self) -> watch::Receiver<Readiness> {

@@ -18,7 +18,7 @@ use magpie_rpc::Channels;
 use magpie_state::partition::Attached;
 use magpie_state::partition::Rejection;
 use magpie_state::{ClientId, EncodedRecords, NodeIncarnation, PartitionId, Record};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -97,6 +97,14 @@ pub(crate) struct Stream {
     format: ClusterFormat,
     overdue: Arc<Overdue>,
     held: Arc<Held>,
+    batches: watch::Receiver<Batches>,
+}
+
+/// The numbers of the last batch that was built, and of the last that was answered.
+#[derive(Default)]
+struct Batches {
+    built: u64,
+    answered: u64,
 }
 
 /// The dependencies of a stream.
@@ -132,9 +140,10 @@ impl Stream {
     pub(crate) fn start(partition: PartitionId, parts: StreamParts) -> Self {
         let overdue = Arc::new(Overdue::new());
         let (queue, queued) = mpsc::channel(QUEUED_MAX);
+        let (progress, batches) = watch::channel(Batches::default());
         let (bytes_max, format) = (parts.queue_bytes, parts.format.clone());
         magpie_task::spawn(
-            sender::Sender::new(partition, parts, queued, Arc::clone(&overdue)).run(),
+            sender::Sender::new(partition, parts, queued, Arc::clone(&overdue), progress).run(),
         );
         Self {
             queue,
@@ -143,7 +152,14 @@ impl Stream {
             format,
             overdue,
             held: Arc::default(),
+            batches,
         }
+    }
+
+    /// Resolves when the batches that are in flight now have been answered, or the stream has ended.
+    pub(crate) fn in_flight(&self) -> impl Future<Output = ()> + use<> {
+        let (mut batches, built) = (self.batches.clone(), self.batches.borrow().built);
+        async move { drop(batches.wait_for(|it| it.answered >= built).await) }
     }
 
     /// Holds back the messages of `client`, in order, until [`release`](Self::release) reports the outbox batch `until` as committed.

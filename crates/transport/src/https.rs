@@ -33,7 +33,7 @@ impl Https {
             tls_client_ca: None,
             ..config.clone()
         });
-        let tls = Arc::new(Tls::new(load_tls(&config)?));
+        let tls = Arc::new(Tls::new(load_tls(&config, &Arc::default())?));
         Ok(Some(Self {
             listen,
             config,
@@ -46,7 +46,7 @@ impl Https {
     /// # Errors
     /// The problems of the files. The previous certificate stays in use.
     pub fn reload(&self) -> Result<(), Vec<Problem>> {
-        load_tls(&self.config).map(|loaded| self.tls.replace(loaded))
+        load_tls(&self.config, &Arc::default()).map(|loaded| self.tls.replace(loaded))
     }
 
     /// Runs the handshake, without a timeout.

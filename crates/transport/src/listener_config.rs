@@ -2,9 +2,10 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use magpie_config::Problem;
+use magpie_config::{Problem, Sharing};
 use serde::{Deserialize, Serialize};
 
 use crate::tls;
@@ -49,6 +50,9 @@ pub struct ListenerConfig {
     pub tls_client_ca: Option<PathBuf>,
     /// Whether a client certificate is `required` or `optional`. Applies only with `tls_client_ca`.
     pub tls_client_cert: ClientCertificate,
+    /// When nodes share the keys of TLS session tickets, so that a client resumes its TLS session on any node: `tls` (only if TLS between nodes is
+    /// required), `always` or `never`. With `tls_client_ca`, no session is resumed.
+    pub tls_ticket_sharing: Sharing,
     /// Expect a PROXY protocol header, version 1 or 2, on all MQTT listeners except `mqtt_plain_listen`. Set it if and only if a load balancer sends that
     /// header.
     pub proxy_protocol: bool,
@@ -88,6 +92,7 @@ impl Default for ListenerConfig {
             tls_key: None,
             tls_client_ca: None,
             tls_client_cert: ClientCertificate::Required,
+            tls_ticket_sharing: Sharing::Tls,
             proxy_protocol: false,
             allow_anonymous: None,
             tcp_keepalive: Duration::from_secs(600),
@@ -141,7 +146,7 @@ impl ListenerConfig {
             }
         }
         if self.has_tls()
-            && let Err(found) = tls::load_tls(self)
+            && let Err(found) = tls::load_tls(self, &Arc::default())
         {
             problems.extend(found);
         }

@@ -4,7 +4,9 @@ mod waiting;
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
 use magpie_dial::TcpStream;
 use magpie_framing::client_hello::{self, HELLO_BYTES_MAX};
@@ -12,7 +14,7 @@ use magpie_framing::forwarded;
 use magpie_framing::proxy_header::{self, ProxyHeader};
 use magpie_framing::upgrade::{self, HEAD_BYTES_MAX, Refusal};
 use magpie_tls::CertificateNames;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest, Ready};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
@@ -79,7 +81,8 @@ pub async fn proxy_header(socket: &mut TcpStream) -> Result<Option<SocketAddr>, 
     }
 }
 
-/// Runs the TLS handshake and the WebSocket upgrade, as far as the listener uses them.
+/// Runs the TLS handshake and the WebSocket upgrade, as far as the listener uses them. Call it once the client has [`begun`]. `turn` is dropped when
+/// the expensive part is done, before anything waits for the client.
 ///
 /// Pass `admit_forwarded` if `remote` is a [trusted proxy](WebSocketConfig::trusts). It receives the client's address before the upgrade request is
 /// answered. Its refusal becomes an HTTP response, because a proxy takes a closed connection for a failure of the node.
@@ -93,14 +96,14 @@ pub async fn open(
     config: &WebSocketConfig,
     tls: Option<&Tls>,
     admit_forwarded: Option<impl FnOnce(SocketAddr) -> Result<(), Refusal>>,
+    turn: impl Send + 'static,
 ) -> Result<(Stream, Peer), OpeningError> {
     let Kind {
         transport,
         is_loopback,
         ..
     } = kind;
-    // Until the client has said what begins it, the connection costs no more than its socket.
-    begun(&socket, transport, config, is_loopback).await?;
+
     let mut peer = Peer {
         remote,
         transport,
@@ -108,10 +111,13 @@ pub async fn open(
     };
     let is_websocket = transport.is_websocket();
     let mut stream = match transport {
-        Transport::Tcp | Transport::Ws => Stream::Tcp(socket),
+        Transport::Tcp | Transport::Ws => {
+            drop(turn);
+            Stream::Tcp(socket)
+        }
         Transport::Tls | Transport::Wss => {
             // Boxed, so that who says nothing does not have the room for it.
-            let stream = Box::pin(handshake(tls, socket, is_websocket)).await?;
+            let stream = Box::pin(handshake(tls, socket, is_websocket, turn)).await?;
             peer.certificate = certificate(&stream).map(Arc::new);
             Stream::Tls(Box::new(stream))
         }
@@ -125,15 +131,20 @@ pub async fn open(
     Ok((stream, peer))
 }
 
-/// Waits for all of a ClientHello, or of the request for an upgrade.
-async fn begun(
+/// Waits for the client's first bytes: all of a ClientHello or of an upgrade request, or any of plain MQTT. Until then, a connection costs only its socket.
+///
+/// # Errors
+/// The bytes are not a ClientHello, or the socket failed.
+pub async fn begun(
     socket: &TcpStream,
-    transport: Transport,
+    kind: Kind,
     config: &WebSocketConfig,
-    is_loopback: bool,
 ) -> Result<(), OpeningError> {
-    match transport {
-        Transport::Tcp => Ok(()),
+    match kind.transport {
+        Transport::Tcp => match socket.real() {
+            Some(socket) => socket.readable().await.map_err(|_| OpeningError::Ended),
+            None => Ok(()),
+        },
         Transport::Tls | Transport::Wss => {
             let is_enough = |bytes: &[u8]| {
                 let complete = client_hello::is_complete(bytes);
@@ -143,7 +154,7 @@ async fn begun(
             waiting.await.map_err(OpeningError::Tls)
         }
         Transport::Ws => {
-            let rules = config.rules(is_loopback);
+            let rules = config.rules(kind.is_loopback);
             let is_enough = |bytes: &[u8]| Ok(upgrade::answer(bytes, rules).is_some());
             let waiting = waiting::wait_for::<HEAD_BYTES_MAX>(socket, is_enough);
             waiting.await.map_err(|_| OpeningError::Ended)
@@ -151,19 +162,39 @@ async fn begun(
     }
 }
 
+/// Whether a client that has [`begun`] has since closed the connection, even if its bytes are still unread. It makes no system call.
+pub async fn has_closed(socket: &TcpStream) -> bool {
+    match socket.real() {
+        Some(socket) => socket
+            .ready(Interest::READABLE | Interest::WRITABLE)
+            .await
+            .is_ok_and(Ready::is_read_closed),
+        None => false,
+    }
+}
+
 async fn handshake(
     tls: Option<&Tls>,
     socket: TcpStream,
     is_websocket: bool,
+    turn: impl Send + 'static,
 ) -> Result<TlsStream<TcpStream>, OpeningError> {
     // A listener with TLS is opened with its certificate only.
     let tls = tls.ok_or(OpeningError::Ended)?;
-    TlsAcceptor::from(tls.config(is_websocket))
-        .accept_with(socket, |session| {
-            session.set_buffer_limit(Some(TLS_BYTES_MAX));
-        })
-        .await
-        .map_err(OpeningError::Tls)
+    let mut accept = TlsAcceptor::from(tls.config(is_websocket)).accept_with(socket, |session| {
+        session.set_buffer_limit(Some(TLS_BYTES_MAX));
+    });
+    // The first poll answers the ClientHello. Its signature takes up to a millisecond, and established clients come first.
+    let first = magpie_task::spawn_background(move || {
+        let polled = Pin::new(&mut accept).poll(&mut Context::from_waker(Waker::noop()));
+        drop(turn);
+        (polled, accept)
+    });
+    match first.await.map_err(|_| OpeningError::Ended)? {
+        (Poll::Ready(outcome), _) => outcome,
+        (Poll::Pending, accept) => accept.await,
+    }
+    .map_err(OpeningError::Tls)
 }
 
 /// Of a certificate that the handshake has verified.

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use magpie_dial::TcpStream;
 use magpie_framing::frames::Violation;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::rustls::HandshakeKind;
 use tokio_rustls::server::TlsStream;
 
 use crate::websocket::WebSocket;
@@ -29,6 +30,16 @@ impl Stream {
             Self::Tcp(_) => false,
             Self::Tls(it) => it.get_ref().1.wants_write(),
             Self::Ws(it) => it.needs_flush(),
+        }
+    }
+
+    /// Whether its TLS session was resumed; `None` without TLS.
+    #[must_use]
+    pub fn is_resumed(&self) -> Option<bool> {
+        match self {
+            Self::Tcp(_) => None,
+            Self::Tls(it) => Some(it.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed)),
+            Self::Ws(it) => it.stream.is_resumed(),
         }
     }
 

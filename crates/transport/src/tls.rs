@@ -1,13 +1,14 @@
 //! TLS for listeners: the files that the configuration names, read again when the operator asks.
 
 mod refusal;
+mod tickets;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use magpie_tls::{Validity, authorities, certificates, private_key, provider};
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -17,6 +18,7 @@ use tokio_rustls::rustls::{Error, InconsistentKeys, ServerConfig};
 use crate::listener_config::{ClientCertificate, ListenerConfig};
 use magpie_config::Problem;
 pub use refusal::why_certificate_refused;
+pub use tickets::TicketKeys;
 
 /// What [ALPN](https://www.rfc-editor.org/rfc/rfc7301) calls MQTT. A client that offers protocols, but not this one, meant another server, and
 /// is refused by the handshake.
@@ -24,6 +26,9 @@ const ALPN_MQTT: &[u8] = b"mqtt";
 
 /// Below WebSocket there is HTTP.
 const ALPN_HTTP: &[u8] = b"http/1.1";
+
+/// A TLS 1.3 client may use each ticket only once, also on an attempt that fails, and a failover can take several.
+const TICKETS_PER_HANDSHAKE: usize = 4;
 
 /// The settings of new connections. Those that are there keep theirs.
 pub struct Tls {
@@ -64,11 +69,14 @@ impl Tls {
     }
 }
 
-/// Reads the files.
+/// Reads the files. Session tickets use `tickets`, so they outlive a reload.
 ///
 /// # Errors
 /// Everything that is wrong with them, by the keys of the configuration.
-pub fn load_tls(config: &ListenerConfig) -> Result<Loaded, Vec<Problem>> {
+pub fn load_tls(
+    config: &ListenerConfig,
+    tickets: &Arc<TicketKeys>,
+) -> Result<Loaded, Vec<Problem>> {
     let provider = provider();
     let mut problems = Vec::new();
     let mut of = |key: &str, result: Result<Option<_>, String>| {
@@ -108,9 +116,10 @@ pub fn load_tls(config: &ListenerConfig) -> Result<Loaded, Vec<Problem>> {
             // Whoever resumes a session shows no certificate again: one that has expired since would be good for ever.
             server.send_tls13_tickets = 0;
             server.session_storage = Arc::new(NoServerSessionStorage {});
-        } else if let Ok(ticketer) = ring::Ticketer::new() {
+        } else {
             // Tickets instead of a table of sessions.
-            server.ticketer = ticketer;
+            server.ticketer = Arc::clone(tickets) as _;
+            server.send_tls13_tickets = TICKETS_PER_HANDSHAKE;
         }
         Arc::new(server)
     };

@@ -23,7 +23,7 @@ const CLOSE_NORMAL: u16 = 1000;
 
 /// A connection that was upgraded.
 pub struct WebSocket {
-    stream: Stream,
+    pub(crate) stream: Stream,
     deframer: Deframer,
     /// The header of the frame that is being written, or a whole control frame.
     head: Head,

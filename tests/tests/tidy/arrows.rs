@@ -22,7 +22,8 @@ const ARROWS: &[(&str, &[&str])] = &[
         &["access", "codec", "config", "dial", "failpoint", "tls"],
     ),
     ("sink", &["codec", "dial", "failpoint", "tls"]),
-    ("transport", &["config", "dial", "framing", "tls"]),
+    ("task", &[]),
+    ("transport", &["config", "dial", "framing", "task", "tls"]),
     ("router", &["codec"]),
     ("session", &["codec"]),
     ("client", &["codec", "framing", "tls"]),
@@ -30,7 +31,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("inbox", &["codec", "failpoint", "session", "state"]),
     ("backup", &["history", "state"]),
     ("repository", &["backup", "failpoint", "state"]),
-    ("task", &[]),
     ("rpc", &["dial", "state", "task", "tls"]),
     ("raft", &["failpoint", "rpc", "state", "storage", "task"]),
     (

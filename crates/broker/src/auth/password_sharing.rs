@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use magpie_auth::{By, PasswordCache, PasswordSharing};
+use magpie_auth::{By, PasswordCache};
 use magpie_cluster::{Cluster, QueryError, Readiness};
+use magpie_config::Sharing;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -26,20 +27,15 @@ pub(crate) async fn run(
     access: Arc<Access>,
     registry: Arc<Registry>,
     cluster: Cluster,
-    sharing: PasswordSharing,
+    sharing: Sharing,
     stop: CancellationToken,
 ) {
     let cache = access.authenticator.password_cache();
     let Some(period) = cache.renew_every() else {
         return;
     };
-    let is_shared = match sharing {
-        PasswordSharing::Tls => cluster.requires_tls(),
-        PasswordSharing::Always => true,
-        PasswordSharing::Never => false,
-    };
     let share = async {
-        if is_shared {
+        if sharing.applies(cluster.requires_tls()) {
             serve(&cluster, Arc::clone(cache));
             tokio::join!(
                 fetch_when_ready(&cluster, cache),

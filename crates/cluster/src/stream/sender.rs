@@ -16,13 +16,13 @@ use bytes::{Bytes, BytesMut};
 use magpie_failpoint::{Size, fail_point};
 use magpie_state::partition::{AppendAnswer, Outcome, PartitionAnswer};
 use magpie_state::{ClientId, NodeId, PartitionId, Position};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tonic::Streaming;
 
 use super::append::{Appended, PendingWill, propose_append};
 use super::overdue::Overdue;
-use super::{Done, Item, OnDone, StreamParts};
+use super::{Batches, Done, Item, OnDone, StreamParts};
 use crate::interface::group_ids::group_of;
 use crate::partitions::query::SILENT_AFTER;
 use crate::{Committed, Exception, proto};
@@ -53,6 +53,7 @@ pub(super) struct Sender {
     unanswered: VecDeque<Batch>,
     next_seq: u64,
     overdue: Arc<Overdue>,
+    progress: watch::Sender<Batches>,
 }
 
 struct Batch {
@@ -117,6 +118,7 @@ impl Sender {
         parts: StreamParts,
         queued: mpsc::Receiver<Item>,
         overdue: Arc<Overdue>,
+        progress: watch::Sender<Batches>,
     ) -> Self {
         Self {
             partition,
@@ -126,6 +128,7 @@ impl Sender {
             unanswered: VecDeque::new(),
             next_seq: 1,
             overdue,
+            progress,
         }
     }
 
@@ -325,6 +328,11 @@ impl Sender {
             sent: Instant::now(),
         };
         fail_point!("stream.batched", [&batch.records]);
+        // Nobody waits for this number.
+        self.progress.send_if_modified(|it| {
+            it.built = batch.seq;
+            false
+        });
         self.next_seq += 1;
         self.unanswered.push_back(batch);
         true
@@ -407,6 +415,7 @@ impl Sender {
             _ => return Ok(0),
         }
         if let Some(batch) = self.unanswered.pop_front() {
+            self.progress.send_modify(|it| it.answered = seq);
             self.overdue.settle(&batch.given_up());
             batch.complete(index, &outcome, &last_words);
         }
@@ -607,7 +616,13 @@ mod tests {
             stop: CancellationToken::new(),
         };
         let (_, queued) = mpsc::channel(1);
-        let mut sender = Sender::new(PARTITION, parts, queued, Arc::new(Overdue::new()));
+        let mut sender = Sender::new(
+            PARTITION,
+            parts,
+            queued,
+            Arc::new(Overdue::new()),
+            watch::Sender::default(),
+        );
         sender.waiting.push_back(Item {
             records: Records::new(EncodedRecords::of(&[Record::NodeAlive { at_ms: 1 }]), None),
             queued: Instant::now(),

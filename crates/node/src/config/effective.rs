@@ -27,8 +27,8 @@ const PUBLIC_TYPES: &[&str] = &[
     "LogFormat",
     "NameSource",
     "OnFailure",
-    "PasswordSharing",
     "RatePolicy",
+    "Sharing",
     "TlsMode",
     "TrustedNetwork",
 ];

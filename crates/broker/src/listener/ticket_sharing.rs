@@ -1,0 +1,47 @@
+//! Exchanges the keys of TLS session tickets with the other nodes, outside Raft, so that none reaches a disk (ADR 28).
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use magpie_cluster::Readiness;
+
+use crate::context::NodeContext;
+
+/// The kind of the query. Its body has the keys of the caller, and its answer those of the other node.
+const EXCHANGE: &str = "tickets.exchange";
+/// The interval that spreads a rotated key, and repairs a lost exchange.
+const EXCHANGE_EVERY: Duration = Duration::from_secs(60);
+
+/// Runs until the node stops.
+pub(crate) async fn run(node: Arc<NodeContext>) {
+    let (listener, cluster, keys) = (&node.config.listener, &node.cluster, &node.ticket_keys);
+    let has_tickets = listener.has_tls() && listener.tls_client_ca.is_none();
+    if !has_tickets || !listener.tls_ticket_sharing.applies(cluster.requires_tls()) {
+        return;
+    }
+    let served = Arc::clone(keys);
+    let handler = move |_: String, body: Bytes| {
+        served.merge(&body, Instant::now());
+        Box::pin(std::future::ready(Ok(served.export(Instant::now()).into()))) as _
+    };
+    cluster.answer_queries(EXCHANGE, Arc::new(handler));
+    let exchanges = async {
+        let mut readiness = cluster.readiness();
+        while readiness
+            .wait_for(|it| *it == Readiness::Ready)
+            .await
+            .is_ok()
+        {
+            let replies = cluster
+                .ask_all(EXCHANGE, keys.export(Instant::now()).into())
+                .await;
+            for answer in replies.into_iter().filter_map(|reply| reply.answer.ok()) {
+                keys.merge(&answer, Instant::now());
+            }
+            // A node that was not ready may have missed the start of another.
+            let _ = tokio::time::timeout(EXCHANGE_EVERY, readiness.changed()).await;
+        }
+    };
+    node.stop.run_until_cancelled(exchanges).await;
+}
