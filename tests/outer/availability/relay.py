@@ -1,0 +1,64 @@
+"""Two nodes that cannot reach each other keep serving through the third, with TLS between nodes."""
+
+import time
+from pathlib import Path
+
+import packets
+from network import Network
+from nodes import Cluster, Node
+from report import check, wait_until
+from rig import alarms, metric, secure
+
+# Longer than `cluster.down_after`.
+CUT_S = 12
+TOPICS = 32
+
+
+def connected(node: Node, client_id: str) -> packets.Raw:
+    client = packets.Raw(node.mqtt, packets.connect(client_id, 4), host=node.host)
+    check(client.expect(packets.CONNACK)[1] == 0, f"{node.name} refuses {client_id}")
+    return client
+
+
+def publish_to_all_partitions(publisher: packets.Raw, seconds: float) -> float:
+    """Returns the longest wait for the acknowledgements."""
+    end, longest = time.monotonic() + seconds, 0.0
+    while (began := time.monotonic()) < end:
+        publisher.send(b"".join(packets.publish(f"load/{it}", b"x", 1, it + 1, 4) for it in range(TOPICS)))
+        for _ in range(TOPICS):
+            publisher.expect(packets.PUBACK)
+        longest = max(longest, time.monotonic() - began)
+        time.sleep(0.05)
+    return longest
+
+
+def run(magpie: Path) -> str:
+    with Network() as network:
+        cluster = Cluster(magpie, network=network)
+        secure(cluster)
+        with cluster:
+            first, second, third = cluster.nodes
+            publisher, subscriber = connected(first, "publisher"), connected(second, "subscriber")
+            subscriber.send(packets.subscribe(["direct"], version=4))
+            subscriber.expect(packets.SUBACK)
+            publish_to_all_partitions(publisher, 3)
+
+            network.cut((first.host, second.host), (second.host, first.host))
+            stall = publish_to_all_partitions(publisher, CUT_S)
+            network.check_cut()
+            check(all(node.is_ready() for node in cluster.nodes), "a node is not ready")
+            check(f"reaches {second.name} only through {third.name}" in alarms(first), f"the alarms are {alarms(first)}")
+            # QoS 0 does not pass through a leader.
+            publisher.send(packets.publish("direct", b"across", 0, version=4))
+            check(subscriber.expect(packets.PUBLISH).endswith(b"across"), "another message arrived")
+            check(metric(cluster.nodes, "magpie_members_relayed") == 2, "the metric does not count both ends")
+
+            network.heal()
+            back = publish_to_all_partitions(publisher, 8)
+            wait_until("the nodes connect directly again", 60, lambda: metric(cluster.nodes, "magpie_members_relayed") == 0, every=0.5)
+            third.kill()
+            publish_to_all_partitions(publisher, 1)
+            return f"acknowledgements stalled for {stall:.2f} s at the cut, and {back:.2f} s at the return"
+
+
+CASES = {"relay: two nodes are cut from each other": run}
