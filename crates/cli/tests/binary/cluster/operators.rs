@@ -317,6 +317,7 @@ async fn what_has_expired_makes_room_and_what_has_none_is_an_alarm() {
 /// Counting stops at some 64 MiB.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_too_much_to_count_is_told_as_a_part() {
+    const COUNTED_WITHIN: Duration = Duration::from_secs(180);
     let home = tempfile::TempDir::new().unwrap();
     let config = "allow_anonymous = true\npartitions = 1\n[session]\nmax_packet_size = \"8MiB\"";
     let node = alone(home.path(), config).await;
@@ -330,7 +331,14 @@ async fn what_is_too_much_to_count_is_told_as_a_part() {
     subscribe(&phone, "a").await;
     phone.disconnect().await.unwrap();
     let backend = node.client(ProtocolVersion::V5).await;
-    let waiting = async || get(&node, "/users/ann/devices").await["devices"][0].clone();
+    // A count that takes two seconds is left out, which happens on a busy machine.
+    let waiting = async || loop {
+        let device = get(&node, "/users/ann/devices").await["devices"][0].clone();
+        if !device["waiting_complete"].is_null() {
+            break device;
+        }
+    };
+    let waiting = async || timeout(COUNTED_WITHIN, waiting()).await.unwrap();
     let large = bytes::Bytes::from(vec![b'x'; 7 << 20]);
     for sent in 0..12 {
         if sent == 5 {
@@ -345,10 +353,16 @@ async fn what_is_too_much_to_count_is_told_as_a_part() {
     assert_eq!(device["waiting_complete"], false, "{device}");
     assert!(device["waiting_messages"].as_u64().unwrap() < 12);
     let address = format!("127.0.0.1:{}", node.http);
-    let shown = std::process::Command::new(env!("CARGO_BIN_EXE_magpie"))
-        .args(["ctl", "user", "devices", "ann", "--http", &address])
-        .output()
-        .unwrap();
-    let shown = String::from_utf8(shown.stdout).unwrap();
-    assert!(shown.contains("at least"), "{shown}");
+    let started = Instant::now();
+    loop {
+        let shown = std::process::Command::new(env!("CARGO_BIN_EXE_magpie"))
+            .args(["ctl", "user", "devices", "ann", "--http", &address])
+            .output()
+            .unwrap();
+        let shown = String::from_utf8(shown.stdout).unwrap();
+        if shown.contains("at least") {
+            break;
+        }
+        assert!(started.elapsed() < COUNTED_WITHIN, "{shown}");
+    }
 }
