@@ -14,7 +14,7 @@ ENV CARGO_NET_RETRY=10
 COPY . .
 RUN cargo build --locked --profile "${PROFILE}" --package magpie-cli --bin magpie \
     && cp "target/${PROFILE}/magpie" /magpie \
-    && strip --strip-debug /magpie \
+    && strip /magpie \
     && rm -rf target
 
 FROM ${RUNTIME}
