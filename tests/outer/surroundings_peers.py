@@ -131,6 +131,10 @@ def share_of_a_cut_off_leader(magpie):
         publisher.publish(topic, b"before", 1)
         check(member.take(1)[0].payload == b"before", "another message")
         others = [node for node in cluster.nodes if node not in (reader, leader)]
+        # The reader keeps its connections with the leader, but gets no new ones. Otherwise it would relay, and the leader would stay.
+        rules = "; ".join(f"chain {hook} {{ type filter hook {hook} priority 0; ip {side} {reader.host} tcp flags == syn drop; }}"
+                          for hook, side in (("input", "saddr"), ("output", "daddr")))
+        run("ip", "netns", "exec", network.namespaces[cluster.nodes.index(leader)], "nft", f"table ip no_relay {{ {rules}; }}")
         network.cut(*((a.host, b.host) for node in others for a, b in ((node, leader), (leader, node))))
         wait_until("another leader", 40, lambda: any(leads(node, partition) for node in others))
         publisher.publish(topic, b"behind the cut", 1)
