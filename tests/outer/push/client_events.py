@@ -76,8 +76,12 @@ def message_after_a_crash(site):
 def last_seen(site):
     victim = site.nodes[1]
     site.device("visitor", "inbox/4").leave()
+    wait_for_presence(site, "visitor", "disconnected")
     second_visit = now_ms()
-    site.device("visitor", "inbox/4", victim).leave()
+    visitor = site.device("visitor", "inbox/4", victim)
+    # Without this, the next wait could end with the first visit's event, before the node has read the DISCONNECT.
+    wait_for_presence(site, "visitor", "connected")
+    visitor.leave()
     wait_for_presence(site, "visitor", "disconnected")
     left = now_ms()
     device = stranded(site, "crashed", "inbox/5", victim)
