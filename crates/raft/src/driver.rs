@@ -254,9 +254,14 @@ impl<M: StateMachine> AppliedState<M> {
         self.store.unreadable()
     }
 
-    /// Whether the state machine asks for an early checkpoint, for example to have rows copied out of the log.
+    /// Whether the state machine asks for an early checkpoint, for example to have rows copied out of the log. One is also due if the last has a
+    /// damaged record that the state has deleted since: nothing repairs it, and every snapshot would fail on it.
     pub(super) fn wants_checkpoint(&self) -> bool {
-        self.with_state(M::wants_checkpoint)
+        let records = self.records();
+        self.with_state(|state| {
+            let is_deleted = |position| !state.holds_record(position);
+            state.wants_checkpoint() || !records.damaged(1, is_deleted).is_empty()
+        })
     }
 
     /// Returns the bytes of commands applied since the last checkpoint, and whether any entry was applied.

@@ -375,6 +375,7 @@ impl NetSnapshot<Types> for MemberClient {
         );
         tokio::select! {
             sent = sending => {
+                let sent = sent.inspect_err(|status| tracing::debug!(%status, "cannot send a snapshot"));
                 sent.map_err(|status| StreamingError::Unreachable(Unreachable::new(&status)))
             }
             closed = cancel => Err(StreamingError::Closed(closed)),
