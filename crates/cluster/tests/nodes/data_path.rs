@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::node::sessions::{key_led_by, separate_nodes, stop, submit};
 use crate::node::{
-    PATIENCE, assert_committed, client, delivered, head, message, nodes, nodes_with, publish,
+    Node, PATIENCE, assert_committed, client, delivered, head, message, nodes, nodes_with, publish,
     restart, subscribe,
 };
 
@@ -89,6 +89,7 @@ async fn direct_messages_reach_the_nodes_that_have_subscribers() {
             .is_direct(&TopicName::from_static("chat/1"))
     );
     subscribe(&nodes[1], "telemetry/#").await;
+    until_it_forwards(&nodes[0]).await;
     let count = 500;
     let mut outcomes = Vec::new();
     for number in 0..count {
@@ -128,11 +129,30 @@ async fn direct_messages_reach_the_nodes_that_have_subscribers() {
     }
 }
 
+/// A node acknowledges no direct message until it has confirmed the control group's leader, which may just have changed.
+async fn until_it_forwards(node: &Node) {
+    let confirmed = async {
+        loop {
+            let (done, outcome) = oneshot::channel();
+            let done = Box::new(move |outcome| {
+                let _ = done.send(outcome);
+            });
+            node.cluster.forward(Vec::new(), Some(done));
+            if outcome.await.unwrap() == DirectOutcome::Received {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, confirmed).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_link_goes_on_when_the_other_node_has_started_anew() {
     let mut nodes = nodes(3, &["telemetry/#"]).await;
     for life in 0..2 {
         subscribe(&nodes[1], "telemetry/#").await;
+        until_it_forwards(&nodes[0]).await;
         for number in 0..10 {
             let payload = format!("{life}-{number}");
             let direct = Direct {

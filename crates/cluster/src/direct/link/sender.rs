@@ -160,12 +160,13 @@ impl LinkQueue {
 
     /// Closes the link, and completes unacknowledged messages with `outcome`.
     pub(super) fn close(&self, outcome: DirectOutcome) {
-        self.inner.stop.cancel();
         let left = {
             let mut queue = self.inner.queue.lock();
             queue.closed = true;
             std::mem::take(&mut queue.messages)
         };
+        // Only now, because the link's task would close it with another outcome.
+        self.inner.stop.cancel();
         left.into_iter()
             .filter_map(|queued| queued.pending)
             .for_each(|pending| pending.settle(outcome));
