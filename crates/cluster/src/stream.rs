@@ -6,6 +6,7 @@
 //! acknowledge.
 
 mod append;
+mod batch;
 mod held;
 mod overdue;
 mod sender;

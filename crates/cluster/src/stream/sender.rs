@@ -1,4 +1,4 @@
-//! The task behind a stream: builds batches, sends them to the partition's current leader, and resends unanswered ones.
+//! The task behind a stream: sends batches to the partition's current leader, and resends unanswered ones.
 //!
 //! It treats records as opaque bytes. A *link* here is the call to the leader, not a peer link of the direct class.
 //!
@@ -12,29 +12,24 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use magpie_failpoint::{Size, fail_point};
-use magpie_state::partition::{AppendAnswer, Outcome, PartitionAnswer};
-use magpie_state::{ClientId, NodeId, PartitionId, Position};
+use magpie_failpoint::fail_point;
+use magpie_state::partition::{AppendAnswer, PartitionAnswer};
+use magpie_state::{NodeId, PartitionId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tonic::Streaming;
 
 use super::append::{Appended, PendingWill, propose_append};
+use super::batch::{Batch, Member};
 use super::overdue::Overdue;
-use super::{Batches, Done, Item, OnDone, StreamParts};
+use super::{Batches, Done, Item, StreamParts};
 use crate::interface::group_ids::group_of;
 use crate::partitions::query::SILENT_AFTER;
-use crate::{Committed, Exception, proto};
+use crate::proto;
 
 /// Maximum number of batches in flight. The partition must remember more outcomes than this, to answer every batch that is resent.
 const WINDOW: usize = 8;
 const _: () = assert!((WINDOW as u64) < magpie_state::partition::ANSWERS_KEPT);
-/// Maximum size of a batch, unless it holds a single larger submission.
-const BATCH_BYTES: Size<usize> = Size::new(256 << 10, "log segment", 4 << 10);
-/// Maximum number of records in a batch.
-const BATCH_RECORDS: u32 = 8192;
-const _: () = assert!(BATCH_RECORDS <= magpie_state::RECORDS_PER_BATCH_MAX);
 /// Interval between deadline checks.
 const DEADLINES_EVERY: Duration = Duration::from_millis(200);
 /// Delay before a retry when there is no leader, or the last attempt failed.
@@ -54,28 +49,6 @@ pub(super) struct Sender {
     next_seq: u64,
     overdue: Arc<Overdue>,
     progress: watch::Sender<Batches>,
-}
-
-struct Batch {
-    seq: u64,
-    records: Bytes,
-    count: u32,
-    has_control: bool,
-    members: Vec<Member>,
-    sent: Instant,
-}
-
-/// One submission in a batch; its records are `first..first + count`.
-struct Member {
-    first: u32,
-    count: u32,
-    queued: Instant,
-    is_patient: bool,
-    /// The publisher, which is marked overdue if the deadline passes.
-    client: Option<ClientId>,
-    /// `None` once the deadline has passed and the outcome was reported as unknown.
-    done: Option<OnDone>,
-    _bytes: tokio::sync::OwnedSemaphorePermit,
 }
 
 /// The connection to the leader: the local Raft group, or a gRPC stream to another node.
@@ -275,57 +248,8 @@ impl Sender {
 
     /// Builds a batch from the waiting submissions. Returns false if there are none.
     fn make_batch(&mut self) -> bool {
-        let mut members = Vec::new();
-        let mut parts: Vec<Bytes> = Vec::new();
-        let (mut bytes, mut count, mut has_control) = (0, 0u32, false);
-        while let Some(item) = self.waiting.front() {
-            let next = &item.records.encoded;
-            let full =
-                bytes + next.size() > BATCH_BYTES.get() || count + next.count() > BATCH_RECORDS;
-            if full && count > 0 {
-                break;
-            }
-            let Some(item) = self.waiting.pop_front() else {
-                break;
-            };
-            let Item {
-                records,
-                queued,
-                done,
-                _bytes,
-            } = item;
-            bytes += records.encoded.size();
-            has_control |= records.encoded.must_read();
-            members.push(Member {
-                first: count,
-                count: records.encoded.count(),
-                queued,
-                is_patient: records.is_patient,
-                client: records.client,
-                done: Some(done),
-                _bytes,
-            });
-            count += records.encoded.count();
-            parts.push(records.encoded.into_bytes());
-        }
-        if count == 0 {
+        let Some(batch) = Batch::take(self.next_seq, &mut self.waiting) else {
             return false;
-        }
-        let records = match <[Bytes; 1]>::try_from(parts) {
-            Ok([only]) => only,
-            Err(parts) => {
-                let mut joined = BytesMut::with_capacity(bytes);
-                parts.iter().for_each(|part| joined.extend_from_slice(part));
-                joined.freeze()
-            }
-        };
-        let batch = Batch {
-            seq: self.next_seq,
-            records,
-            count,
-            has_control,
-            members,
-            sent: Instant::now(),
         };
         fail_point!("stream.batched", [&batch.records]);
         // Nobody waits for this number.
@@ -489,91 +413,6 @@ impl Link {
             },
         }
     }
-}
-
-impl Batch {
-    /// The client of each submission that was answered with [`Done::Unknown`].
-    fn given_up(&self) -> Vec<ClientId> {
-        let members = self.members.iter().filter(|member| member.done.is_none());
-        members.filter_map(|member| member.client.clone()).collect()
-    }
-
-    /// Gives each submission its part of the outcome. `index` is the batch's log index, if known.
-    fn complete(self, index: Option<u64>, outcome: &Outcome, last_words: &[PendingWill]) {
-        let exceptions = exceptions(outcome);
-        for member in self.members {
-            let Some(done) = member.done else { continue };
-            let first = index.map(|index| Position::at(index, member.first));
-            if outcome.is_empty() {
-                done(Done::Taken {
-                    committed: Committed {
-                        first,
-                        exceptions: Vec::new(),
-                    },
-                    foreign: Vec::new(),
-                    attached: Vec::new(),
-                    last_words: Vec::new(),
-                });
-                continue;
-            }
-            let mine = member.first..member.first + member.count;
-            let of_mine = |ordinals: &[u32]| -> Vec<u32> {
-                let ordinals = ordinals.iter().filter(|ordinal| mine.contains(ordinal));
-                ordinals.map(|ordinal| ordinal - member.first).collect()
-            };
-            let exceptions = exceptions.iter().filter(|(of, _)| mine.contains(of));
-            let exceptions = exceptions.map(|(of, exception)| (of - member.first, *exception));
-            let foreign = of_mine(&outcome.foreign);
-            let attached = outcome
-                .attached
-                .iter()
-                .filter(|attached| mine.contains(&attached.ordinal));
-            let attached = attached.map(|attached| magpie_state::partition::Attached {
-                ordinal: attached.ordinal - member.first,
-                ..attached.clone()
-            });
-            let last_words = last_words.iter().filter(|it| mine.contains(&it.attach));
-            let last_words = last_words.map(|it| PendingWill {
-                attach: it.attach - member.first,
-                ..*it
-            });
-            done(Done::Taken {
-                committed: Committed {
-                    first,
-                    exceptions: exceptions.collect(),
-                },
-                foreign,
-                attached: attached.collect(),
-                last_words: last_words.collect(),
-            });
-        }
-    }
-}
-
-/// The records that were rejected or deduplicated, and why, by ascending ordinal.
-fn exceptions(outcome: &Outcome) -> Vec<(u32, Exception)> {
-    let all = |ordinals: &[u32], exception| {
-        ordinals
-            .iter()
-            .map(move |of| (*of, exception))
-            .collect::<Vec<_>>()
-    };
-    let duplicates = outcome.duplicates.iter().map(|of| {
-        let first = outcome.originals.iter().find(|(it, _)| it == of);
-        (*of, Exception::Repeated(first.map(|(_, first)| *first)))
-    });
-    let mut exceptions: Vec<_> = duplicates.collect();
-    exceptions.extend(all(&outcome.refused, Exception::Refused));
-    exceptions.extend(all(&outcome.full, Exception::Full));
-    exceptions.extend(all(&outcome.conflicting, Exception::Conflicting));
-    exceptions.extend(
-        outcome
-            .rejected
-            .iter()
-            .map(|(of, why)| (*of, Exception::Rejected(*why))),
-    );
-    exceptions.sort_unstable_by_key(|(of, _)| *of);
-    exceptions
 }
 
 #[cfg(test)]

@@ -1,0 +1,188 @@
+//! A numbered batch of a stream: joins submissions, and splits the partition's outcome among them again.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::{Bytes, BytesMut};
+use magpie_failpoint::Size;
+use magpie_state::partition::{Attached, Outcome};
+use magpie_state::{ClientId, Position};
+use tokio::time::Instant;
+
+use super::append::PendingWill;
+use super::{Done, Item, OnDone};
+use crate::{Committed, Exception};
+
+/// Maximum size of a batch, unless it holds a single larger submission.
+const BATCH_BYTES: Size<usize> = Size::new(256 << 10, "log segment", 4 << 10);
+/// Maximum number of records in a batch.
+const BATCH_RECORDS: u32 = 8192;
+const _: () = assert!(BATCH_RECORDS <= magpie_state::RECORDS_PER_BATCH_MAX);
+
+pub(super) struct Batch {
+    pub(super) seq: u64,
+    pub(super) records: Bytes,
+    pub(super) count: u32,
+    pub(super) has_control: bool,
+    pub(super) members: Vec<Member>,
+    pub(super) sent: Instant,
+}
+
+/// One submission in a batch; its records are `first..first + count`.
+pub(super) struct Member {
+    first: u32,
+    count: u32,
+    pub(super) queued: Instant,
+    pub(super) is_patient: bool,
+    /// The publisher, which is marked overdue if the deadline passes.
+    pub(super) client: Option<ClientId>,
+    /// `None` once the deadline has passed and the outcome was reported as unknown.
+    pub(super) done: Option<OnDone>,
+    _bytes: tokio::sync::OwnedSemaphorePermit,
+}
+
+impl Batch {
+    /// Takes as many of the waiting submissions as fit; `None` if there are none.
+    pub(super) fn take(seq: u64, waiting: &mut VecDeque<Item>) -> Option<Self> {
+        let mut members = Vec::new();
+        let mut parts: Vec<Bytes> = Vec::new();
+        let (mut bytes, mut count, mut has_control) = (0, 0u32, false);
+        while let Some(item) = waiting.front() {
+            let next = &item.records.encoded;
+            let full =
+                bytes + next.size() > BATCH_BYTES.get() || count + next.count() > BATCH_RECORDS;
+            if full && count > 0 {
+                break;
+            }
+            let Some(item) = waiting.pop_front() else {
+                break;
+            };
+            let Item {
+                records,
+                queued,
+                done,
+                _bytes,
+            } = item;
+            bytes += records.encoded.size();
+            has_control |= records.encoded.must_read();
+            members.push(Member {
+                first: count,
+                count: records.encoded.count(),
+                queued,
+                is_patient: records.is_patient,
+                client: records.client,
+                done: Some(done),
+                _bytes,
+            });
+            count += records.encoded.count();
+            parts.push(records.encoded.into_bytes());
+        }
+        if count == 0 {
+            return None;
+        }
+        let records = match <[Bytes; 1]>::try_from(parts) {
+            Ok([only]) => only,
+            Err(parts) => {
+                let mut joined = BytesMut::with_capacity(bytes);
+                parts.iter().for_each(|part| joined.extend_from_slice(part));
+                joined.freeze()
+            }
+        };
+        Some(Self {
+            seq,
+            records,
+            count,
+            has_control,
+            members,
+            sent: Instant::now(),
+        })
+    }
+
+    /// The client of each submission that was answered with [`Done::Unknown`].
+    pub(super) fn given_up(&self) -> Vec<ClientId> {
+        let members = self.members.iter().filter(|member| member.done.is_none());
+        members.filter_map(|member| member.client.clone()).collect()
+    }
+
+    /// Gives each submission its part of the outcome. `index` is the batch's log index, if known.
+    pub(super) fn complete(
+        self,
+        index: Option<u64>,
+        outcome: &Outcome,
+        last_words: &[PendingWill],
+    ) {
+        let mut exceptions = ByOrdinal::new(exceptions(outcome));
+        let mut foreign = ByOrdinal::new(outcome.foreign.iter().map(|of| (*of, ())));
+        let mut attached = ByOrdinal::new(outcome.attached.iter().map(|it| (it.ordinal, it)));
+        let mut last_words = ByOrdinal::new(last_words.iter().map(|it| (it.attach, it)));
+        for Member {
+            first,
+            count,
+            done,
+            _bytes,
+            ..
+        } in self.members
+        {
+            let Some(done) = done else { continue };
+            let attached = attached.take(first, count);
+            let last_words = last_words.take(first, count);
+            done(Done::Taken {
+                committed: Committed {
+                    first: index.map(|index| Position::at(index, first)),
+                    exceptions: exceptions.take(first, count).collect(),
+                },
+                foreign: foreign.take(first, count).map(|(of, ())| of).collect(),
+                attached: attached
+                    .map(|(ordinal, it)| Attached {
+                        ordinal,
+                        ..it.clone()
+                    })
+                    .collect(),
+                last_words: last_words
+                    .map(|(attach, it)| PendingWill { attach, ..*it })
+                    .collect(),
+            });
+        }
+    }
+}
+
+/// Results for some records of a batch, by ascending ordinal.
+struct ByOrdinal<T>(VecDeque<(u32, T)>);
+
+impl<T> ByOrdinal<T> {
+    fn new(results: impl IntoIterator<Item = (u32, T)>) -> Self {
+        let mut results = Vec::from_iter(results);
+        results.sort_by_key(|(of, _)| *of);
+        Self(results.into())
+    }
+
+    /// Takes the results of `count` records from `first`, with ordinals that count from there. It drops the earlier ones.
+    fn take(&mut self, first: u32, count: u32) -> impl Iterator<Item = (u32, T)> {
+        let results =
+            std::iter::from_fn(move || self.0.pop_front_if(|(of, _)| *of < first + count));
+        results.filter_map(move |(of, result)| Some((of.checked_sub(first)?, result)))
+    }
+}
+
+/// The records that were rejected or deduplicated, and why.
+fn exceptions(outcome: &Outcome) -> Vec<(u32, Exception)> {
+    let all = |ordinals: &[u32], exception| {
+        ordinals
+            .iter()
+            .map(move |of| (*of, exception))
+            .collect::<Vec<_>>()
+    };
+    let originals = BTreeMap::from_iter(outcome.originals.iter().copied());
+    let duplicates = outcome.duplicates.iter();
+    let duplicates = duplicates.map(|of| (*of, Exception::Repeated(originals.get(of).copied())));
+    let mut exceptions: Vec<_> = duplicates.collect();
+    exceptions.extend(all(&outcome.refused, Exception::Refused));
+    exceptions.extend(all(&outcome.full, Exception::Full));
+    exceptions.extend(all(&outcome.conflicting, Exception::Conflicting));
+    exceptions.extend(
+        outcome
+            .rejected
+            .iter()
+            .map(|(of, why)| (*of, Exception::Rejected(*why))),
+    );
+    exceptions
+}
