@@ -52,6 +52,7 @@ use crate::sessions::topic_memberships::TopicMemberships;
 use crate::stream::{Records, Stream, answer_with};
 use crate::tail::barrier::TailBarrier;
 use crate::tail::{Feeds, Interest, TailParts};
+use crate::topics::retained::settle_calls::SettleCalls;
 use crate::topics::retained::write_behind::WriteBehind;
 use crate::{
     Config, ConfigError, Direct, DirectOutcome, Error, Fatal, Load, NodeLoad, Readiness,
@@ -76,6 +77,7 @@ pub(crate) struct Subsystems {
     pub(crate) links: Links,
     pub(crate) forwarder: Forwarder,
     pub(crate) arrivals: RetainedFlush,
+    pub(crate) settle_calls: SettleCalls,
     pub(crate) identity: Arc<Identity>,
     pub(crate) interest: Interest,
     /// Set once the number of partitions is known.

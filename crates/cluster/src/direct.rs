@@ -5,4 +5,5 @@
 
 pub(crate) mod forwarder;
 pub(crate) mod link;
+pub(crate) mod rounds;
 pub(crate) mod routes;

@@ -56,6 +56,7 @@ use crate::stream::{Stream, StreamParts};
 use crate::tail::barrier::{AdaptiveTimeout, TailBarrier};
 use crate::tail::{Feeds, Interest, TailParts};
 use crate::topics::retained::expiry;
+use crate::topics::retained::settle_calls::SettleCalls;
 use crate::topics::retained::write_behind::WriteBehind;
 use crate::topics::scheduled::Scheduler;
 use crate::{Config, Event, Events, Fatal, StartError};
@@ -199,6 +200,7 @@ async fn start(config: Config) -> Result<(Cluster, Events), StartError> {
             local,
             tls,
             arrivals: RetainedFlush::new(channels.clone(), config.retained_wait(), stop.clone()),
+            settle_calls: SettleCalls::new(channels.clone(), config.retained_wait(), stop.clone()),
             retained_wait: config.retained_wait(),
             routes: Routes::start(
                 local,

@@ -4,9 +4,9 @@
 use futures::future::BoxFuture;
 use futures::future::join_all;
 use magpie_codec::{TopicFilter, TopicName};
-use magpie_state::{NodeId, PartitionId};
+use magpie_state::PartitionId;
 use tokio::time::timeout;
-use tonic::{Code, Request, Status};
+use tonic::Status;
 
 use super::Cluster;
 use crate::partitions::query::topic_filters;
@@ -123,13 +123,15 @@ impl Cluster {
             partitions.dedup();
             let others = self.inner.control.reachable_others();
             let here = self.settle_here(&partitions, filters);
-            let elsewhere = others
-                .into_iter()
-                .map(|node| self.settle_at(node, &partitions, filters));
-            let (mut indexes, elsewhere) = tokio::join!(here, join_all(elsewhere));
+            let elsewhere = self.inner.settle_calls.ask(&others, &partitions, filters);
+            let (mut indexes, elsewhere) = tokio::join!(here, elsewhere);
             for remote in elsewhere {
-                for (index, remote) in indexes.iter_mut().zip(remote) {
-                    *index = remote.max(*index);
+                let Some(remote) = remote else {
+                    count_given_up();
+                    continue;
+                };
+                for (index, partition) in indexes.iter_mut().zip(&partitions) {
+                    *index = remote.get(partition).map_or(*index, |it| (*it).max(*index));
                 }
             }
             partitions.into_iter().zip(indexes).collect()
@@ -149,31 +151,6 @@ impl Cluster {
         };
         let settled = join_all(settling).await.into_iter();
         settled.map(index_or_zero).collect()
-    }
-
-    /// Asks `node` to commit its matching retained messages. An older release lacks this call, and is not waited for.
-    async fn settle_at(
-        &self,
-        node: NodeId,
-        partitions: &[PartitionId],
-        filters: &[TopicFilter],
-    ) -> Vec<u64> {
-        let channel = self.inner.channels.forwarding(node);
-        let mut client = proto::links_client::LinksClient::new(channel);
-        let mut request = Request::new(proto::SettleRetainedRequest {
-            partitions: partitions.iter().map(|it| u32::from(it.0)).collect(),
-            filters: filters.iter().map(|it| it.as_str().to_owned()).collect(),
-        });
-        request.set_timeout(self.inner.retained_wait);
-        let settled = timeout(self.inner.retained_wait, client.settle_retained(request)).await;
-        match settled {
-            Ok(Ok(reply)) => reply.into_inner().indexes,
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Vec::new(),
-            Ok(Err(_)) | Err(_) => {
-                count_given_up();
-                Vec::new()
-            }
-        }
     }
 
     /// Serves another node's `SettleRetained` call.

@@ -5,4 +5,5 @@
 
 pub(crate) mod expiry;
 pub(crate) mod read;
+pub(crate) mod settle_calls;
 pub(crate) mod write_behind;
