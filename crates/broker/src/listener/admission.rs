@@ -1,7 +1,8 @@
 //! Admits new connections at the rate at which the cluster can finish them (ADR 38).
 //!
 //! A connection needs a turn before any work is spent on it. A used turn is given out again only after a round: the time in which the node's
-//! pending writes commit. So the rate falls as soon as acknowledgements get slower, and the other connections wait here, where they delay nobody.
+//! pending writes commit. Slow rounds also have fewer turns. So the rate falls as soon as acknowledgements get slower, and the other connections wait
+//! here, where they delay nobody.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -9,14 +10,18 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Semaphore;
 
-/// The connections that begin in one round. Their work is what an established client may have to wait for.
-const TURNS_PER_CPU: usize = 16;
+/// The connections per CPU that begin in one round. Their work is what an established client may have to wait for.
+const TURNS_MIN: usize = 4;
+const TURNS_MAX: usize = 64;
+/// A quicker round adds turns, and a slower one halves them.
+const QUICK_ROUND: Duration = Duration::from_millis(10);
+const SLOW_ROUND: Duration = Duration::from_millis(40);
 /// A partition without a leader slows admission down, but does not stop it.
 const ROUND_MAX: Duration = Duration::from_millis(500);
 
 /// The queue of one listener. Each has its own, so that a backend on plain TCP does not wait behind TLS handshakes.
 pub(super) struct Admission {
-    turns: usize,
+    turns_min: usize,
     free: Semaphore,
     used: Semaphore,
 }
@@ -27,10 +32,10 @@ pub(super) struct Turn(Arc<Admission>);
 impl Admission {
     pub(super) fn new() -> Arc<Self> {
         let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        let turns = cpus * TURNS_PER_CPU;
+        let turns_min = cpus * TURNS_MIN;
         Arc::new(Self {
-            turns,
-            free: Semaphore::new(turns),
+            turns_min,
+            free: Semaphore::new(turns_min),
             used: Semaphore::new(0),
         })
     }
@@ -44,14 +49,23 @@ impl Admission {
 
     /// Frees the used turns after each `round`, for ever. It waits for half of them, so that occasional connections cause few rounds.
     pub(super) async fn renew<F: Future<Output = ()>>(&self, round: impl Fn() -> F) {
-        let half = self.turns / 2;
-        while let Ok(permits) = self.used.acquire_many(half as u32).await {
+        let mut turns = self.turns_min;
+        while let Ok(permits) = self.used.acquire_many(turns as u32 / 2).await {
             permits.forget();
-            let used = half + self.used.forget_permits(self.turns);
+            let used = turns / 2 + self.used.forget_permits(turns);
+            let began = tokio::time::Instant::now();
             // The admitted connections get to run first.
             tokio::task::yield_now().await;
             let _ = tokio::time::timeout(ROUND_MAX, round()).await;
-            self.free.add_permits(used);
+            let next = match began.elapsed() {
+                time if time < QUICK_ROUND => turns + self.turns_min,
+                time if time > SLOW_ROUND => turns.div_ceil(2),
+                _ => turns,
+            };
+            let next = next.clamp(self.turns_min, self.turns_min * (TURNS_MAX / TURNS_MIN));
+            // At least half of the turns were used, so this covers their loss.
+            self.free.add_permits(used + next - turns);
+            turns = next;
         }
     }
 }
@@ -64,47 +78,51 @@ impl Drop for Turn {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use tokio::task::unconstrained;
+
     use super::*;
 
-    const ROUNDS: u32 = 10;
-
-    /// How long it takes to admit the connections of [`ROUNDS`] rounds, after the first ones.
-    async fn time_to_admit(round: Duration) -> Duration {
-        let (admission, start) = (Admission::new(), tokio::time::Instant::now());
-        let never = Instant::now() + Duration::from_secs(3600);
+    /// Admits connections during rounds of these lengths, and returns how many began in each, per CPU.
+    async fn admitted(rounds: &[Duration]) -> Vec<usize> {
+        let (admission, never) = (Admission::new(), Instant::now() + Duration::from_secs(3600));
+        let (count, counts, next) = (Cell::new(0), RefCell::new(Vec::new()), Cell::new(0));
+        let round = || async {
+            let time = rounds[next.replace(next.get() + 1) % rounds.len()];
+            counts
+                .borrow_mut()
+                .push(count.take() * TURNS_MIN / admission.turns_min);
+            tokio::time::sleep(time).await;
+        };
         let connecting = async {
-            for _ in 0..admission.turns * (1 + ROUNDS as usize) {
-                assert!(admission.turn(never).await.is_some());
+            while next.get() < rounds.len() {
+                assert!(unconstrained(admission.turn(never)).await.is_some());
+                count.set(count.get() + 1);
             }
         };
         tokio::select! {
-            () = connecting => start.elapsed(),
-            () = admission.renew(|| tokio::time::sleep(round)) => panic!("it runs for ever"),
+            () = connecting => counts.take(),
+            () = admission.renew(round) => panic!("it runs for ever"),
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_rate_follows_the_time_of_a_commit() {
-        let (quick, slow) = (Duration::from_millis(2), Duration::from_millis(200));
-        for (round, expected) in [(quick, quick), (slow, slow), (ROUND_MAX * 100, ROUND_MAX)] {
-            let time = time_to_admit(round).await;
-            // A round frees between half and all of the turns.
-            assert!(
-                (expected * ROUNDS..=expected * ROUNDS * 2).contains(&time),
-                "{round:?}: {time:?}"
-            );
-        }
+    async fn the_number_of_turns_follows_the_time_of_a_commit() {
+        let (quick, usual, stuck) = (QUICK_ROUND / 2, QUICK_ROUND * 2, ROUND_MAX * 1000);
+        let rounds = [&[quick; 20][..], &[usual, SLOW_ROUND * 2], &[stuck; 5]].concat();
+        let start = tokio::time::Instant::now();
+        let admitted = admitted(&rounds).await;
+        assert_eq!(admitted[..3], [4, 8, 12]);
+        assert_eq!(admitted[20..27], [64, 64, 32, 16, 8, 4, 4]);
+        assert!(start.elapsed() < ROUND_MAX * 6, "{:?}", start.elapsed());
     }
 
     #[tokio::test]
     async fn a_late_client_is_refused_only_if_it_would_have_to_wait() {
         let (admission, now) = (Admission::new(), Instant::now());
-        for _ in 0..admission.turns {
-            assert!(
-                tokio::task::unconstrained(admission.turn(now))
-                    .await
-                    .is_some()
-            );
+        for _ in 0..admission.turns_min {
+            assert!(unconstrained(admission.turn(now)).await.is_some());
         }
         assert!(admission.turn(now).await.is_none());
     }
