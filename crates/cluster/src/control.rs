@@ -12,6 +12,7 @@
 mod access;
 mod addresses;
 mod announce;
+mod bulk;
 mod consistency_check;
 mod control_leader;
 mod disk_budget;
@@ -35,6 +36,7 @@ mod replicas;
 mod restart_safety;
 mod secrets;
 mod service;
+mod stale_routes;
 mod throttled_log;
 mod tunnel;
 mod versions;
@@ -156,6 +158,7 @@ struct LocalMember {
     streams: OnceLock<Vec<Stream>>,
     /// Incarnations that every partition is known to refuse.
     refused: Mutex<BTreeSet<NodeIncarnation>>,
+    bulk: bulk::BulkTurn,
     /// A lock-free copy of the members' incarnations and states, for checks on every call.
     incarnations: Arc<arc_swap::ArcSwap<BTreeMap<NodeId, (Incarnation, MemberState)>>>,
 }
@@ -211,6 +214,7 @@ impl ControlPlane {
                 adoption_lock: tokio::sync::Mutex::default(),
                 streams: OnceLock::new(),
                 refused: Mutex::default(),
+                bulk: bulk::BulkTurn::default(),
                 incarnations: Arc::default(),
             }),
         };
@@ -228,7 +232,8 @@ impl ControlPlane {
         magpie_task::spawn(this.clone().look_for_members());
         magpie_task::spawn(this.clone().check_seeds());
         magpie_task::spawn(this.clone().ping_all());
-        magpie_task::spawn(this.clone().restore_routes());
+        magpie_task::spawn(this.clone().restore_direct_links());
+        magpie_task::spawn(this.clone().withdraw_stale_routes());
         magpie_task::spawn(this.clone().place_replicas());
         magpie_task::spawn(this.clone().lead_control());
         let LocalMember { groups, stop, .. } = &*this.inner;
@@ -265,6 +270,11 @@ impl ControlPlane {
             node: self.inner.identity.node,
             incarnation: self.inner.identity.incarnation,
         }
+    }
+
+    /// Paces this node's changes to very many sessions.
+    pub(crate) fn bulk(&self) -> &bulk::BulkTurn {
+        &self.inner.bulk
     }
 
     /// Reads the locally applied control state, which is empty until the group runs.

@@ -11,6 +11,7 @@ mod trie;
 
 use std::hash::BuildHasher;
 use std::ops::ControlFlow;
+use std::ops::Range;
 
 use foldhash::fast::RandomState;
 use magpie_codec::{TopicFilter, TopicName};
@@ -204,6 +205,13 @@ impl<V> FilterMap<V> {
         self.entries
             .iter()
             .map(|(slot, entry)| (FilterId(slot), entry.text.as_str(), &entry.value))
+    }
+
+    /// Like [`iter`](Self::iter), for the numbers in a range. Also returns whether higher numbers may be in use.
+    pub(crate) fn range(&self, numbers: Range<u32>) -> (impl Iterator<Item = (&str, &V)>, bool) {
+        let has_more = numbers.end < self.entries.end();
+        let entries = numbers.filter_map(|slot| self.entries.get(slot));
+        (entries.map(|it| (it.text.as_str(), &it.value)), has_more)
     }
 
     /// Different placements of `+` among the filters: what the cost of a match can grow with.

@@ -127,6 +127,24 @@ impl<N: Copy + Eq> RouteTable<N> {
         rows.map(|(_, filter, row)| (filter, self.nodes.of(*row)))
     }
 
+    /// A node's plain routes among `count` filters, from the filter number `from`, and the `from` of the next page. Start with 0. Equal tables may
+    /// number their filters differently.
+    pub fn page_of(&self, node: N, from: u32, count: u32) -> (Vec<TopicFilter>, Option<u32>) {
+        let Some(at) = self.nodes.find(node) else {
+            return (Vec::new(), None);
+        };
+        let end = from.saturating_add(count);
+        let (rows, has_more) = self.plain.range(from..end);
+        let rows = rows.filter(|(_, row)| **row & (1 << at) != 0);
+        let filters = rows.filter_map(|(filter, _)| TopicFilter::try_from(filter).ok());
+        (filters.collect(), has_more.then_some(end))
+    }
+
+    /// The nodes that have a route.
+    pub fn nodes(&self) -> impl Iterator<Item = N> {
+        self.nodes.places.iter().flatten().map(|it| it.node)
+    }
+
     /// All shared subscriptions.
     pub fn shares(&self) -> impl Iterator<Item = ShareRoute<'_, N>> {
         let all = self.shared.iter().flat_map(|(_, _, rows)| rows);

@@ -33,6 +33,7 @@ pub struct Router<K, O> {
     group_index: Index,
     hasher: RandomState,
     held: HashMap<K, SmallVec<[Held; 2]>, RandomState>,
+    subscriptions: usize,
     generation: u64,
     filter_generation: u64,
 }
@@ -92,6 +93,7 @@ impl<K: Copy + Ord + Hash, O> Router<K, O> {
             group_index: Index::new(),
             hasher: RandomState::default(),
             held: HashMap::default(),
+            subscriptions: 0,
             generation: 0,
             filter_generation: 0,
         }
@@ -127,6 +129,7 @@ impl<K: Copy + Ord + Hash, O> Router<K, O> {
         }
         if previous.is_none() {
             self.held.entry(key).or_default().push(held);
+            self.subscriptions += 1;
         }
         Ok(previous)
     }
@@ -191,6 +194,11 @@ impl<K: Copy + Ord + Hash, O> Router<K, O> {
         self.find(filter).map_or(0, |held| self.describe(held).2)
     }
 
+    /// The number of all subscriptions, plain and shared.
+    pub const fn subscriptions(&self) -> usize {
+        self.subscriptions
+    }
+
     /// How many subscriptions a subscriber has.
     pub fn subscriptions_of(&self, key: K) -> usize {
         self.held.get(&key).map_or(0, SmallVec::len)
@@ -243,6 +251,7 @@ impl<K: Copy + Ord + Hash, O> Router<K, O> {
             Held::Shared(group) => self.groups.get_mut(group.0)?.share.leave(key),
         };
         if options.is_some() {
+            self.subscriptions -= 1;
             self.generation += 1;
         }
         options

@@ -6,6 +6,7 @@ mod member;
 mod placement;
 mod raise;
 mod restore;
+mod routes;
 mod rows;
 mod zones;
 
@@ -22,6 +23,7 @@ pub use placement::plan;
 pub use raise::Raise;
 pub use zones::Zones;
 
+use crate::machine::CHANGED_MAX;
 use crate::{
     ClusterId, DecodeError, HistoryChange, HistoryRules, Incarnation, NodeId, NodeIncarnation,
     PartitionId, Row, Sinks, StateMachine, Version,
@@ -138,7 +140,7 @@ impl ControlState {
         &self.founders
     }
 
-    /// The nodes that have an online subscriber, by filter.
+    /// The nodes that have an online subscriber, by filter. Since data format 5, plain routes outlive their incarnation until they are withdrawn.
     #[must_use]
     pub const fn routes(&self) -> &RouteTable<NodeId> {
         &self.routes
@@ -270,6 +272,10 @@ impl StateMachine for ControlState {
 
     fn version_of(command: &Bytes) -> Version {
         ControlCommand::decode(command).map_or(Version::NEWEST, |it| it.version())
+    }
+
+    fn wants_checkpoint(&self) -> bool {
+        self.changed.len() > CHANGED_MAX
     }
 
     fn take_changed(&mut self) -> Vec<Row> {
@@ -454,41 +460,6 @@ impl ControlState {
             }
         }
         ControlAnswer::Done
-    }
-
-    fn change_routes(
-        &mut self,
-        node: NodeId,
-        incarnation: Incarnation,
-        changes: &[RouteChange],
-    ) -> ControlAnswer {
-        let current = self.members.get(&node).is_some_and(|member| {
-            member.incarnation == incarnation && member.state == MemberState::Up
-        });
-        if !current {
-            return refused("the routes belong to an incarnation that has ended");
-        }
-        let mut refused = Vec::new();
-        for (ordinal, RouteChange { filter, members }) in (0..).zip(changes) {
-            match self.routes.set_members(filter, node, *members) {
-                Ok(_) => drop(self.changed.insert(rows::route_key(filter))),
-                // A route that does not fit must not block the others.
-                Err(_) => refused.push(ordinal),
-            }
-        }
-        if refused.is_empty() {
-            ControlAnswer::Done
-        } else {
-            ControlAnswer::RoutesRefused { ordinals: refused }
-        }
-    }
-
-    fn drop_routes(&mut self, node: NodeId) {
-        let gone: Vec<TopicFilter> = self.routes_of(node).collect();
-        for filter in gone {
-            self.routes.remove(&filter, node);
-            self.changed.insert(rows::route_key(&filter));
-        }
     }
 
     fn set_direct(&mut self, filters: Vec<String>) -> ControlAnswer {

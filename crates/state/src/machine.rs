@@ -4,6 +4,9 @@ use bytes::Bytes;
 
 use crate::Position;
 
+/// With more changed rows than this, a state asks for a checkpoint. They are collected under its lock, so small checkpoints keep the pauses short.
+pub(crate) const CHANGED_MAX: usize = 16_384;
+
 /// One row of a state, as checkpoints write it to the store and snapshots transfer it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {

@@ -78,6 +78,7 @@ pub use streams::ANSWERS_KEPT;
 
 use magpie_codec::{PacketId, TopicFilter, TopicName};
 
+use crate::machine::CHANGED_MAX;
 use crate::{
     ClientId, DecodeError, Epoch, NodeIncarnation, PartitionId, Position, Row, ShareGroupId,
     StateMachine, Version,
@@ -172,6 +173,12 @@ impl PartitionState {
     #[must_use]
     pub fn holds_connections(&self, stream: NodeIncarnation) -> bool {
         self.sessions.holders().any(|holder| holder == stream)
+    }
+
+    /// Whether one command can detach all clients of this node incarnation.
+    #[must_use]
+    pub fn ends_at_once(&self, stream: NodeIncarnation) -> bool {
+        self.sessions.ends_at_once(stream)
     }
 
     /// The session of `client`. A non-persistent session consists only of its attachment.
@@ -527,7 +534,6 @@ impl StateMachine for PartitionState {
     }
 
     fn wants_checkpoint(&self) -> bool {
-        // Changed rows are collected under the state's lock, so small, frequent checkpoints keep the pauses short.
         self.kept.wants_copies() || self.changed.len() > CHANGED_MAX
     }
 
@@ -611,9 +617,6 @@ impl PartitionState {
         self.share_groups.end_stream(stream, &mut self.changed);
     }
 }
-
-/// With more changed rows than this, the state asks for a checkpoint.
-const CHANGED_MAX: usize = 32_768;
 
 /// The keys of the rows changed since the last checkpoint. Every table adds to it.
 type Changed = HashSet<Vec<u8>, foldhash::fast::FixedState>;

@@ -23,6 +23,8 @@ type HeldId = (Option<PacketId>, PartitionId);
 const PART_BYTES: usize = 4 << 20;
 
 impl Cluster {
+    /// The most sessions that a [progress report](Self::report_progress) should name. Full reports are committed one at a time.
+    pub const PROGRESS_SESSIONS_MAX: usize = 512;
     /// The position of the message that a publish would repeat, if its partition has one.
     ///
     /// # Errors
@@ -167,9 +169,15 @@ impl Cluster {
         Box::pin(async move {
             metrics::counter!("magpie_session_progress_total").increment(1);
             let alive = Some(Record::NodeAlive { at_ms: wall_ms() });
+            let is_bulk = matches!(&progress, Record::Progress { laggards, joined, .. } if laggards.len() + joined.len() >= Self::PROGRESS_SESSIONS_MAX);
             let mut records = vec![progress];
             records.extend(alive.filter(|it| self.allows(it.version())));
-            match self.stream(partition).commit(&records).await? {
+            let commit = self.stream(partition).commit(&records);
+            let done = match is_bulk {
+                true => self.inner.control.bulk().run(commit).await,
+                false => commit.await,
+            };
+            match done? {
                 Done::Taken { .. } => Ok(()),
                 Done::NotProposed => Err(Error::NotProposed("the partition has no leader")),
                 Done::Unknown => Err(Error::Unknown("the partition did not answer")),

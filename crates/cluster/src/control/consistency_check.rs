@@ -89,7 +89,12 @@ impl ControlPlane {
         let parts = u32::try_from(rows / PART_ROWS + 1).unwrap_or(u32::MAX);
         let part = last.as_ref().map_or(0, |last| last.next) % parts;
         let compare = PartitionCommand::ComputeDigest { part, parts };
-        if let Some(index) = propose(group, &compare).await {
+        // Selecting a part visits the keys of some tables, so large partitions take turns.
+        let proposed = match parts {
+            1 => propose(group, &compare).await,
+            _ => self.bulk().run(propose(group, &compare)).await,
+        };
+        if let Some(index) = proposed {
             *last = Some(Last {
                 at: Instant::now(),
                 index,

@@ -25,6 +25,8 @@ const CHANGE_WITHIN: Duration = Duration::from_secs(5);
 const TRANSFER_WITHIN: Duration = Duration::from_secs(2);
 /// Streams are checked at this interval, and whenever a member's incarnation or state changes.
 const END_EVERY: Duration = Duration::from_secs(10);
+/// Ending a stream pauses after this time, so that the round's other tasks run, such as publishing its events.
+const END_FOR: Duration = Duration::from_millis(500);
 /// The most incarnations remembered as refused by all partitions. A forgotten one is just refused again.
 const REFUSED_MAX: usize = 256;
 
@@ -297,7 +299,7 @@ impl ControlPlane {
         .await;
     }
 
-    /// Ends the streams of ended incarnations, which releases everything that they hold.
+    /// Ends the streams of ended incarnations, which releases everything that they hold. One with many connections takes many commands.
     async fn end_streams(&self, group: &Partition, term: &mut Term) {
         let incarnations = self.incarnations_hash();
         let is_done = term
@@ -314,15 +316,31 @@ impl ControlPlane {
         for stream in over {
             self.refuse_everywhere(stream).await;
             tracing::debug!(group = %group.group(), node = %stream.node, life = %stream.incarnation, "ending a stream");
-            let command = PartitionCommand::EndStream { stream }.encode();
-            // A stream with many connections takes several commands to end.
+            let (command, began) = (PartitionCommand::EndStream { stream }, Instant::now());
+            let step = async || {
+                let proposal = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.encode()));
+                proposal.await.is_ok_and(|outcome| outcome.is_ok())
+            };
+            let paced_step = async || {
+                let is_applied = step().await;
+                // Publishing the wills is most of the work.
+                let sent = group.until(|state| state.outbox_targets().is_empty());
+                let _ = tokio::time::timeout(LOOK_EVERY / 2, sent).await;
+                is_applied
+            };
             loop {
-                let proposal = tokio::time::timeout(CHANGE_WITHIN, group.propose(command.clone()));
-                if !proposal.await.is_ok_and(|outcome| outcome.is_ok()) {
+                let is_applied = match group.with_state(|state| state.ends_at_once(stream)) {
+                    true => step().await,
+                    false => self.bulk().run(paced_step()).await,
+                };
+                if !is_applied {
                     return;
                 }
                 if !group.with_state(|state| state.holds_connections(stream)) {
                     break;
+                }
+                if began.elapsed() > END_FOR {
+                    return;
                 }
             }
         }

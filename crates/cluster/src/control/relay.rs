@@ -32,6 +32,14 @@ pub(super) struct Relays {
     pub(super) carried: Arc<Semaphore>,
 }
 
+/// The result of a search for a route to a member.
+enum Found {
+    Direct,
+    Relay(NodeId),
+    /// No route works, or the current one works after all.
+    NothingBetter,
+}
+
 impl Default for Relays {
     fn default() -> Self {
         Self {
@@ -64,20 +72,21 @@ impl ControlPlane {
         let this = self.clone();
         magpie_task::spawn(async move {
             let search = timeout(this.inner.config.quorum_lost_after, this.search(node));
-            if let Some(Ok(Some(relay))) = this.inner.stop.run_until_cancelled(search).await {
-                this.set_route(node, relay);
+            match this.inner.stop.run_until_cancelled(search).await {
+                Some(Ok(Found::Direct)) => this.set_route(node, None),
+                Some(Ok(Found::Relay(relay))) => this.set_route(node, Some(relay)),
+                Some(Ok(Found::NothingBetter) | Err(_)) | None => {}
             }
             sleep(this.ping_late_after()).await;
             this.inner.relays.searching.lock().remove(&node);
         });
     }
 
-    /// Returns a working route: `Some(None)` is the direct one. `None` means that there is none, or that the current one works after all.
-    async fn search(&self, node: NodeId) -> Option<Option<NodeId>> {
+    async fn search(&self, node: NodeId) -> Found {
         let mut routes: Vec<_> = self.relay_candidates(node).into_iter().map(Some).collect();
         let current = self.inner.relays.of(node);
         if routes.is_empty() && current.is_none() {
-            return None;
+            return Found::NothingBetter;
         }
         routes.push(None);
         let began = Instant::now();
@@ -91,9 +100,12 @@ impl ControlPlane {
             };
             probe.boxed()
         });
-        let (route, _) = select_ok(probes).await.ok()?;
-        let has_recovered = self.inner.peers.answered_since(node, began);
-        (route != current && !has_recovered).then_some(route)
+        match select_ok(probes).await {
+            Ok((route, _)) if route != current && !self.inner.peers.answered_since(node, began) => {
+                route.map_or(Found::Direct, Found::Relay)
+            }
+            _ => Found::NothingBetter,
+        }
     }
 
     /// Members that answer directly and promptly. Successive searches start with different ones, in case only a few reach `node`.
@@ -141,7 +153,7 @@ impl ControlPlane {
     }
 
     /// Returns to the direct route to each relayed member once that has been stable for a while. Runs until the node stops.
-    pub(super) async fn restore_routes(self) {
+    pub(super) async fn restore_direct_links(self) {
         let mut successes: HashMap<NodeId, u32> = HashMap::new();
         let rounds = async {
             loop {

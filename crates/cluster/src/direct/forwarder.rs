@@ -70,7 +70,7 @@ impl Forwarder {
             targets.extend(
                 nodes
                     .into_iter()
-                    .filter(|node| *node != ours)
+                    .filter(|node| *node != ours && state.is_up(*node))
                     .map(|node| (node, true)),
             );
         }

@@ -4,13 +4,15 @@
 //! filter's first and last subscriber on this node cause a change, except that share groups also announce their member count. Changes are
 //! batched into one control command. Removing a non-shared route is delayed (it *lingers*), because mobile clients often reconnect.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::TopicFilter;
 use magpie_rpc::{Channels, Purpose};
-use magpie_state::control::{ControlAnswer, ControlCommand, MemberState, RouteChange};
+use magpie_state::control::{
+    ControlAnswer, ControlCommand, ControlState, MemberState, RouteChange,
+};
 use magpie_state::{NodeId, NodeIncarnation};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -26,6 +28,8 @@ const CHANGES_MAX: usize = 1000;
 const CHANGES_BYTES: usize = 1 << 20;
 /// Timeout for other nodes to apply a route. The direct class guarantees no more than this wait.
 const VISIBLE_WITHIN: Duration = Duration::from_millis(200);
+/// The pause between pages of a previous incarnation's routes.
+const LEFTOVERS_EVERY: Duration = Duration::from_millis(50);
 /// Delay before a command is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -50,10 +54,10 @@ struct RouteAnnouncer {
 
 #[derive(Default)]
 struct Table {
-    /// The current and the announced subscriber count of each filter.
-    filters: HashMap<TopicFilter, Route>,
+    /// The current and the announced subscriber count of each filter. A hash table of a million would block for a long time whenever it grows.
+    filters: BTreeMap<TopicFilter, Route>,
     /// Filters whose count has to be announced.
-    dirty: HashSet<TopicFilter>,
+    dirty: BTreeSet<TopicFilter>,
     /// Filters that lost their last subscriber, oldest first, with the time at which to announce that.
     lingering: VecDeque<(Instant, TopicFilter)>,
     /// The last ticket issued.
@@ -98,7 +102,7 @@ impl Routes {
         magpie_task::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = task.run() => {}
+                _ = async { tokio::join!(task.run(), task.withdraw_leftovers()) } => {}
                 () = task.track_visibility() => {}
             }
         });
@@ -173,6 +177,28 @@ impl Routes {
         }
     }
 
+    /// Withdraws the routes of this node's previous incarnation, unless this one needs them too.
+    async fn withdraw_leftovers(&self) {
+        let (control, local) = (&self.inner.control, self.inner.local);
+        let is_announced = |state: &ControlState| {
+            let member = state.members().get(&local.node);
+            member.is_some_and(|it| it.incarnation == local.incarnation)
+        };
+        let mut applied = control.applied();
+        while !control.state(is_announced) && applied.changed().await.is_ok() {}
+        // A snapshot renumbers the filters, so the scan is repeated until it finds nothing.
+        let mut has_found = true;
+        while std::mem::take(&mut has_found) {
+            let mut from = Some(0);
+            while from.is_some() {
+                let filters = control.next_routes(local.node, &mut from).await;
+                has_found |= self.inner.table.lock().adopt(filters);
+                self.inner.more.notify_one();
+                tokio::time::sleep(LEFTOVERS_EVERY).await;
+            }
+        }
+    }
+
     fn note_announced(&self, index: u64, ticket: u64) {
         self.inner.announced.send_if_modified(|announced| {
             let newest = (index.max(announced.0), ticket.max(announced.1));
@@ -191,12 +217,13 @@ impl Routes {
         }
     }
 
-    /// Marks the filters whose linger time has elapsed as dirty, and returns when the next one is due.
+    /// Marks the filters whose linger time has elapsed as dirty, and returns when the next one is due. They fill at most half of a command, so
+    /// that a mass of them does not delay new subscriptions.
     fn take_due(&self) -> Option<Instant> {
         let mut table = self.inner.table.lock();
         let now = Instant::now();
         while let Some((due, filter)) = table.lingering.front() {
-            if *due > now {
+            if *due > now || table.dirty.len() >= CHANGES_MAX / 2 {
                 return Some(*due);
             }
             let filter = filter.clone();
@@ -320,6 +347,21 @@ impl Routes {
 }
 
 impl Table {
+    /// Schedules the withdrawal of those `filters` that are unknown here. Returns whether there were any.
+    fn adopt(&mut self, filters: Vec<TopicFilter>) -> bool {
+        let (now, before) = (Instant::now(), self.filters.len());
+        for filter in filters {
+            self.filters.entry(filter).or_insert_with_key(|filter| {
+                self.lingering.push_front((now, filter.clone()));
+                Route {
+                    is_lingering: true,
+                    ..Route::default()
+                }
+            });
+        }
+        self.filters.len() > before
+    }
+
     fn remove(&mut self, filter: &TopicFilter, linger: Duration) {
         let Some(route) = self.filters.get_mut(filter) else {
             return;

@@ -2,7 +2,7 @@
 //!
 //! A remote tail sends it to the leader, which then sends only matching messages. A SUBSCRIBE waits until its version is in effect.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use magpie_codec::TopicFilter;
@@ -30,8 +30,8 @@ struct VersionedFilters {
 }
 
 struct Table {
-    /// Filters without share name, with the number of subscriptions.
-    filters: HashMap<String, u32>,
+    /// Filters without share name, with the number of subscriptions. A hash table of a million would block for a long time whenever it grows.
+    filters: BTreeMap<String, u32>,
     /// The latest changes, oldest first. The last one produced `version`.
     changes: VecDeque<proto::InterestChange>,
     version: u64,
@@ -40,7 +40,7 @@ struct Table {
 impl Default for Table {
     fn default() -> Self {
         Self {
-            filters: HashMap::new(),
+            filters: BTreeMap::new(),
             changes: VecDeque::new(),
             // Start at 1, because ticket 0 means none.
             version: 1,

@@ -117,6 +117,19 @@ impl<K: Copy + Ord + Hash, O> Router<K, O> {
         }
     }
 
+    /// The options of one subscriber's plain subscriptions that match.
+    ///
+    /// # Panics
+    /// When `matches` is of another [`filter_generation`](Self::filter_generation).
+    pub fn matching_options(&self, matches: &Matches, key: K) -> SmallVec<[&O; 4]> {
+        self.assert_current(matches);
+        let rows = matches
+            .filters
+            .iter()
+            .filter_map(|id| self.filters.value(*id));
+        rows.filter_map(|row| row.subscribers.get(key)).collect()
+    }
+
     /// The shared subscriptions that match.
     ///
     /// # Panics

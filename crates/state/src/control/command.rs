@@ -90,7 +90,8 @@ pub enum ControlCommand {
     Routes {
         /// The node that the subscribers are connected to.
         node: NodeId,
-        /// The node's incarnation. The command is refused unless it is the current one.
+        /// The node's incarnation. The command is refused unless it is the current one. Since data format 5, the routes of a node that is down or
+        /// removed may be withdrawn with any incarnation.
         incarnation: Incarnation,
         /// The changes, in order.
         changes: Vec<RouteChange>,

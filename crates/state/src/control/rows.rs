@@ -107,20 +107,6 @@ fn node_key(table: u8, node: NodeId) -> Vec<u8> {
 }
 
 impl ControlState {
-    /// Filters that a node has subscribers for.
-    pub(super) fn routes_of(&self, node: NodeId) -> impl Iterator<Item = TopicFilter> + '_ {
-        let plain = self.routes.iter().filter_map(move |(filter, mut nodes)| {
-            nodes.any(|of| of == node).then(|| filter.to_owned())
-        });
-        let shared = self.routes.shares().filter_map(move |route| {
-            let has = route.members().any(|(of, _)| of == node);
-            has.then(|| format!("$share/{}/{}", route.name(), route.filter()))
-        });
-        plain
-            .chain(shared)
-            .filter_map(|filter| TopicFilter::try_from(filter).ok())
-    }
-
     /// The key of every row.
     pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         let plain = self.routes.iter().map(|(filter, _)| filter.to_owned());

@@ -444,6 +444,41 @@ fn a_route_that_does_not_fit_is_refused_alone() {
 }
 
 #[test]
+fn plain_routes_of_a_dead_node_are_withdrawn_by_later_commands() {
+    let mut state = formed(3);
+    state.version = Version::FIFTH;
+    let changes = [route("a", 1), route("b", 1), route("$share/g/a", 2)];
+    routes(&mut state, 1, 1, &changes);
+    routes(&mut state, 2, 1, &[route("a", 1)]);
+    let (node, incarnation) = (NodeId(1), member(1, 1).incarnation);
+    apply(&mut state, ControlCommand::MarkDown { node, incarnation });
+    assert_eq!(state.routes.shares().count(), 0);
+    let filters = |it: &[RouteChange]| Vec::from_iter(it.iter().map(|it| it.filter.clone()));
+    assert_eq!(
+        state.routes.page_of(node, 0, 1),
+        (filters(&changes[..1]), Some(1))
+    );
+    assert_eq!(
+        state.routes.page_of(node, 1, 1),
+        (filters(&changes[1..2]), None)
+    );
+
+    let added = routes(&mut state, 1, 1, &[route("c", 1)]);
+    assert!(matches!(added, ControlAnswer::Refused(_)));
+    assert_eq!(
+        routes(&mut state, 1, 9, &[route("a", 0)]),
+        ControlAnswer::Done
+    );
+    assert_eq!(nodes_for(&state, "a"), [2]);
+
+    // The node may need the route again.
+    apply(&mut state, announce(member(1, 2)));
+    let late = routes(&mut state, 1, 1, &[route("b", 0)]);
+    assert!(matches!(late, ControlAnswer::Refused(_)));
+    assert_eq!(nodes_for(&state, "b"), [1]);
+}
+
+#[test]
 fn routes_end_with_their_incarnation() {
     let mut state = formed(3);
     routes(

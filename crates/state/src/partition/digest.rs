@@ -30,8 +30,9 @@ impl PartitionState {
     /// Divides the rows into `parts` by the hash of their keys, and sums the checksums of those in `part`.
     pub(super) fn digest_of(&self, part: u32, parts: u32) -> u64 {
         let mut sum = 0u64;
-        for key in self.replicated_keys() {
-            if crc32fast::hash(&key) % parts != part {
+        let is_in_part = |checksum| checksum % parts == part;
+        for key in self.replicated_keys(is_in_part) {
+            if !is_in_part(crc32fast::hash(&key)) {
                 continue;
             }
             if let Some(RowValue::Bytes(value)) = self.value(&key) {

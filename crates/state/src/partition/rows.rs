@@ -9,14 +9,20 @@ use crate::{DecodeError, Row, RowValue, Version};
 impl PartitionState {
     pub(super) fn row_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         let pages = self.erasure_record.unwritten().map(|(key, _)| key);
-        self.replicated_keys().chain(self.kept.keys()).chain(pages)
+        self.replicated_keys(|_| true)
+            .chain(self.kept.keys())
+            .chain(pages)
     }
 
     /// Keys of the rows that are identical on every replica. This excludes the rows of messages, which differ, and those that are only in the store.
-    pub(super) fn replicated_keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
+    /// It may leave out the keys for whose checksum `is_wanted` is false.
+    pub(super) fn replicated_keys(
+        &self,
+        is_wanted: impl Fn(u32) -> bool,
+    ) -> impl Iterator<Item = Vec<u8>> {
         self.streams
             .keys()
-            .chain(self.sessions.keys())
+            .chain(self.sessions.keys(is_wanted))
             .chain(self.received.keys())
             .chain(self.keys.row_keys())
             .chain(self.events.keys())

@@ -343,12 +343,13 @@ impl Sessions {
             self.inflight.insert(number);
         }
         if let Some((_, holder)) = session.attached() {
-            self.cohorts.count_in(holder);
+            self.cohorts.attach(holder, (session.incarnation, number));
         }
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
-        let sessions = self.table.iter().map(|(_, session)| key(&session.client));
+    /// The row keys. It may leave out those for whose checksum `is_wanted` is false.
+    pub(super) fn keys(&self, is_wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = Vec<u8>> {
+        let sessions = self.table.select(is_wanted).map(|it| key(&it.client));
         let clock = (self.timers.now_ms() > 0).then(|| vec![tables::CLOCK]);
         sessions
             .chain(self.cohorts.keys())

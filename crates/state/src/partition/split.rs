@@ -216,7 +216,11 @@ impl Children<'_> {
             configured: _,
         } = &parent;
         // The keys of these rows are a table and a client id or topic. Rows without a name describe the whole partition.
-        for key in sessions.keys().chain(events.keys()).chain(retained.keys()) {
+        for key in sessions
+            .keys(|_| true)
+            .chain(events.keys())
+            .chain(retained.keys())
+        {
             match std::str::from_utf8(&key[1..]).expect("it was a name") {
                 "" => self
                     .states

@@ -1,25 +1,28 @@
 //! Cohorts. The caught-up sessions of one node share their floors, so that their progress takes one row.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes};
 
 use super::super::{Changed, table};
 use crate::record::{put_places, read_places};
 use crate::wire::{put_node, read_node, read_u64};
-use crate::{DecodeError, NodeIncarnation, PartitionId, Position};
+use crate::{DecodeError, Epoch, NodeIncarnation, PartitionId, Position};
 
 #[derive(Debug, Default)]
 pub(super) struct Cohorts {
     by_stream: BTreeMap<NodeIncarnation, Cohort>,
 }
 
+/// A session's incarnation, which orders the sessions equally on all replicas, and its number.
+type Attached = (Epoch, u32);
+
 #[derive(Debug, Default)]
 struct Cohort {
     /// For each partition, ascending, the position up to which all sessions of the cohort are done.
     floors: Vec<(PartitionId, Position)>,
-    /// The number of sessions attached through this incarnation, in the cohort or not. Derived from the sessions.
-    attached: usize,
+    /// The sessions attached through this incarnation, in the cohort or not. Derived from the sessions.
+    attached: BTreeSet<Attached>,
     /// When the node last reported, in Unix milliseconds; 0 if that is unknown. Since data format 4.
     alive_ms: u64,
 }
@@ -78,14 +81,18 @@ impl Cohorts {
         }
     }
 
-    pub(super) fn count_in(&mut self, stream: NodeIncarnation) {
-        self.by_stream.entry(stream).or_default().attached += 1;
+    pub(super) fn attach(&mut self, stream: NodeIncarnation, session: Attached) {
+        self.by_stream
+            .entry(stream)
+            .or_default()
+            .attached
+            .insert(session);
     }
 
-    pub(super) fn count_out(&mut self, stream: NodeIncarnation) {
+    pub(super) fn detach(&mut self, stream: NodeIncarnation, session: Attached) {
         if let Some(cohort) = self.by_stream.get_mut(&stream) {
-            cohort.attached -= 1;
-            if cohort.attached == 0 && cohort.floors.is_empty() {
+            cohort.attached.remove(&session);
+            if cohort.attached.is_empty() && cohort.floors.is_empty() {
                 self.by_stream.remove(&stream);
             }
         }
@@ -97,7 +104,16 @@ impl Cohorts {
     }
 
     pub(super) fn attached(&self) -> usize {
-        self.by_stream.values().map(|cohort| cohort.attached).sum()
+        self.by_stream
+            .values()
+            .map(|cohort| cohort.attached.len())
+            .sum()
+    }
+
+    /// The sessions attached through an incarnation, oldest first.
+    pub(super) fn held_by(&self, stream: NodeIncarnation) -> impl Iterator<Item = Attached> {
+        let cohort = self.by_stream.get(&stream).into_iter();
+        cohort.flat_map(|cohort| cohort.attached.iter().copied())
     }
 
     /// Removes an incarnation, after all its sessions are detached.

@@ -16,8 +16,6 @@ use crate::{
 
 /// The most due sessions that one tick handles, to keep `apply` short. All replicas must use the same value.
 pub(super) const DUE_PER_TICK_MAX: usize = 4096;
-/// The most connections that one command detaches. All replicas must use the same value.
-const ENDED_AT_ONCE_MAX: usize = 4096;
 /// The most messages that a session has in flight.
 const INFLIGHT_MAX: usize = 65_535;
 
@@ -137,7 +135,8 @@ impl Sessions {
             previous,
             membership_revision: Position::START,
         }));
-        self.cohorts.count_in(new.holder);
+        self.cohorts
+            .attach(new.holder, (session.incarnation, number));
         self.record_event(number, EventKind::Connected);
         Ok(AttachOutcome {
             session_present: resumed.is_some(),
@@ -242,7 +241,22 @@ impl Sessions {
         self.disconnect(number, ending.close_kind, kind, changed);
     }
 
-    /// Detaches up to [`ENDED_AT_ONCE_MAX`] connections of an ended incarnation and older ones. They remain holders until all are detached.
+    /// The most connections that one command detaches. All replicas must use the same value.
+    fn ended_at_once_max(&self) -> usize {
+        match self.version >= Version::FIFTH {
+            true => 512,
+            false => 4096,
+        }
+    }
+
+    pub(in super::super) fn ends_at_once(&self, stream: NodeIncarnation) -> bool {
+        self.cohorts
+            .held_by(stream)
+            .nth(self.ended_at_once_max())
+            .is_none()
+    }
+
+    /// Detaches some connections of an ended incarnation and older ones. They remain holders until all are detached.
     pub(in super::super) fn end_stream(&mut self, stream: NodeIncarnation, changed: &mut Changed) {
         let is_over = |of: NodeIncarnation| {
             of.node == stream.node && of.incarnation.counter <= stream.incarnation.counter
@@ -251,18 +265,13 @@ impl Sessions {
         if over.is_empty() {
             return;
         }
-        let held = self.table.iter().filter(|(_, session)| {
-            session
-                .attached()
-                .is_some_and(|(_, holder)| is_over(holder))
-        });
-        let mut held: Vec<(Epoch, u32)> = held
-            .map(|(number, session)| (session.incarnation, number))
-            .collect();
+        let max = self.ended_at_once_max();
+        let oldest = |of: &NodeIncarnation| self.cohorts.held_by(*of).take(max + 1);
+        let mut held: Vec<(Epoch, u32)> = over.iter().flat_map(oldest).collect();
         // All replicas must produce the effects in the same order.
         held.sort_unstable();
-        let is_last = held.len() <= ENDED_AT_ONCE_MAX;
-        held.truncate(ENDED_AT_ONCE_MAX);
+        let is_last = held.len() <= max;
+        held.truncate(max);
         for (_, number) in held {
             changed.insert(key(&self.table.at(number).client));
             self.keep_last_seen(number);
@@ -398,9 +407,9 @@ impl Sessions {
         session.cursors = cursors.into();
         session.prune();
         let Attachment { holder, will, .. } = *session.attachment.take()?;
+        self.cohorts.detach(holder, (session.incarnation, number));
         self.forget_earlier(number);
         self.note_inflight(number);
-        self.cohorts.count_out(holder);
         will
     }
 

@@ -9,6 +9,8 @@ use super::session::Session;
 #[derive(Debug, Default)]
 pub(super) struct Table {
     slots: Vec<Option<Box<Session>>>,
+    /// The checksum of each slot's row key. A digest selects its few rows by it, without reading every session.
+    checksums: Vec<u32>,
     free: Vec<u32>,
     by_client: HashTable<u32>,
     hasher: foldhash::fast::FixedState,
@@ -45,9 +47,11 @@ impl Table {
             Some(number) => number,
             None => {
                 self.slots.push(None);
+                self.checksums.push(0);
                 u32::try_from(self.slots.len() - 1).expect("fewer than 2^32 sessions")
             }
         };
+        self.checksums[number as usize] = crc32fast::hash(&super::key(&session.client));
         self.slots[number as usize] = Some(Box::new(session));
         let (slots, hasher) = (&self.slots, &self.hasher);
         let rehash = |number: &u32| {
@@ -67,6 +71,14 @@ impl Table {
         self.slots[number as usize]
             .take()
             .expect("a number is dropped with its row")
+    }
+
+    /// The sessions for whose row key's checksum `is_wanted` is true.
+    pub(super) fn select(&self, is_wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = &Session> {
+        let slots = self.checksums.iter().zip(&self.slots);
+        slots
+            .filter(move |(checksum, _)| is_wanted(**checksum))
+            .filter_map(|(_, slot)| slot.as_deref())
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Session> {

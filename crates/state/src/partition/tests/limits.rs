@@ -499,6 +499,20 @@ fn many(count: usize) -> (PartitionState, u64) {
 }
 
 #[test]
+fn the_steps_are_smaller_since_the_fifth_format_and_take_the_oldest_sessions() {
+    let (mut state, index) = many(1000);
+    state.raise(Version::FIFTH);
+    let end = PartitionCommand::EndStream { stream: A1 }.encode();
+    state.apply(index + 1, &end);
+    assert_eq!(state.attachment_count(), 1000 - 512);
+    assert!(state.ends_at_once(A1));
+    let sessions = state.sessions_after(None, 1000);
+    let (attached, detached): (Vec<_>, _) = sessions.iter().partition(|it| it.attached.is_some());
+    let newest_detached = detached.iter().map(|it| it.session).max();
+    assert!(attached.iter().all(|it| Some(it.session) > newest_detached));
+}
+
+#[test]
 fn an_incarnation_with_many_connections_is_ended_in_steps() {
     let (mut state, mut index) = many(9000);
     let end = PartitionCommand::EndStream { stream: A1 }.encode();

@@ -1,0 +1,64 @@
+//! Changes the routes of the direct class.
+//!
+//! Removing a million routes in one command would block every node for seconds. So since data format 5, the end of an incarnation removes only
+//! its share groups. Its plain routes merely cause needless forwarding, and later commands withdraw them in batches.
+
+use magpie_codec::TopicFilter;
+
+use super::{ControlAnswer, ControlState, MemberState, RouteChange, refused, rows};
+use crate::{Incarnation, NodeId, Version};
+
+impl ControlState {
+    /// Whether the node is a member that is not marked down.
+    #[must_use]
+    pub fn is_up(&self, node: NodeId) -> bool {
+        let member = self.members.get(&node);
+        member.is_some_and(|member| member.state == MemberState::Up)
+    }
+
+    pub(super) fn change_routes(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+        changes: &[RouteChange],
+    ) -> ControlAnswer {
+        let is_allowed = match self.members.get(&node) {
+            Some(member) if member.state == MemberState::Up => member.incarnation == incarnation,
+            _ => self.version >= Version::FIFTH && changes.iter().all(|it| it.members == 0),
+        };
+        if !is_allowed {
+            return refused("the routes belong to an incarnation that has ended");
+        }
+        let mut refused = Vec::new();
+        for (ordinal, RouteChange { filter, members }) in (0..).zip(changes) {
+            match self.routes.set_members(filter, node, *members) {
+                Ok(_) => drop(self.changed.insert(rows::route_key(filter))),
+                // A route that does not fit must not block the others.
+                Err(_) => refused.push(ordinal),
+            }
+        }
+        if refused.is_empty() {
+            ControlAnswer::Done
+        } else {
+            ControlAnswer::RoutesRefused { ordinals: refused }
+        }
+    }
+
+    /// Handles the end of the node's incarnation.
+    pub(super) fn drop_routes(&mut self, node: NodeId) {
+        let shares = self.routes.shares();
+        let shares = shares.filter(|route| route.members().any(|(of, _)| of == node));
+        let mut gone: Vec<_> = shares.map(|it| it.shared_filter().clone()).collect();
+        if self.version < Version::FIFTH {
+            let plain = self
+                .routes
+                .iter()
+                .filter_map(|(filter, mut nodes)| nodes.any(|of| of == node).then_some(filter));
+            gone.extend(plain.filter_map(|filter| TopicFilter::try_from(filter).ok()));
+        }
+        for filter in gone {
+            self.routes.remove(&filter, node);
+            self.changed.insert(rows::route_key(&filter));
+        }
+    }
+}
