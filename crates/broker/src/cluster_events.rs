@@ -89,9 +89,7 @@ pub(crate) async fn run(
             }
             Event::CloseAll { why } => {
                 info!(why, "closing all client connections");
-                for handle in registry.handles() {
-                    handle.mailbox.evict(Eviction::Busy);
-                }
+                registry.evict_all(Eviction::Busy);
             }
         }
     }

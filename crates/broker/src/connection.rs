@@ -67,6 +67,7 @@ const ROUNDS_MAX: usize = 16;
 
 /// A connection that has been idle this long frees the memory that it kept for the next burst.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
+const IDLE_SPACING: Duration = Duration::from_micros(50);
 
 /// A connection whose transport handshakes are complete.
 pub(crate) struct Opened {
@@ -365,7 +366,7 @@ impl Driver {
         if self.idle_check_at.is_some_and(|at| at <= now) {
             self.check_idle(now);
         } else if self.idle_check_at.is_none() && self.has_spare_memory() {
-            self.idle_check_at = Some(now + IDLE_AFTER);
+            self.idle_check_at = Some(now + self.idle_after());
         }
         let next_at = session_at
             .into_iter()
@@ -388,8 +389,16 @@ impl Driver {
                 .is_some_and(|it| it.deliverer.has_cache())
     }
 
+    /// A message to all makes all connections idle at the same time. Nothing paces timers, so they are spread out.
+    fn idle_after(&self) -> Duration {
+        let clients = self.node.registry.attached_count() as f32;
+        // Successive connections are far apart, because they are often woken in order.
+        let place = f32::from(self.handle.number.wrapping_mul(40_503) as u16) / 65_536.0;
+        IDLE_AFTER + IDLE_SPACING.mul_f32(clients * place)
+    }
+
     fn check_idle(&mut self, now: Instant) {
-        let idle_at = self.active_at + IDLE_AFTER;
+        let idle_at = self.active_at + self.idle_after();
         if idle_at > now {
             self.idle_check_at = Some(idle_at);
             return;

@@ -19,7 +19,6 @@ use crate::delivery::history;
 use crate::delivery::progress::ProgressTracker;
 use crate::delivery::share_groups::ShareGroups;
 use crate::delivery::subscribers::Subscribers;
-use crate::handle::Handle;
 use crate::limits::connect_rate::{self, ConnectRates};
 use crate::limits::dropped_publishes::DroppedPublishes;
 use crate::limits::spent_budgets::SpentBudgets;
@@ -219,16 +218,12 @@ impl NodeContext {
         }
     }
 
-    pub(crate) fn totals(&self, handles: &[Arc<Handle>]) -> Totals {
-        let attached = handles.iter().filter(|handle| handle.epoch().is_some());
+    pub(crate) fn totals(&self) -> Totals {
         Totals {
             connections: self.connections.load(Ordering::Relaxed),
             half_open: self.half_open(),
-            clients: attached.count(),
-            subscriptions: handles
-                .iter()
-                .map(|handle| self.subscribers.count_of(handle))
-                .sum(),
+            clients: self.registry.attached_count(),
+            subscriptions: self.subscribers.count(),
             filters: self.subscribers.filters(),
         }
     }

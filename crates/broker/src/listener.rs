@@ -7,7 +7,7 @@ mod refusal;
 pub(crate) mod ticket_sharing;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -91,6 +91,30 @@ fn accept(
         if let Some(opened) = opened {
             connection::run(node, opened).await;
         }
+    });
+}
+
+/// Serves a stream that has no socket. Of the limits, only the numbers of connections apply.
+pub(crate) fn accept_in_memory(stream: Stream, node: &Arc<NodeContext>) {
+    let (Some(slot), Some(half_open)) = (node.take_slot(), node.take_half_open()) else {
+        return node.metrics.refused_connection_limit.increment(1);
+    };
+    node.metrics.connects.increment(1);
+    let opened = Opened {
+        stream,
+        peer: Peer::tcp((Ipv4Addr::LOCALHOST, 0).into()),
+        anonymity: Anonymity {
+            allowed: node.config.listener.allow_anonymous,
+            is_loopback: true,
+        },
+        half_open,
+        opened_at: Instant::now(),
+        refusal: None,
+    };
+    let node = Arc::clone(node);
+    task::spawn_in(connection::span(), async move {
+        let _slot = slot;
+        connection::run(node, opened).await;
     });
 }
 

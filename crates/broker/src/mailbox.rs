@@ -7,15 +7,16 @@
 
 mod event;
 mod pending_appends;
+mod wakes;
 
 use std::mem;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytesize::ByteSize;
-use magpie_cluster::Handover;
 use magpie_inbox::{Compactor, Inbox, Offered, Queue, QueueLock, Weight};
 use magpie_session::Eviction;
+use magpie_state::Position;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +24,9 @@ pub use event::Outcome;
 pub(crate) use event::{
     AttachResult, MailboxEvent, MembershipUpdate, OutcomeSender, Resumed, Settled, Stored, Watched,
 };
+use pending_appends::Succession;
 pub(crate) use pending_appends::{HandoverSender, PendingAppend};
+pub(crate) use wakes::Wakes;
 
 /// Limits on the messages that this node queues in memory for one client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,11 +70,14 @@ struct Contents {
     closed: bool,
     /// The number of live [`PendingAppend`] guards.
     appends: u32,
-    /// Takeovers that wait until the connection is closed and has no pending appends.
-    gone: Vec<Arc<HandoverSender>>,
-    /// The session progress that the task left for the next connection.
-    left: Option<Box<Handover>>,
+    /// Present from a takeover or the close on.
+    succession: Option<Box<Succession>>,
+    /// Present only while the queue is [settled](Contents::is_settled). The change that ends that adds the number to the list.
+    watcher: Option<(BusyList, u64)>,
 }
+
+/// The numbers of connections that may have unacknowledged messages. No other lock is taken while its lock is held.
+pub(crate) type BusyList = Arc<Mutex<Vec<u64>>>;
 
 /// The events and the eviction that the task has taken from its mailbox. Deliveries go to its inbox instead.
 #[derive(Debug, Default)]
@@ -94,8 +100,8 @@ impl Mailbox {
             waits_for_deliveries: false,
             closed: false,
             appends: 0,
-            gone: Vec::new(),
-            left: None,
+            succession: None,
+            watcher: None,
         });
         Self { contents }
     }
@@ -108,29 +114,30 @@ impl Mailbox {
     ) -> Offered {
         let mut contents = self.contents.lock();
         let offered = offer(&mut contents.queue, &mut wakes.compactor);
+        contents.notify_watcher();
         let waker = match offered {
+            Offered::Queued if contents.waits_for_deliveries && wakes.is_for_many => {
+                contents.waits_for_deliveries = false;
+                contents.waker.clone()
+            }
             Offered::Queued if contents.waits_for_deliveries => contents.waker.take(),
             Offered::Deferred => contents.waker.take(),
             // The eviction happens under the same lock, so that no later message overtakes the lost one.
             Offered::Overflowed => contents.evict(Eviction::QuotaExceeded),
             Offered::Queued | Offered::Ignored | Offered::Dropped => None,
         };
-        wakes.wakers.extend(waker);
+        wakes.add(waker);
         offered
     }
 
-    /// Queues an event and wakes the task. If the mailbox is closed, the event is returned, so that the caller can undo its effects. At most one
-    /// `RulesChanged` is queued at a time.
+    /// Queues an event and wakes the task. If the mailbox is closed, the event is returned, so that the caller can undo its effects.
     pub(crate) fn post(&self, event: MailboxEvent) -> Result<(), MailboxEvent> {
         let waker = {
             let mut contents = self.contents.lock();
             if contents.closed {
                 return Err(event);
             }
-            let is_of_rules = |event: &MailboxEvent| matches!(event, MailboxEvent::RulesChanged);
-            if is_of_rules(&event) && contents.events.iter().any(is_of_rules) {
-                return Ok(());
-            }
+
             contents.events.push(event);
             contents.waker.take()
         };
@@ -142,6 +149,27 @@ impl Mailbox {
     pub(crate) fn evict(&self, why: Eviction) {
         let waker = self.contents.lock().evict(why);
         wake(waker);
+    }
+
+    /// Like [`evict`](Self::evict), for one of many connections.
+    pub(crate) fn evict_among(&self, wakes: &mut Wakes, why: Eviction) {
+        let mut contents = self.contents.lock();
+        if contents.eviction.is_none() {
+            contents.waker = contents.evict(why);
+            wakes.add(contents.waker.clone());
+        }
+    }
+
+    /// Asks the task to check its subscriptions against the ACL again, unless it has been asked already.
+    pub(crate) fn post_rules_changed(&self, wakes: &mut Wakes) {
+        let mut contents = self.contents.lock();
+        let is_of_rules = |event: &MailboxEvent| matches!(event, MailboxEvent::RulesChanged);
+        if !contents.closed && !contents.events.iter().any(is_of_rules) {
+            // Most connections have no other events, and a million of them would each reserve space for four.
+            contents.events.reserve_exact(1);
+            contents.events.push(MailboxEvent::RulesChanged);
+            wakes.add(contents.waker.clone());
+        }
     }
 
     /// Whether the connection is closing or closed.
@@ -161,6 +189,7 @@ impl Mailbox {
     ) -> Poll<()> {
         let mut contents = self.contents.lock();
         let mut found = inbox.exchange(&mut contents.queue, wants_deliveries);
+        contents.notify_watcher();
         if !contents.events.is_empty() && taken.events.is_empty() {
             mem::swap(&mut contents.events, &mut taken.events);
             found = true;
@@ -199,6 +228,13 @@ impl Mailbox {
         self.contents.lock().events.shrink_to(0);
     }
 
+    /// Adds `number` to `list` as soon as the session has a message to acknowledge. Returns false, and does nothing, if it has one now.
+    pub(crate) fn watch(&self, list: &BusyList, number: u64) -> bool {
+        let mut contents = self.contents.lock();
+        contents.watcher = contents.is_settled().then(|| (Arc::clone(list), number));
+        contents.watcher.is_some()
+    }
+
     /// Whether [`close`](Self::close) was called.
     pub(crate) fn is_closed(&self) -> bool {
         self.contents.lock().closed
@@ -212,11 +248,29 @@ impl Mailbox {
 
 impl QueueLock for Mailbox {
     fn with_queue<T>(&self, with: impl FnOnce(&mut Queue) -> T) -> T {
-        with(&mut self.contents.lock().queue)
+        let mut contents = self.contents.lock();
+        let result = with(&mut contents.queue);
+        contents.notify_watcher();
+        result
     }
 }
 
 impl Contents {
+    /// Whether a persistent session has acknowledged all that it was offered, and has nothing to read from a log.
+    fn is_settled(&self) -> bool {
+        self.queue.is_done_upto(|_| Position(u64::MAX))
+    }
+
+    /// Call it after each change of the queue, before the lock is released. A tail must not pass a message whose receiver is not listed yet.
+    #[inline]
+    fn notify_watcher(&mut self) {
+        if self.watcher.is_some()
+            && !self.is_settled()
+            && let Some((list, number)) = self.watcher.take()
+        {
+            list.lock().push(number);
+        }
+    }
     fn evict(&mut self, why: Eviction) -> Option<Waker> {
         self.eviction.get_or_insert(why);
         self.queue.stop();
@@ -227,29 +281,6 @@ impl Contents {
 fn wake(waker: Option<Waker>) {
     if let Some(waker) = waker {
         waker.wake();
-    }
-}
-
-/// Collects the tasks to wake at the end of a burst, so that each finds all its messages at once.
-#[derive(Debug, Default)]
-pub(crate) struct Wakes {
-    wakers: Vec<Waker>,
-    compactor: Compactor,
-}
-
-impl Wakes {
-    pub(crate) fn flush(&mut self) {
-        self.compactor = Compactor::default();
-        for waker in self.wakers.drain(..) {
-            waker.wake();
-        }
-        self.wakers.shrink_to(64);
-    }
-}
-
-impl Drop for Wakes {
-    fn drop(&mut self) {
-        self.flush();
     }
 }
 

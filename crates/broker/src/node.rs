@@ -9,13 +9,13 @@ use std::time::Duration;
 use magpie_access::Policy;
 use magpie_audit::Audit;
 use magpie_auth::{AnonymousAccess, Authenticator, Login};
-use magpie_cluster::{Cluster, Events, Load, OpaqueArc};
+use magpie_cluster::{Cluster, Events, OpaqueArc};
 use magpie_codec::{MessageId, TopicName};
 use magpie_config::Problem;
-use magpie_inbox::{QueueLock, Weight};
 use magpie_session::{Eviction, SubscriptionChange};
 use magpie_state::{ClientId, PartitionId};
-use magpie_transport::{Listening, Tls};
+use magpie_task::{WAKES_PER_STEP, give_way};
+use magpie_transport::{Listening, Stream, Tls};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -28,13 +28,13 @@ use crate::config::CLOSE_TIMEOUT;
 use crate::context::{Error, NodeContext, Totals};
 use crate::delivery::progress;
 use crate::delivery::tail;
-use crate::handle::{ClientInfo, Handle};
+use crate::handle::ClientInfo;
 use crate::listener;
 use crate::mailbox::Outcome;
-use crate::metrics::Metrics;
 use crate::operator::acl_preview::{self, Foresight};
 use crate::operator::clients;
 use crate::operator::filters;
+use crate::operator::gauges;
 use crate::operator::receivers;
 use crate::operator::subscription_change::{self, Away};
 use crate::operator::sys_topics;
@@ -45,8 +45,8 @@ use crate::{
     SubscriptionInfo, task,
 };
 
-/// How often the gauges are brought up to date.
-const OBSERVE_EVERY: Duration = Duration::from_secs(5);
+/// A partition without a leader slows a drain down, but does not stop it.
+const DRAIN_STEP_MAX: Duration = Duration::from_millis(100);
 
 /// The broker of this node. Cheap to clone.
 #[derive(Clone)]
@@ -93,7 +93,7 @@ impl Node {
             Arc::clone(&context.subscribers),
             Arc::clone(&context.metrics),
         ));
-        task::spawn(observe(Arc::clone(&context)));
+        task::spawn(gauges::run(Arc::clone(&context)));
         task::spawn(revocation::run(
             Arc::clone(&context.access),
             Arc::clone(&context.registry),
@@ -244,52 +244,64 @@ impl Node {
         self.context.stop.cancel();
     }
 
-    /// Stops accepting connections and closes all clients, spread over `drain` so that they do not all reconnect at once. Returns when they are
-    /// closed, or shortly after `drain`. Dropping the future spares the remaining clients.
+    /// Stops accepting connections and closes all clients, spread over `drain` so that they do not all reconnect at once. That takes longer if the
+    /// cluster cannot commit their detaches as fast. Returns when they are closed. Dropping the future spares the remaining clients.
     pub async fn drain(&self, drain: Duration) {
         if let Some(stop) = self.context.stop_listening.lock().take() {
             stop.cancel();
         }
-        let handles = self.context.registry.handles();
-        let started = Instant::now();
-        let count = u32::try_from(handles.len()).unwrap_or(u32::MAX).max(1);
-        for (closed, handle) in (0u32..).zip(&handles) {
-            let due = started + drain.mul_f64(f64::from(closed) / f64::from(count));
+        let NodeContext {
+            registry, cluster, ..
+        } = &**self.context;
+        let (started, count) = (Instant::now(), registry.attached_count().max(1));
+        // Without time to spread them over, `await_no_clients` closes all at once.
+        let shards = registry.shards().filter(|_| !drain.is_zero());
+        for (closed, handle) in shards.flatten().enumerate() {
+            let due = started + drain.mul_f32((closed as f32 / count as f32).min(1.0));
             // Timers have millisecond resolution, so many clients are closed per tick.
             if due > Instant::now() + Duration::from_millis(1) {
                 tokio::time::sleep_until(due).await;
             }
             handle.mailbox.evict(Eviction::ShuttingDown);
+            if (closed + 1) % WAKES_PER_STEP == 0 {
+                // Each close commits a detach, and perhaps a will. More than the cluster can commit would delay everybody else.
+                give_way().await;
+                let _ = tokio::time::timeout(DRAIN_STEP_MAX, cluster.writes_in_flight()).await;
+            }
         }
         self.await_no_clients().await;
     }
 
     async fn await_no_clients(&self) {
-        let patience = CLOSE_TIMEOUT * 2;
-        let deadline = Instant::now() + patience;
-        loop {
-            // Clients that connected in the meantime are closed too.
-            let handles = self.context.registry.handles();
-            if handles.is_empty() {
-                return;
-            }
+        let registry = &self.context.registry;
+        let deadline = Instant::now() + CLOSE_TIMEOUT * 2;
+        while !registry.is_empty() {
             if Instant::now() > deadline {
-                warn!(clients = handles.len(), "clients did not close in time");
-                return;
+                return warn!(
+                    clients = registry.attached_count(),
+                    "clients did not close in time"
+                );
             }
-            handles
-                .iter()
-                .for_each(|handle| handle.mailbox.evict(Eviction::ShuttingDown));
+            // Clients that connected in the meantime are closed too.
+            registry.evict_all(Eviction::ShuttingDown);
             tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Serves a client over a stream within this process, like one from loopback. The stream is dropped if the listeners are closed or full.
+    pub fn accept_in_memory(&self, stream: Stream) {
+        if self.is_listening() {
+            listener::accept_in_memory(stream, &self.context);
         }
     }
 
     /// Attached clients, in no particular order.
     #[must_use]
     pub fn clients(&self) -> Vec<ClientInfo> {
-        let handles = self.context.registry.handles();
-        let infos = handles.iter().map(|it| clients::info(&self.context, it));
-        infos.flatten().collect()
+        let handles = self.context.registry.shards().flatten();
+        handles
+            .filter_map(|it| clients::info(&self.context, &it))
+            .collect()
     }
 
     /// A page of the attached clients.
@@ -398,8 +410,8 @@ impl Node {
     }
 
     /// Previews what this node's clients would lose under `policy`, and names at most `examples_max` of them.
-    pub async fn foresee(&self, policy: &Policy, examples_max: usize) -> Foresight {
-        acl_preview::foresee(&self.context, policy, examples_max).await
+    pub fn foresee(&self, policy: &Policy, examples_max: usize) -> Foresight {
+        acl_preview::foresee(&self.context, policy, examples_max)
     }
 
     /// Whether a listener of this node accepts anonymous clients under `policy`.
@@ -429,10 +441,10 @@ impl Node {
         self.context.access.traces.end(id);
     }
 
-    /// Counts the connections and subscriptions of this node; it visits every connection.
+    /// Counts the connections and subscriptions of this node.
     #[must_use]
     pub fn totals(&self) -> Totals {
-        self.context.totals(&self.context.registry.handles())
+        self.context.totals()
     }
 
     /// The connected members of share groups that have messages and have acknowledged none for 30 seconds, sorted.
@@ -457,70 +469,5 @@ impl Node {
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.context.config
-    }
-}
-
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "a gauge needs no more than 52 bits"
-)]
-async fn observe(context: Arc<NodeContext>) {
-    let mut ticks = tokio::time::interval(OBSERVE_EVERY);
-    while context
-        .stop
-        .run_until_cancelled(ticks.tick())
-        .await
-        .is_some()
-    {
-        let handles = context.registry.handles();
-        let totals = context.totals(&handles);
-        context.access.traces.tidy();
-        let passwords = context.access.authenticator.password_cache().count();
-        metrics::gauge!("magpie_auth_password_cache_entries").set(passwords as f64);
-        let metrics = &context.metrics;
-        let settings_digest = context.settings_digest();
-        ::metrics::gauge!("magpie_settings_digest").set(settings_digest);
-        context.cluster.tell_load(Load {
-            settings_digest,
-            ..load(&totals, metrics)
-        });
-        metrics.connections.set(totals.connections as f64);
-        metrics.half_open.set(context.half_open() as f64);
-        metrics.subscriptions.set(totals.subscriptions as f64);
-        metrics.filters.set(totals.filters as f64);
-        let mut held = Weight::default();
-        for handle in &handles {
-            held += handle.mailbox.held();
-            close_if_left_behind(handle, &context);
-        }
-        metrics.mailbox_messages.set(held.messages as f64);
-        metrics.mailbox_bytes.set(held.bytes as f64);
-    }
-}
-
-/// Closes a connection if the log was trimmed past messages that it still needs. A client that never reads would not trigger this check itself.
-fn close_if_left_behind(handle: &Handle, context: &NodeContext) {
-    let is_trimmed = |(partition, after)| context.cluster.has_trimmed(partition, after);
-    let is_left_behind = handle
-        .mailbox
-        .with_queue(|queue| queue.at_risk().any(is_trimmed));
-    if is_left_behind && !handle.mailbox.is_evicted() {
-        context.metrics.mailbox_overflows.increment(1);
-        handle.mailbox.evict(Eviction::QuotaExceeded);
-    }
-}
-
-fn load(totals: &Totals, metrics: &Metrics) -> Load {
-    let (messages_received, bytes_received) = metrics.received.total();
-    let (messages_sent, bytes_sent) = metrics.sent.total();
-    Load {
-        clients: totals.clients as u64,
-        subscriptions: totals.subscriptions as u64,
-        messages_received,
-        bytes_received,
-        messages_sent,
-        bytes_sent,
-        messages_dropped: metrics.dropped.total(),
-        ..Load::default()
     }
 }

@@ -6,6 +6,7 @@
 pub(crate) mod acl_preview;
 pub(crate) mod clients;
 pub(crate) mod filters;
+pub(crate) mod gauges;
 pub(crate) mod receivers;
 pub(crate) mod search;
 pub(crate) mod subscription_change;

@@ -8,6 +8,7 @@ pub(crate) mod last_seen;
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
@@ -19,9 +20,11 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use crate::handle::Handle;
-use crate::mailbox::HandoverSender;
+use crate::mailbox::{HandoverSender, Wakes};
 
 const SHARDS: usize = 32;
+/// A visit of more clients than this would delay the other tasks of its worker by milliseconds.
+const VISITED_ON_WORKER_MAX: usize = 4096;
 
 /// Maps client ids to this node's connections, including those that are attaching or closing.
 #[derive(Debug)]
@@ -29,6 +32,8 @@ pub(crate) struct Registry {
     shards: [Mutex<Shard>; SHARDS],
     hasher: RandomState,
     by_user: by_user::ByUser,
+    /// The number of registered connections that have an epoch.
+    attached: AtomicUsize,
 }
 
 type Shard = HashMap<ClientId, Entry, RandomState>;
@@ -46,6 +51,7 @@ impl Registry {
             shards: std::array::from_fn(|_| Mutex::default()),
             hasher: RandomState::default(),
             by_user: by_user::ByUser::new(),
+            attached: AtomicUsize::new(0),
         }
     }
 
@@ -68,10 +74,14 @@ impl Registry {
     /// The client's older connections on this node are evicted, if the cluster has not done so yet.
     pub(crate) fn attached(&self, client: &ClientId, handle: &Arc<Handle>, epoch: Epoch) -> bool {
         let mut shard = self.shard(client);
+        let is_first = handle.epoch().is_none();
         handle.set_epoch(epoch);
         let Some(entry) = shard.get_mut(client) else {
             return false;
         };
+        if is_first && entry.position(handle).is_some() {
+            self.attached.fetch_add(1, Ordering::Relaxed);
+        }
         if epoch < entry.newest {
             return false;
         }
@@ -85,8 +95,12 @@ impl Registry {
     /// Removes a connection that is closed and has no pending appends.
     pub(crate) fn leave(&self, client: &ClientId, handle: &Arc<Handle>) {
         let mut shard = self.shard(client);
-        if let Some(entry) = shard.get_mut(client) {
-            entry.handles.retain(|other| !Arc::ptr_eq(other, handle));
+        if let Some(entry) = shard.get_mut(client)
+            && let Some(at) = entry.position(handle)
+        {
+            if entry.handles.remove(at).epoch().is_some() {
+                self.attached.fetch_sub(1, Ordering::Relaxed);
+            }
             if entry.handles.is_empty() {
                 shard.remove(client);
             }
@@ -140,12 +154,36 @@ impl Registry {
         entry.map_or_else(SmallVec::new, |entry| entry.handles.clone())
     }
 
-    /// All connections that have begun their attach.
-    pub(crate) fn handles(&self) -> Vec<Arc<Handle>> {
-        self.shards().flatten().collect()
+    /// The number of attached connections, including those that are closing.
+    pub(crate) fn attached_count(&self) -> usize {
+        self.attached.load(Ordering::Relaxed)
     }
 
-    /// Like [`handles`](Self::handles), one shard at a time.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.shards.iter().all(|shard| shard.lock().is_empty())
+    }
+
+    /// Visits all connections that have begun their attach, and then wakes those that `visit` has added to the [`Wakes`]. With very many, this
+    /// blocks only the calling task.
+    pub(crate) fn visit(&self, mut visit: impl FnMut(&Arc<Handle>, &mut Wakes)) {
+        let mut wakes = Wakes::default();
+        let mut visit_all = || {
+            self.shards()
+                .flatten()
+                .for_each(|it| visit(&it, &mut wakes))
+        };
+        match self.attached_count() > VISITED_ON_WORKER_MAX {
+            true => magpie_task::off_worker(visit_all),
+            false => visit_all(),
+        }
+    }
+
+    /// Evicts all connections.
+    pub(crate) fn evict_all(&self, why: Eviction) {
+        self.visit(|handle, wakes| handle.mailbox.evict_among(wakes, why));
+    }
+
+    /// All connections that have begun their attach, one shard at a time.
     pub(crate) fn shards(&self) -> impl Iterator<Item = Vec<Arc<Handle>>> + Send {
         self.shards.iter().map(|shard| {
             let shard = shard.lock();
@@ -163,6 +201,9 @@ impl Registry {
 }
 
 impl Entry {
+    fn position(&self, handle: &Arc<Handle>) -> Option<usize> {
+        self.handles.iter().position(|it| Arc::ptr_eq(it, handle))
+    }
     /// The attached connections below `epoch`.
     fn below(&self, epoch: Epoch) -> impl Iterator<Item = &Arc<Handle>> {
         self.handles

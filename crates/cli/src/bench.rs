@@ -10,6 +10,7 @@ mod connect;
 mod floor;
 mod flow;
 mod frame;
+pub(crate) mod in_memory;
 mod load;
 mod load_args;
 mod offline;

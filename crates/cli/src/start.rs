@@ -44,6 +44,9 @@ pub(crate) struct StartArgs {
     /// Stop without draining when standard input closes, so that no child outlives `magpie dev`
     #[arg(long, hide = true)]
     stop_with_stdin: bool,
+    /// For benchmarks: connect this many idle clients over streams within the process
+    #[arg(long, hide = true, default_value_t = 0)]
+    in_memory_clients: usize,
 }
 
 impl StartArgs {
@@ -57,6 +60,8 @@ impl StartArgs {
         }
         fail_stop::install(EXIT_BROKEN);
         file_limit::apply(&mut config);
+        let connections_max = &mut config.broker.listener.max_connections;
+        *connections_max = connections_max.saturating_add(self.in_memory_clients);
         let metrics = Metrics::install()?;
         #[cfg(target_env = "gnu")]
         {
@@ -66,20 +71,36 @@ impl StartArgs {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()?;
-        let result = runtime.block_on(run_node(config, metrics, self.stop_with_stdin));
+        let result = runtime.block_on(run_node(
+            config,
+            metrics,
+            self.stop_with_stdin,
+            self.in_memory_clients,
+        ));
         // Everything durable is on disk, so the remaining tasks need not finish.
         runtime.shutdown_background();
         Ok(exit_code(result))
     }
 }
 
-async fn run_node(config: NodeConfig, metrics: Metrics, with_stdin: bool) -> Result<(), Error> {
+async fn run_node(
+    config: NodeConfig,
+    metrics: Metrics,
+    with_stdin: bool,
+    in_memory_clients: usize,
+) -> Result<(), Error> {
     let manager = ServiceManager::from_environment();
     // First of all: until a handler is installed, its signal kills the process.
     let signals = Signals::install(with_stdin).map_err(|error| Error::Start(error.to_string()))?;
     let (node, handle) = Node::bind(config, metrics).await?;
     tokio::spawn(signals.forward(handle.clone(), manager.clone()));
     tokio::spawn(reload_socket::serve(handle.clone()));
+    if in_memory_clients > 0 {
+        tokio::spawn(crate::bench::in_memory::run(
+            handle.clone(),
+            in_memory_clients,
+        ));
+    }
     tokio::spawn(manager.report(handle));
     node.run().await
 }

@@ -6,17 +6,21 @@ use std::time::Duration;
 
 use magpie_admin::api::reload::{ReloadRequest, Reloaded};
 use magpie_broker::Listening;
+use magpie_transport::{InMemory, Stream};
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Each request skips one stage of the shutdown, and there are fewer stages than this.
 const STOP_REQUESTS_MAX: usize = 4;
 /// Requests that wait for a reload. One reload answers them all, and further callers wait for capacity.
 const RELOAD_REQUESTS_MAX: usize = 16;
+/// Streams that wait to be accepted. Further callers wait for capacity.
+const STREAMS_MAX: usize = 64;
 
 /// Observes and controls a [`Node`](crate::Node). Cheap to clone. Dropping it does not stop the node.
 #[derive(Debug, Clone)]
 pub struct Handle {
     stops: mpsc::Sender<Stop>,
+    streams: mpsc::Sender<Stream>,
     pub(crate) reloads: mpsc::Sender<ReloadRequest>,
     status: watch::Receiver<Status>,
     addresses: watch::Receiver<Option<Addresses>>,
@@ -72,6 +76,12 @@ impl Handle {
         Reloaded::request(&self.reloads).await
     }
 
+    /// Connects an MQTT client over a stream within this process. The node drops the stream if it does not accept clients.
+    pub async fn connect(&self, stream: impl InMemory + 'static) {
+        // Fails only if the node has stopped.
+        let _ = self.streams.send(Stream::InMemory(Box::new(stream))).await;
+    }
+
     /// The current status and its changes. The channel closes when the node has stopped.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<Status> {
@@ -99,6 +109,7 @@ impl fmt::Display for Status {
 /// The node's ends of the channels of a [`Handle`].
 pub(crate) struct Channels {
     pub(crate) stops: StopRequests,
+    pub(crate) streams: mpsc::Receiver<Stream>,
     pub(crate) status: watch::Sender<Status>,
     pub(crate) addresses: watch::Sender<Option<Addresses>>,
 }
@@ -107,7 +118,9 @@ impl Channels {
     pub(crate) fn new() -> (Self, mpsc::Receiver<ReloadRequest>, Handle) {
         let (stop_sender, receiver) = mpsc::channel(STOP_REQUESTS_MAX);
         let (reload_sender, reloads) = mpsc::channel(RELOAD_REQUESTS_MAX);
+        let (stream_sender, streams) = mpsc::channel(STREAMS_MAX);
         let channels = Self {
+            streams,
             stops: StopRequests {
                 receiver,
                 was_requested: false,
@@ -117,6 +130,7 @@ impl Channels {
         };
         let handle = Handle {
             stops: stop_sender,
+            streams: stream_sender,
             reloads: reload_sender,
             status: channels.status.subscribe(),
             addresses: channels.addresses.subscribe(),

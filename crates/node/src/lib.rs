@@ -33,3 +33,4 @@ pub use handle::{Addresses, Handle, Status, Stop};
 pub use lifecycle::Node;
 pub use magpie_admin::Metrics;
 pub use magpie_broker::Listening;
+pub use magpie_transport::InMemory;

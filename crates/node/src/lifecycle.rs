@@ -4,6 +4,7 @@
 //! formed, then the MQTT listeners once the node is ready. A stop drains the node, closes the remaining clients, and stops the HTTP server and the
 //! cluster. Each stage of a stop has a deadline.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use magpie_admin::{Metrics, Server};
 use magpie_audit::Audit;
 use magpie_broker::Node as Broker;
 use magpie_cluster::{Cluster, Events, Readiness, StartError};
-use magpie_transport::Https;
-use tokio::sync::watch;
+use magpie_transport::{Https, Stream};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{debug, error, info, warn};
@@ -152,6 +153,7 @@ impl Node {
         let (server, channels) = (&self.server, &mut self.channels);
         let result = tokio::select! {
             error = serve(&broker, cluster, server, &channels.addresses) => Err(error),
+            never = accept_in_memory(&broker, &mut channels.streams) => match never {},
             fatal = cluster.fatal() => Err(fatal.into()),
             stop = channels.stops.next() => {
                 if stop == Stop::Drain {
@@ -243,6 +245,13 @@ async fn serve(
         info!("the operator ends the drain of this node");
         cluster.undrain();
     }
+}
+
+async fn accept_in_memory(broker: &Broker, streams: &mut mpsc::Receiver<Stream>) -> Infallible {
+    while let Some(stream) = streams.recv().await {
+        broker.accept_in_memory(stream);
+    }
+    std::future::pending().await
 }
 
 /// Opens the MQTT listeners once the node is ready, so that a load balancer that only probes the port agrees with one that asks `/readyz`.

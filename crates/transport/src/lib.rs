@@ -21,6 +21,6 @@ pub use network::TrustedNetwork;
 pub use opening::{OpeningError, begun, has_closed, open, proxy_header};
 pub use peer::{Peer, Transport};
 pub use sockets::{BindError, Kind, Listener, Listening, bind, check_can_bind};
-pub use stream::Stream;
+pub use stream::{InMemory, Stream};
 pub use tls::{Loaded, TicketKeys, Tls, load_tls, why_certificate_refused};
 pub use websocket_config::WebSocketConfig;

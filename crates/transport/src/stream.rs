@@ -20,14 +20,19 @@ pub enum Stream {
     Tls(Box<TlsStream<TcpStream>>),
     /// WebSocket, over one of the others.
     Ws(Box<WebSocket>),
+    /// A client within this process. It needs no file descriptor.
+    InMemory(Box<dyn InMemory>),
 }
+
+/// A stream that buffers no writes.
+pub trait InMemory: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
 
 impl Stream {
     /// Whether bytes that were written wait in it: then it is to be flushed, also when there is nothing more to write.
     #[must_use]
     pub fn needs_flush(&self) -> bool {
         match self {
-            Self::Tcp(_) => false,
+            Self::Tcp(_) | Self::InMemory(_) => false,
             Self::Tls(it) => it.get_ref().1.wants_write(),
             Self::Ws(it) => it.needs_flush(),
         }
@@ -37,7 +42,7 @@ impl Stream {
     #[must_use]
     pub fn is_resumed(&self) -> Option<bool> {
         match self {
-            Self::Tcp(_) => None,
+            Self::Tcp(_) | Self::InMemory(_) => None,
             Self::Tls(it) => Some(it.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed)),
             Self::Ws(it) => it.stream.is_resumed(),
         }
@@ -47,7 +52,7 @@ impl Stream {
     #[must_use]
     pub fn violation(&self) -> Option<&'static str> {
         match self {
-            Self::Tcp(_) | Self::Tls(_) => None,
+            Self::Tcp(_) | Self::Tls(_) | Self::InMemory(_) => None,
             Self::Ws(it) => it.violation.map(Violation::reason),
         }
     }
@@ -63,6 +68,7 @@ impl AsyncRead for Stream {
             Self::Tcp(it) => Pin::new(it).poll_read(cx, buffer),
             Self::Tls(it) => Pin::new(it).poll_read(cx, buffer),
             Self::Ws(it) => Pin::new(it).poll_read(cx, buffer),
+            Self::InMemory(it) => Pin::new(it).poll_read(cx, buffer),
         }
     }
 }
@@ -77,6 +83,7 @@ impl AsyncWrite for Stream {
             Self::Tcp(it) => Pin::new(it).poll_write(cx, bytes),
             Self::Tls(it) => Pin::new(it).poll_write(cx, bytes),
             Self::Ws(it) => Pin::new(it).poll_write(cx, bytes),
+            Self::InMemory(it) => Pin::new(it).poll_write(cx, bytes),
         }
     }
 
@@ -89,6 +96,7 @@ impl AsyncWrite for Stream {
             Self::Tcp(it) => Pin::new(it).poll_write_vectored(cx, slices),
             Self::Tls(it) => Pin::new(it).poll_write_vectored(cx, slices),
             Self::Ws(it) => Pin::new(it).poll_write_vectored(cx, slices),
+            Self::InMemory(it) => Pin::new(it).poll_write_vectored(cx, slices),
         }
     }
 
@@ -97,6 +105,7 @@ impl AsyncWrite for Stream {
             Self::Tcp(it) => it.is_write_vectored(),
             Self::Tls(it) => it.is_write_vectored(),
             Self::Ws(it) => it.is_write_vectored(),
+            Self::InMemory(it) => it.is_write_vectored(),
         }
     }
 
@@ -106,6 +115,7 @@ impl AsyncWrite for Stream {
             Self::Tcp(_) => Poll::Ready(Ok(())),
             Self::Tls(it) => Pin::new(it).poll_flush(cx),
             Self::Ws(it) => Pin::new(it).poll_flush(cx),
+            Self::InMemory(it) => Pin::new(it).poll_flush(cx),
         }
     }
 
@@ -114,6 +124,7 @@ impl AsyncWrite for Stream {
             Self::Tcp(it) => Pin::new(it).poll_shutdown(cx),
             Self::Tls(it) => Pin::new(it).poll_shutdown(cx),
             Self::Ws(it) => Pin::new(it).poll_shutdown(cx),
+            Self::InMemory(it) => Pin::new(it).poll_shutdown(cx),
         }
     }
 }

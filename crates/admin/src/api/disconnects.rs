@@ -94,7 +94,7 @@ impl PeerQuery for DisconnectsQuery {
     async fn answer(self, state: &state::State) -> Result<DisconnectPreview, ApiError> {
         let (node, now) = (state.node()?, state.policy()?);
         let then = self.applied_to(&now)?;
-        let foresight = node.foresee(&then, CLIENTS_MAX).await;
+        let foresight = node.foresee(&then, CLIENTS_MAX);
         let refuses = |policy| node.anonymous_access(policy) == AnonymousAccess::Refused;
         Ok(DisconnectPreview {
             connected: foresight.connected,

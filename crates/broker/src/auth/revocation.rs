@@ -12,11 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::auth::access::{Access, audit_reason};
 use crate::handle::Handle;
-use crate::mailbox::MailboxEvent;
+use crate::mailbox::Wakes;
 use crate::registry::Registry;
-
-/// The number of connections to check before yielding to other tasks.
-pub(crate) const STEP: usize = 256;
 
 /// Follows the policy until the node stops. A connection that a pass misses checks the policy itself after it has entered the registry.
 pub(crate) async fn run(
@@ -32,12 +29,9 @@ pub(crate) async fn run(
         access.note_rules(revision);
         let rules_changed = rules_revision.is_some_and(|seen| seen != revision);
         rules_revision = Some(revision);
-        for (count, handle) in registry.handles().iter().enumerate() {
-            check_connection(&access, &policy, rules_changed, handle);
-            if count % STEP == STEP - 1 {
-                tokio::task::yield_now().await;
-            }
-        }
+        registry.visit(|handle, wakes| {
+            check_connection(&access, &policy, rules_changed, handle, wakes)
+        });
         tokio::select! {
             () = stop.cancelled() => return,
             changed = changes.changed() => if changed.is_err() {
@@ -48,15 +42,20 @@ pub(crate) async fn run(
 }
 
 /// Evicts the connection if its client has lost access. Otherwise, after an ACL change, asks its task to recheck its subscriptions.
-fn check_connection(access: &Access, policy: &Policy, rules_changed: bool, handle: &Handle) {
+fn check_connection(
+    access: &Access,
+    policy: &Policy,
+    rules_changed: bool,
+    handle: &Handle,
+    wakes: &mut Wakes,
+) {
     let Some(identity) = handle.identity() else {
         return;
     };
     if let Some(why) = Access::eviction_reason(policy, &identity, handle.peer.remote) {
         access.refused(What::Stay, audit_reason(why), handle, None);
-        handle.mailbox.evict(why);
+        handle.mailbox.evict_among(wakes, why);
     } else if rules_changed && !identity.subject.is_superuser {
-        // A closed connection needs no check.
-        handle.notify(MailboxEvent::RulesChanged);
+        handle.mailbox.post_rules_changed(wakes);
     }
 }

@@ -118,6 +118,7 @@ impl Deliverer {
             ..
         } = self;
         let partition = found.partition;
+        wakes.is_for_many |= matches!(found.receivers, Receivers::Many);
         let mut push = |receiver: &Receiver| {
             dropped.count(push(receiver, published, partition, wakes));
         };

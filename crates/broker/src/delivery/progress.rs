@@ -6,113 +6,33 @@
 //!
 //! This is the last step of a message's path. Deleting messages that no session needs is left to the cluster's retention.
 
-use std::collections::{HashMap, VecDeque};
+mod tracker;
+
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use magpie_cluster::Cluster;
 use magpie_failpoint::fail_point;
-use magpie_inbox::QueueLock;
-use magpie_state::{
-    ClientId, Cursor, Epoch, Laggard, PartitionId, Position, Record, SessionProgress, Version,
-    partition_of,
-};
-use parking_lot::{Mutex, MutexGuard};
+use magpie_state::{ClientId, Epoch, Laggard, PartitionId, Position, Record, Version};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use crate::delivery::subscribers::Subscribers;
-use crate::handle::Handle;
+
+use tracker::Changes;
+pub(crate) use tracker::ProgressTracker;
 
 /// The interval between reports.
 const EVERY: Duration = Duration::from_secs(1);
 /// The interval between reports without changes. If this node dies, its last report is when its clients were last seen.
 const ALIVE_EVERY: Duration = Duration::from_secs(10);
-/// The most sessions that one report names, apart from those that must leave the cohort.
-const SESSIONS_MAX: usize = 4096;
+/// A message to a million sessions takes seconds. So many reports wait for that, instead of moving all of them out of the cohort and back.
+const CROWD_WAITS_MAX: u32 = 15;
 /// A new record begins at this size. Reports can be large: a session with one unacknowledged message lists every later one that is done.
 const RECORD_BYTES: usize = 1 << 20;
-
-/// The attached persistent sessions, by session partition.
-#[derive(Debug)]
-pub(crate) struct ProgressTracker {
-    by_partition: Vec<Mutex<Sessions>>,
-}
-
-/// The key is the connection number.
-type Sessions = HashMap<u64, TrackedSession, foldhash::fast::RandomState>;
-
-#[derive(Debug)]
-struct TrackedSession {
-    handle: Arc<Handle>,
-    reported: ReportedAs,
-    /// The final cursors, once the connection has closed. The session must leave the cohort before the floors advance, because its detach may commit
-    /// at any later time.
-    ended: Option<Vec<Cursor>>,
-}
-
-/// How a session's progress was last reported to its partition.
-#[derive(Debug, PartialEq, Eq)]
-enum ReportedAs {
-    /// The session shares the cohort's floors.
-    InCohort,
-    /// The session has its own cursors; `None` if nothing was reported since the attach.
-    Own(Option<Vec<Cursor>>),
-}
-
-impl ProgressTracker {
-    pub(crate) fn new(partitions: u16) -> Self {
-        let mut by_partition = Vec::new();
-        by_partition.resize_with(usize::from(partitions), Mutex::default);
-        Self { by_partition }
-    }
-
-    /// Starts to track an attached session. Its lanes must already be set up.
-    pub(crate) fn add(&self, handle: &Arc<Handle>) {
-        if let Some(mut sessions) = self.sessions_of(handle) {
-            let session = TrackedSession {
-                handle: Arc::clone(handle),
-                reported: ReportedAs::Own(None),
-                ended: None,
-            };
-            sessions.insert(handle.number, session);
-        }
-    }
-
-    /// Runs `end`, which closes the inbox and returns its final progress. Reports are locked out meanwhile, so that none advances past messages that
-    /// the session leaves unacknowledged.
-    pub(crate) fn end(
-        &self,
-        handle: &Handle,
-        end: impl FnOnce() -> Option<SessionProgress>,
-    ) -> Option<SessionProgress> {
-        let sessions = self.sessions_of(handle);
-        let last = end();
-        if let Some(mut sessions) = sessions
-            && let Some(session) = sessions.get_mut(&handle.number)
-        {
-            match (&session.reported, &last) {
-                (ReportedAs::InCohort, Some(last)) => session.ended = Some(last.cursors.clone()),
-                _ => {
-                    sessions.remove(&handle.number);
-                }
-            }
-        }
-        last
-    }
-
-    fn sessions_of(&self, handle: &Handle) -> Option<MutexGuard<'_, Sessions>> {
-        let partitions = u16::try_from(self.by_partition.len()).ok()?;
-        let partition = partition_of(&handle.client()?.0, partitions);
-        Some(self.lock(partition))
-    }
-
-    fn lock(&self, partition: PartitionId) -> MutexGuard<'_, Sessions> {
-        self.by_partition[usize::from(partition.0)].lock()
-    }
-}
 
 /// The state of reporting to one partition.
 struct Reported {
@@ -122,6 +42,8 @@ struct Reported {
     unsent: VecDeque<Record>,
     /// When the last report was committed.
     at: Instant,
+    /// How many reports in a row have found a crowd behind the floors.
+    crowded: u32,
 }
 
 /// Reports until the node stops.
@@ -149,11 +71,12 @@ async fn report_to_partition(
         floors: Vec::new(),
         unsent: VecDeque::new(),
         at: Instant::now(),
+        crowded: 0,
     };
     let mut passed_before: Option<Vec<Position>> = None;
     loop {
         ticks.tick().await;
-        if reported.unsent.is_empty() && tracker.lock(partition).is_empty() {
+        if reported.unsent.is_empty() && tracker.is_empty(partition) {
             passed_before = None;
             continue;
         }
@@ -175,10 +98,20 @@ async fn report(
     passed: &[Position],
 ) {
     if reported.unsent.is_empty() {
-        let mut sessions = tracker.lock(partition);
-        reported.unsent = compose(&mut sessions, &reported.floors, floors, passed);
-        drop(sessions);
-        if !reported.unsent.is_empty() {
+        let is_crowded = tracker.has_crowd_behind(partition, floors).await;
+        reported.crowded = if is_crowded {
+            reported.crowded.saturating_add(1)
+        } else {
+            0
+        };
+        let changes = match is_crowded && reported.crowded <= CROWD_WAITS_MAX {
+            true => Changes::default(),
+            false => tracker.changes(partition, floors, passed).await,
+        };
+        let has_changed = !changes.laggards.is_empty() || !changes.joined.is_empty();
+        if has_changed || (changes.has_cohort && reported.floors != floors) {
+            let places = (0u16..).map(PartitionId).zip(floors.iter().copied());
+            reported.unsent = records(places.collect(), changes.laggards, changes.joined);
             reported.floors = floors.to_vec();
         } else if reported.at.elapsed() >= ALIVE_EVERY && cluster.allows(Version::FOURTH) {
             reported.unsent = records(Vec::new(), Vec::new(), Vec::new());
@@ -199,82 +132,7 @@ async fn report(
     fail_point!("progress.reported", [partition.0.to_le_bytes()]);
 }
 
-/// Builds the records for the changes since the last report; empty if there are none.
-fn compose(
-    sessions: &mut Sessions,
-    reported_floors: &[Position],
-    floors: &[Position],
-    passed: &[Position],
-) -> VecDeque<Record> {
-    if sessions.is_empty() {
-        return VecDeque::new();
-    }
-    let at = |positions: &[Position], partition: PartitionId| {
-        let position = positions.get(usize::from(partition.0));
-        position.copied().unwrap_or(Position::START)
-    };
-    let (mut laggards, mut joined) = (Vec::new(), Vec::new());
-    let mut has_members = false;
-    for (_, TrackedSession { handle, ended, .. }) in
-        sessions.extract_if(|_, session| session.ended.is_some())
-    {
-        if let (Some(client), Some(epoch), Some(progress)) =
-            (handle.client(), handle.epoch(), ended)
-        {
-            laggards.push(Laggard {
-                client: client.clone(),
-                epoch,
-                progress,
-            });
-        }
-    }
-    for TrackedSession {
-        handle, reported, ..
-    } in sessions.values_mut()
-    {
-        let (Some(client), Some(epoch)) = (handle.client(), handle.epoch()) else {
-            continue;
-        };
-        let is_caught_up = handle
-            .mailbox
-            .with_queue(|queue| queue.is_done_upto(|it| at(floors, it)));
-        let has_room = laggards.len() + joined.len() < SESSIONS_MAX;
-        match is_caught_up {
-            true if *reported == ReportedAs::InCohort => has_members = true,
-            true if has_room => {
-                joined.push((client.clone(), epoch));
-                *reported = ReportedAs::InCohort;
-                has_members = true;
-            }
-            // The report is full. The session keeps its last reported cursors, which remain valid.
-            true => {}
-            // A session that falls behind must leave the cohort, even if the report is full.
-            false if has_room || *reported == ReportedAs::InCohort => {
-                let cursors = handle
-                    .mailbox
-                    .with_queue(|queue| queue.cursors(|it| at(passed, it)));
-                let own = ReportedAs::Own(cursors.clone());
-                if let (Some(progress), true) = (cursors, *reported != own) {
-                    laggards.push(Laggard {
-                        client: client.clone(),
-                        epoch,
-                        progress,
-                    });
-                    *reported = own;
-                }
-            }
-            false => {}
-        }
-    }
-    let has_changed = !laggards.is_empty() || !joined.is_empty();
-    if !has_changed && (reported_floors == floors || !has_members) {
-        return VecDeque::new();
-    }
-    let floors = (0u16..).map(PartitionId).zip(floors.iter().copied());
-    records(floors.collect(), laggards, joined)
-}
-
-/// Splits a report into records of bounded size. The floors are in the last one, so all laggards leave the cohort before it advances.
+/// Splits a report into records of bounded size. The floors come with the last laggards, so all laggards leave the cohort before it advances.
 fn records(
     floors: Vec<(PartitionId, Position)>,
     laggards: Vec<Laggard>,
@@ -283,7 +141,7 @@ fn records(
     let mut records = VecDeque::new();
     let (mut some, mut bytes) = (Vec::new(), 0);
     for laggard in laggards {
-        if bytes >= RECORD_BYTES {
+        if bytes >= RECORD_BYTES || some.len() >= Cluster::PROGRESS_SESSIONS_MAX {
             records.push_back(Record::Progress {
                 floors: Vec::new(),
                 laggards: std::mem::take(&mut some),
@@ -295,12 +153,18 @@ fn records(
         bytes += laggard.client.0.len() + size_of::<Position>() * done.sum::<usize>();
         some.push(laggard);
     }
-    records.push_back(Record::Progress {
-        floors,
-        laggards: some,
-        joined,
-    });
-    records
+    let mut joined = joined.into_iter();
+    loop {
+        let count = Cluster::PROGRESS_SESSIONS_MAX - some.len();
+        records.push_back(Record::Progress {
+            floors: floors.clone(),
+            laggards: std::mem::take(&mut some),
+            joined: joined.by_ref().take(count).collect(),
+        });
+        if joined.len() == 0 {
+            return records;
+        }
+    }
 }
 
 #[cfg(test)]

@@ -7,18 +7,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use magpie_codec::{QoS, ReasonCode, SubscriptionOptions, TopicFilter, TopicName};
+use magpie_failpoint::Size;
 use magpie_inbox::Grant;
 use magpie_router::{Matches, Router, ShareGroup};
 use magpie_session::SubscriptionState;
 use magpie_state::{ClientId, PartitionId, Position, partition_of};
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockReadGuard};
 use smallvec::SmallVec;
 
 use crate::delivery::positions::{Indexes, TailPositions};
 use crate::handle::Handle;
 
 /// The most receivers of a topic that are copied into a cache. For more, each delivery iterates over the table.
-const FEW_MAX: usize = 1024;
+const FEW_MAX: Size<usize> = Size::new(1024, "cache", 2);
+/// The most receivers that are visited under one hold of the table's lock, which stops every SUBSCRIBE and every close on the node.
+const VISITS_MAX: Size<usize> = Size::new(16_384, "cache", 3);
 /// The most members of a share group that are copied into a cache. A copy may serve only one message, which goes to only one of them.
 const FEW_MEMBERS_MAX: usize = 32;
 
@@ -200,7 +203,7 @@ impl Subscribers {
         let topic = topic.compact();
         let partition = partition_of(topic.as_str(), self.positions.partitions());
         let in_rows: usize = table.rows(&matches).map(|(_, row)| row.len()).sum();
-        let (receivers, bytes) = if in_rows > FEW_MAX {
+        let (receivers, bytes) = if in_rows > FEW_MAX.get() {
             (Receivers::Many, 0)
         } else {
             let mut few = Vec::with_capacity(in_rows);
@@ -230,13 +233,7 @@ impl Subscribers {
         let table = self.table.read();
         let mut matches = Matches::new();
         table.matches(topic, &mut matches);
-        let mut found = None;
-        table.for_each_subscriber(&matches, |key, subscriptions| {
-            if key == number {
-                found = Receiver::merge_at(subscriptions, partition, index);
-            }
-        });
-        found
+        Receiver::merge_at(&table.matching_options(&matches, number), partition, index)
     }
 
     /// Visits the receivers of a topic that has too many to cache. With `index`, it skips subscriptions inserted after delivery of that log entry
@@ -248,16 +245,35 @@ impl Subscribers {
         mut visit: impl FnMut(&Receiver),
     ) {
         let partition = partition_of(topic.as_str(), self.positions.partitions());
-        let table = self.table.read();
-        let mut matches = Matches::new();
-        table.matches(topic, &mut matches);
-        table.for_each_subscriber(&matches, |_, subscriptions| {
+        let mut visit = |subscriptions: &[&Subscription]| {
             let receiver = match index {
                 Some(index) => Receiver::merge_at(subscriptions, partition, index),
                 None => Receiver::merge(subscriptions, partition),
             };
             if let Some(receiver) = receiver {
                 visit(&receiver);
+            }
+        };
+        let table = self.table.read();
+        let mut matches = Matches::new();
+        table.matches(topic, &mut matches);
+        let rows = || table.rows(&matches).map(|(_, row)| row);
+        if rows().map(<[_]>::len).sum::<usize>() <= VISITS_MAX.get() {
+            return table.for_each_subscriber(&matches, |_, subscriptions| visit(subscriptions));
+        }
+        // The rows change between the steps. A later subscriber is not owed the message.
+        let mut numbers = Vec::from_iter(rows().flatten().map(|(number, _)| *number));
+        drop(table);
+        magpie_task::off_worker(|| {
+            numbers.sort_unstable();
+            numbers.dedup();
+            for step in numbers.chunks(VISITS_MAX.get().div_ceil(4)) {
+                let table = self.table.read();
+                table.matches(topic, &mut matches);
+                for number in step {
+                    visit(&table.matching_options(&matches, *number));
+                }
+                RwLockReadGuard::unlock_fair(table);
             }
         });
     }
@@ -358,6 +374,11 @@ impl Subscribers {
         let mut held = table.held_by(handle.number);
         let found = held.find(|(filter, _, it)| holds(filter, it.options.qos));
         found.map(|(filter, ..)| filter.to_owned())
+    }
+
+    /// The number of all subscriptions.
+    pub(crate) fn count(&self) -> usize {
+        self.table.read().subscriptions()
     }
 
     /// The number of distinct filters.

@@ -14,7 +14,6 @@ use tracing::warn;
 
 use crate::delivery::fan_out::{Deliverer, Published};
 use crate::delivery::subscribers::Subscribers;
-use crate::mailbox::Wakes;
 use crate::metrics::Metrics;
 use crate::registry::Registry;
 
@@ -89,15 +88,14 @@ fn pass_over(subscribers: &Subscribers, registry: &Registry, lost: TailLost) {
     // This comes first, so that new subscriptions start after the gap.
     positions.begin(partition, upto);
     let (after, missed) = (Position::end_of(after), Position::end_of(upto));
-    let mut wakes = Wakes::default();
-    for handle in registry.handles() {
+    registry.visit(|handle, wakes| {
         let offered = handle
             .mailbox
-            .offer(&mut wakes, |queue, _| queue.miss(partition, after, missed));
-        if offered == Offered::Ignored && subscribers.count_of(&handle) > 0 {
-            handle.mailbox.evict(Eviction::Busy);
+            .offer(wakes, |queue, _| queue.miss(partition, after, missed));
+        if offered == Offered::Ignored && subscribers.count_of(handle) > 0 {
+            handle.mailbox.evict_among(wakes, Eviction::Busy);
         }
-    }
+    });
     positions.pass(partition, upto);
 }
 

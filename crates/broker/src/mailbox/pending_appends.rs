@@ -14,6 +14,15 @@ use tokio::sync::oneshot;
 
 use super::{Mailbox, MailboxEvent, wake};
 
+/// The state that a connection passes on to its client's next one.
+#[derive(Debug, Default)]
+pub(super) struct Succession {
+    /// Takeovers that wait until the connection is closed and has no pending appends.
+    gone: Vec<Arc<HandoverSender>>,
+    /// The session progress that the task left.
+    left: Option<Handover>,
+}
+
 impl Mailbox {
     /// Registers a pending append. It ends when the guard is answered or dropped.
     pub(crate) fn begin_append(self: &Arc<Self>) -> PendingAppend {
@@ -29,19 +38,25 @@ impl Mailbox {
     /// Holds `gone` until the connection is closed and has no pending appends.
     pub(crate) fn when_gone(&self, gone: Arc<HandoverSender>) {
         let mut contents = self.contents.lock();
-        if let Some(left) = &contents.left {
+        let is_gone = contents.closed && contents.appends == 0;
+        let succession = contents.succession.get_or_insert_default();
+        if let Some(left) = &succession.left {
             gone.leave(left);
         }
-        if !(contents.closed && contents.appends == 0) {
-            contents.gone.push(gone);
+        if !is_gone {
+            succession.gone.push(gone);
         }
     }
 
     /// Stores the session's progress for a newer connection. The task calls this after [`close`](Self::close).
     pub(crate) fn leave(&self, handover: Handover) {
         let mut contents = self.contents.lock();
-        contents.gone.iter().for_each(|gone| gone.leave(&handover));
-        contents.left = Some(Box::new(handover));
+        let succession = contents.succession.get_or_insert_default();
+        succession
+            .gone
+            .iter()
+            .for_each(|gone| gone.leave(&handover));
+        succession.left = Some(handover);
     }
 
     /// Waits until no append is pending. The task calls this after [`close`](Self::close).
@@ -62,11 +77,8 @@ impl Mailbox {
                 contents.events.extend(event);
             }
             let is_gone = contents.closed && contents.appends == 0;
-            let gone = if is_gone {
-                std::mem::take(&mut contents.gone)
-            } else {
-                Vec::new()
-            };
+            let succession = contents.succession.as_mut().filter(|_| is_gone);
+            let gone = succession.map(|it| std::mem::take(&mut it.gone));
             (contents.waker.take(), gone)
         };
         drop(gone);

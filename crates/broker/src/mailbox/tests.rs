@@ -92,7 +92,7 @@ fn changed_rules_are_told_once_until_it_is_taken() {
     let mut taken = Taken::default();
     for _ in 0..2 {
         for _ in 0..3 {
-            mailbox.post(MailboxEvent::RulesChanged).unwrap();
+            mailbox.post_rules_changed(&mut Wakes::default());
         }
         taken.events.clear();
         assert!(take(&mailbox, &woken, &mut taken, true).is_ready());
@@ -254,4 +254,21 @@ fn ticket() -> Vec<Ticket> {
             _ => None,
         })
         .collect()
+}
+
+#[test]
+fn an_event_does_not_wait_for_the_wake_up_of_a_crowd() {
+    let (mailbox, woken) = (mailbox(10, 10_000), Arc::new(Woken::default()));
+    assert!(take(&mailbox, &woken, &mut Taken::default(), true).is_pending());
+    let mut wakes = Wakes::default();
+    wakes.is_for_many = true;
+    for _ in 0..3 {
+        offer(&mailbox, QoS::AtMostOnce, &mut wakes);
+    }
+    mailbox.post_rules_changed(&mut wakes);
+    assert_eq!(woken.0.load(Ordering::SeqCst), 0);
+    mailbox.post(MailboxEvent::Stalled).unwrap();
+    assert_eq!(woken.0.load(Ordering::SeqCst), 1);
+    wakes.flush();
+    assert_eq!(woken.0.load(Ordering::SeqCst), 3, "the messages share one");
 }

@@ -6,7 +6,6 @@ use magpie_access::{Action, Policy};
 use magpie_state::ClientId;
 
 use crate::auth::access::Access;
-use crate::auth::revocation::STEP;
 use crate::context::NodeContext;
 use crate::handle::Handle;
 
@@ -43,18 +42,15 @@ pub enum Loss {
     Publishing,
 }
 
-pub(crate) async fn foresee(node: &NodeContext, policy: &Policy, losers_max: usize) -> Foresight {
+pub(crate) fn foresee(node: &NodeContext, policy: &Policy, losers_max: usize) -> Foresight {
     let mut foresight = Foresight::default();
-    for (count, handle) in node.registry.handles().iter().enumerate() {
-        if count % STEP == STEP - 1 {
-            tokio::task::yield_now().await;
-        }
+    node.registry.visit(|handle, _| {
         let (Some(client), false) = (handle.client(), handle.mailbox.is_evicted()) else {
-            continue;
+            return;
         };
         foresight.connected += 1;
         let Some(loss) = loss(node, policy, handle) else {
-            continue;
+            return;
         };
         foresight.losing += 1;
         if foresight.losers.len() < losers_max {
@@ -66,7 +62,7 @@ pub(crate) async fn foresee(node: &NodeContext, policy: &Policy, losers_max: usi
                 loss,
             });
         }
-    }
+    });
     foresight
 }
 

@@ -4,6 +4,7 @@
 //! partition: messages are queued from then on, and its next connection finds an ordinary subscription.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_access::{Action, Modes, Subject};
@@ -43,12 +44,15 @@ pub(crate) async fn connected(
     only: Option<&ClientId>,
     change: &SubscriptionChange,
 ) -> Vec<(ClientId, Outcome)> {
-    let handles = match only {
-        Some(client) => vec![node.registry.of(client).into_vec()],
-        None => node.registry.shards().collect(),
-    };
+    let mut handles = Vec::new();
+    match only {
+        Some(client) => handles.extend(node.registry.of(client)),
+        None => node.registry.visit(|handle, _| {
+            handles.extend(clients::is_of(handle, username).then(|| Arc::clone(handle)));
+        }),
+    }
     let mut asked = Vec::new();
-    for handle in handles.iter().flatten() {
+    for handle in &handles {
         let (Some(client), true) = (handle.client(), clients::is_of(handle, username)) else {
             continue;
         };

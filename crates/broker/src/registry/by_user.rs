@@ -48,12 +48,11 @@ impl Registry {
 
     /// The connections of a user. Call it only when the cluster uses topic memberships.
     pub(crate) fn of_user(&self, user: &Text) -> Vec<Arc<Handle>> {
-        let backfill = || {
-            self.shards()
-                .flatten()
-                .for_each(|it| self.index_by_user(&it))
-        };
-        self.by_user.backfill.call_once(backfill);
+        if !self.by_user.backfill.is_completed() {
+            let backfill = || self.visit(|handle, _| self.index_by_user(handle));
+            // Other callers wait for the first one.
+            magpie_task::off_worker(|| self.by_user.backfill.call_once(backfill));
+        }
         let handles = self.by_user.handles.lock();
         let of_user = handles.range((user.clone(), 0)..=(user.clone(), u64::MAX));
         of_user.map(|(_, handle)| Arc::clone(handle)).collect()

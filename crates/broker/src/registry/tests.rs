@@ -85,7 +85,8 @@ fn who_left_is_forgotten() {
     registry.enter(&client(), &first);
     registry.enter(&client(), &second);
     registry.leave(&client(), &first);
-    assert_eq!(registry.handles().len(), 1);
+    assert_eq!(registry.shards().flatten().count(), 1);
     registry.leave(&client(), &second);
-    assert!(registry.handles().is_empty());
+    assert!(registry.is_empty());
+    assert_eq!(registry.attached_count(), 0);
 }

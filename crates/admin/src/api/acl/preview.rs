@@ -112,7 +112,7 @@ impl PeerQuery for PreviewQuery {
         let now = state.policy()?;
         let then = self.applied_to(&now)?;
         let node = state.node()?;
-        let foresight = node.foresee(&then, CLIENTS_MAX).await;
+        let foresight = node.foresee(&then, CLIENTS_MAX);
         let refuses = |policy| node.anonymous_access(policy) == AnonymousAccess::Refused;
         Ok(AclPreview {
             closes: now.is_open() && !then.is_open(),

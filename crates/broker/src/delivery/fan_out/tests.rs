@@ -172,8 +172,13 @@ fn the_cache_sees_every_change() {
 
 #[test]
 fn a_crowd_gets_it_once_each() {
+    // The larger one is delivered in steps.
+    [2000, 20_000].into_iter().for_each(deliver_to_a_crowd);
+}
+
+fn deliver_to_a_crowd(size: usize) {
     let mut world = World::new();
-    let readers: Vec<_> = (0..2000).map(|_| world.client("reader")).collect();
+    let readers: Vec<_> = (0..size).map(|_| world.client("reader")).collect();
     for reader in &readers {
         world.subscribe(reader, "news", QoS::AtMostOnce, None);
         world.subscribe(reader, "#", QoS::AtMostOnce, None);
