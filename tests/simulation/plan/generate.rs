@@ -170,6 +170,7 @@ impl Plan {
                 it.add(kind);
             }
         }
+        it.maybe_add_lone_cut();
         it.plan
     }
 }

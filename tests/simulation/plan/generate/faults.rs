@@ -88,6 +88,17 @@ impl Generator {
         }
     }
 
+    /// Gives some plans without faults a long partial partition. Leadership is only observed in one that no other fault disturbs.
+    pub(super) fn maybe_add_lone_cut(&mut self) {
+        let disturbs = |step: &Step| matches!(step, Step::Fault(fault, _) if !matches!(fault, Fault::FailReceiver));
+        if !self.plan.steps.iter().any(|it| disturbs(&it.1)) && self.one_in(3) {
+            let node = self.rng.usize(..self.plan.nodes);
+            let cut = self.pick(&[Fault::Cut as fn(_, _) -> _, Fault::CutOneWay]);
+            let cut = cut(node, (node + 1) % self.plan.nodes);
+            self.plan.steps.insert(0, (0, Step::Fault(cut, 13_000)));
+        }
+    }
+
     fn push_fault(&mut self, fault: Fault) {
         // The longest exceeds `cluster.down_after`.
         let step = Step::Fault(fault, self.pick(&[100, 1000, 3000, 13_000]));
