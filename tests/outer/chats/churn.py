@@ -79,7 +79,7 @@ def chat(magpie: Path, minutes: int, within: str, has_churn: bool) -> int:
                 running.stop()
             found = subprocess.run(["grep", "-rlFf", "-", cluster.home], input=b"\n".join(gone), capture_output=True, check=False)
             check(found.returncode == 1, f"deleted or expired texts are in {found.stdout!r} {found.stderr!r}")
-        return written[-1] - written[minutes // 2 - 1]
+        return written[-1] - [0, *written][minutes // 2]
 
 
 def writes(magpie: Path, minutes: int, within: str) -> str:
