@@ -5,10 +5,6 @@ use std::fmt;
 use argon2::password_hash::Output;
 use argon2::{Algorithm, Argon2, Block, Params, Version};
 
-/// glibc maps an allocation above 32 MiB separately, and returns it to the system when it is freed. Smaller ones come from a heap, where they
-/// leave holes that later hashes do not fit into. Pages that are never touched take no memory.
-const CAPACITY_BLOCKS: usize = (33 << 20) / Block::SIZE;
-
 /// Memory for one hash at a time: none at first, 19 MiB after use. Reusing it saves the page faults of a new allocation.
 #[derive(Default)]
 pub struct HashMemory(Vec<Block>);
@@ -29,7 +25,7 @@ impl HashMemory {
             true => &mut larger,
             false => &mut self.0,
         };
-        blocks.reserve_exact(count.max(CAPACITY_BLOCKS) - blocks.len());
+        blocks.reserve_exact(count.saturating_sub(blocks.len()));
         blocks.resize(count, Block::default());
         let length = params.output_len().unwrap_or(Params::DEFAULT_OUTPUT_LEN);
         let argon2 = Argon2::new(Algorithm::Argon2id, version, params);

@@ -24,6 +24,10 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
+/// Most messages are freed on another thread than the one that allocated them, which the system's allocator does slowly (ADR 40).
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// A clustered MQTT broker, with its clients and tools.
 #[derive(Parser)]
 #[command(name = "magpie", version = version(), arg_required_else_help = true)]

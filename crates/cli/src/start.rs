@@ -5,8 +5,6 @@
 
 mod fail_stop;
 mod file_limit;
-#[cfg(target_env = "gnu")]
-mod free_memory;
 mod log_targets;
 mod logging;
 pub(crate) mod reload_socket;
@@ -63,11 +61,8 @@ impl StartArgs {
         let connections_max = &mut config.broker.listener.max_connections;
         *connections_max = connections_max.saturating_add(self.in_memory_clients);
         let metrics = Metrics::install()?;
-        #[cfg(target_env = "gnu")]
-        {
-            free_memory::set_limits();
-            free_memory::return_periodically();
-        }
+        // With a delay, a busy node takes half as much memory again, and an idle one stays at its peak.
+        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()?;
