@@ -10,8 +10,9 @@ const SHARDS: usize = 64;
 /// An index of more slots than this is split.
 const UNSPLIT_MAX: usize = 4096;
 
-#[derive(Clone, Debug)]
-pub(crate) struct Index {
+/// Finds the slot numbers of items that are stored elsewhere, by their hashes.
+#[derive(Clone, Debug, Default)]
+pub struct Index {
     /// None until the first insert, then one, and [`SHARDS`] from [`UNSPLIT_MAX`] on.
     shards: Vec<HashTable<Tagged>>,
 }
@@ -27,7 +28,8 @@ impl Index {
         Self { shards: Vec::new() }
     }
 
-    pub(crate) fn find(&self, hash: u64, mut is_it: impl FnMut(u32) -> bool) -> Option<u32> {
+    /// The slot with this hash for which `is_it` holds.
+    pub fn find(&self, hash: u64, mut is_it: impl FnMut(u32) -> bool) -> Option<u32> {
         let tag = tag_of(hash);
         let shard = self.shards.get(self.shard_of(tag))?;
         let found = shard.find(spread(tag), |it| it.tag == tag && is_it(it.slot))?;
@@ -35,7 +37,7 @@ impl Index {
     }
 
     /// Adds a slot that is not in the index.
-    pub(crate) fn insert(&mut self, hash: u64, slot: u32) {
+    pub fn insert(&mut self, hash: u64, slot: u32) {
         match self.shards.len() {
             0 => self.shards.push(HashTable::new()),
             1 if self.shards[0].len() >= UNSPLIT_MAX => self.split(),
@@ -47,7 +49,8 @@ impl Index {
         });
     }
 
-    pub(crate) fn remove(&mut self, hash: u64, slot: u32) {
+    /// Removes a slot, if it was added with this hash.
+    pub fn remove(&mut self, hash: u64, slot: u32) {
         let tag = tag_of(hash);
         let shard = self.shard_of(tag);
         let Some(shard) = self.shards.get_mut(shard) else {

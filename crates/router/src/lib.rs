@@ -22,6 +22,7 @@ mod subscribers;
 
 pub use error::Error;
 pub use filter_map::{FilterId, FilterMap, Limits};
+pub use index::Index;
 pub use match_cache::{CacheLimits, ENTRY_BYTES, MatchCache};
 pub use route_table::{NODES_MAX, RouteTable, ShareRoute};
 pub use router::{GroupId, Matches, Removed, Router, ShareMatch};

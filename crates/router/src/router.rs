@@ -4,10 +4,11 @@ mod matches;
 #[cfg(test)]
 mod tests;
 
-use std::hash::{BuildHasher, Hash};
+use std::collections::BTreeMap;
+use std::hash::BuildHasher;
 
 use foldhash::fast::RandomState;
-use hashbrown::HashMap;
+
 use magpie_codec::TopicFilter;
 use smallvec::SmallVec;
 
@@ -32,7 +33,7 @@ pub struct Router<K, O> {
     /// The groups by filter and share name.
     group_index: Index,
     hasher: RandomState,
-    held: HashMap<K, SmallVec<[Held; 2]>, RandomState>,
+    held: BTreeMap<K, SmallVec<[Held; 2]>>,
     subscriptions: usize,
     generation: u64,
     filter_generation: u64,
@@ -79,7 +80,7 @@ pub struct Removed<'a, O> {
     pub left: usize,
 }
 
-impl<K: Copy + Ord + Hash, O> Router<K, O> {
+impl<K: Copy + Ord, O> Router<K, O> {
     /// Without subscriptions, with the default limits.
     pub fn new() -> Self {
         Self::with_limits(Limits::default())
@@ -92,7 +93,7 @@ impl<K: Copy + Ord + Hash, O> Router<K, O> {
             groups: Slots::new(),
             group_index: Index::new(),
             hasher: RandomState::default(),
-            held: HashMap::default(),
+            held: BTreeMap::new(),
             subscriptions: 0,
             generation: 0,
             filter_generation: 0,
@@ -362,13 +363,13 @@ impl<K: Copy + Ord + Hash, O> Router<K, O> {
     }
 }
 
-impl<K: Copy + Ord + Hash, O> Default for Router<K, O> {
+impl<K: Copy + Ord, O> Default for Router<K, O> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<K: Copy + Ord + Hash, O> Row<K, O> {
+impl<K: Copy + Ord, O> Row<K, O> {
     const fn new() -> Self {
         Self {
             subscribers: Subscribers::new(),

@@ -1,6 +1,5 @@
 //! Which member of a shared subscription gets a message (section 4.8.2).
 
-use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -15,7 +14,7 @@ pub struct ShareGroup<K, O> {
     cursor: Arc<Cursor>,
 }
 
-impl<K: Copy + Eq + Hash, O> ShareGroup<K, O> {
+impl<K: Copy + Ord, O> ShareGroup<K, O> {
     /// A group without members.
     pub fn new() -> Self {
         Self {
@@ -78,7 +77,7 @@ impl<K: Copy + Eq + Hash, O> ShareGroup<K, O> {
     }
 }
 
-impl<K: Copy + Eq + Hash, O> Default for ShareGroup<K, O> {
+impl<K: Copy + Ord, O> Default for ShareGroup<K, O> {
     fn default() -> Self {
         Self::new()
     }

@@ -1,16 +1,13 @@
 //! The subscribers of one filter, or the members of one share group: contiguous, so that a fan-out is a walk over a slice.
 
-use std::hash::Hash;
-
-use foldhash::fast::RandomState;
-use hashbrown::HashMap;
+use std::collections::BTreeMap;
 
 /// A list with more keys than this has an index of positions beside it.
 const SCANNED_MAX: usize = 64;
 
 /// Keys with their options, in no particular order, each key once.
 ///
-/// One key costs no allocation; of many, adding and removing takes constant time.
+/// One key costs no allocation; of many, adding and removing takes logarithmic time.
 #[derive(Clone, Debug)]
 pub struct Subscribers<K, O>(Form<K, O>);
 
@@ -24,11 +21,11 @@ enum Form<K, O> {
 #[derive(Clone, Debug)]
 struct Many<K, O> {
     list: Vec<(K, O)>,
-    /// Where each key is in `list`, while the list is long.
-    positions: Option<HashMap<K, u32, RandomState>>,
+    /// Where each key is in `list`, while the list is long. A hash table of a million would block for a long time whenever it grows.
+    positions: Option<BTreeMap<K, u32>>,
 }
 
-impl<K: Copy + Eq + Hash, O> Subscribers<K, O> {
+impl<K: Copy + Ord, O> Subscribers<K, O> {
     /// An empty set; does not allocate.
     pub const fn new() -> Self {
         Self(Form::Empty)
@@ -118,13 +115,13 @@ impl<K: Copy + Eq + Hash, O> Subscribers<K, O> {
     }
 }
 
-impl<K: Copy + Eq + Hash, O> Default for Subscribers<K, O> {
+impl<K: Copy + Ord, O> Default for Subscribers<K, O> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<K: Copy + Eq + Hash, O> Many<K, O> {
+impl<K: Copy + Ord, O> Many<K, O> {
     fn push(&mut self, key: K, options: O) {
         let position = self.list.len() as u32;
         self.list.push((key, options));
@@ -163,10 +160,8 @@ impl<K: Copy + Eq + Hash, O> Many<K, O> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use proptest::prelude::*;
-    use std::collections::BTreeMap;
-
     use super::*;
+    use proptest::prelude::*;
 
     proptest! {
         #[test]

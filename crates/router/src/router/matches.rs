@@ -1,7 +1,5 @@
 //! Who gets a message with a given topic.
 
-use std::hash::Hash;
-
 use magpie_codec::TopicName;
 use smallvec::SmallVec;
 
@@ -43,7 +41,7 @@ impl Matches {
     }
 }
 
-impl<K: Copy + Ord + Hash, O> Router<K, O> {
+impl<K: Copy + Ord, O> Router<K, O> {
     /// Replaces `matches` by what matches the topic (section 4.7).
     pub fn matches(&self, topic: &TopicName, matches: &mut Matches) {
         matches.filters.clear();
@@ -168,7 +166,7 @@ impl<K: Copy + Ord + Hash, O> Router<K, O> {
 
 /// Calls `f` for all subscribers in `rows`, with their options in `crowd` too; gives the positions in `crowd` that this
 /// settled, ascending.
-fn visit_others<K: Copy + Ord + Hash, O>(
+fn visit_others<K: Copy + Ord, O>(
     crowd: &Subscribers<K, O>,
     rows: &[&Subscribers<K, O>],
     f: &mut impl FnMut(K, &[&O]),

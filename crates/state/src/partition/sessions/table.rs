@@ -2,7 +2,7 @@
 
 use std::hash::BuildHasher as _;
 
-use hashbrown::HashTable;
+use magpie_router::Index;
 
 use super::session::Session;
 
@@ -12,20 +12,18 @@ pub(super) struct Table {
     /// The checksum of each slot's row key. A digest selects its few rows by it, without reading every session.
     checksums: Vec<u32>,
     free: Vec<u32>,
-    by_client: HashTable<u32>,
+    by_client: Index,
     hasher: foldhash::fast::FixedState,
 }
 
 impl Table {
     pub(super) fn len(&self) -> usize {
-        self.by_client.len()
+        self.slots.len() - self.free.len()
     }
 
     pub(super) fn find(&self, client: &str) -> Option<u32> {
-        let is_it = |number: &u32| &*self.at(*number).client == client;
-        self.by_client
-            .find(self.hasher.hash_one(client), is_it)
-            .copied()
+        let is_it = |number| &*self.at(number).client == client;
+        self.by_client.find(self.hasher.hash_one(client), is_it)
     }
 
     pub(super) fn at(&self, number: u32) -> &Session {
@@ -53,20 +51,13 @@ impl Table {
         };
         self.checksums[number as usize] = crc32fast::hash(&super::key(&session.client));
         self.slots[number as usize] = Some(Box::new(session));
-        let (slots, hasher) = (&self.slots, &self.hasher);
-        let rehash = |number: &u32| {
-            let session = slots[*number as usize].as_deref();
-            hasher.hash_one(&*session.expect("a number is dropped with its row").client)
-        };
-        self.by_client.insert_unique(hash, number, rehash);
+        self.by_client.insert(hash, number);
         number
     }
 
     pub(super) fn remove(&mut self, number: u32) -> Box<Session> {
         let hash = self.hasher.hash_one(&*self.at(number).client);
-        if let Ok(entry) = self.by_client.find_entry(hash, |of| *of == number) {
-            entry.remove();
-        }
+        self.by_client.remove(hash, number);
         self.free.push(number);
         self.slots[number as usize]
             .take()
