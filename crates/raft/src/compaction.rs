@@ -32,6 +32,8 @@ impl<M: StateMachine> Compaction<M> {
     pub(super) async fn run(self, stop: CancellationToken) {
         let mut applied = self.shared.applied();
         let mut last_checkpoint = Instant::now();
+        // If all of a node's groups wrote their checkpoints at once, heartbeats would wait for the CPU and the disk.
+        let every = self.config.checkpoint_every / 64 * (64 - self.store.group().0 % 16);
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -40,7 +42,7 @@ impl<M: StateMachine> Compaction<M> {
             applied.mark_unchanged();
             let (bytes, is_dirty) = self.shared.since_checkpoint();
             let is_due = bytes >= self.config.checkpoint_bytes
-                || last_checkpoint.elapsed() >= self.config.checkpoint_every
+                || last_checkpoint.elapsed() >= every
                 || self.shared.wants_checkpoint();
             // A trigger fails only if the group has stopped, which `RaftGroup::fatal` reports.
             if is_dirty && is_due {

@@ -35,7 +35,7 @@ pub struct Config {
     pub append_entries_max: u64,
     /// A checkpoint is due after this many bytes of commands have been applied since the previous one. Default 16 MiB.
     pub checkpoint_bytes: u64,
-    /// A checkpoint is also due this long after the previous one, if anything has been applied. Default 30 s.
+    /// A checkpoint is also due this long after the previous one, or up to a quarter sooner, if anything has been applied. Default 30 s.
     pub checkpoint_every: Duration,
     /// An entry may be purged once this many bytes have been appended after it. Default 256 MiB.
     pub log_retain_bytes: u64,
