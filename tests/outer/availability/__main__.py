@@ -26,7 +26,7 @@ def main() -> int:
     parser.add_argument("--many", type=int, metavar="COUNT", help="the number of in-memory clients; a million take 12 GiB")
     options = parser.parse_args()
     clients = 15_000 if options.long else 600
-    cases = tickets.CASES | relay.CASES | {"storm: TLS": partial(storm.run, clients=clients)}
+    cases = tickets.CASES | relay.CASES | {"storm: TLS": partial(storm.run, clients=clients), "a silent node": storm.freeze_one}
     cases["many clients: death"] = partial(many_clients.run, clients=options.many or (1_000_000 if options.long else 5_000), measures=options.long)
     if options.long:
         cases["many clients: drain"] = partial(many_clients.run, clients=options.many or 1_000_000, drains=True)

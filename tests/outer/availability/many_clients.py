@@ -79,9 +79,11 @@ class Run:
 
     def change_acl(self, seconds: float) -> None:
         with self.phase("an ACL change", self.cluster.nodes):
+            closed = metric([self.full], "magpie_connections_closed_total")
             self.ctl("acl", "add", "allow", "all", "#", "--yes")
             time.sleep(seconds)
-        check(metric([self.full], "magpie_subscriptions") == self.clients * SUBSCRIPTIONS, "clients were dropped")
+            # The probe of the previous phase may close late.
+            check(metric([self.full], "magpie_connections_closed_total") <= closed + 1, "clients were dropped")
 
     def end(self, drains: bool) -> None:
         """Either way, each will is published once."""

@@ -59,6 +59,24 @@ def probed(nodes: list[Node], figures: list[str], phase: str) -> Iterator[None]:
     check(not failures, f"{len(failures)} readiness checks failed, first {failures[:1]}; {figures}")
 
 
+def freeze_one(magpie: Path) -> str:
+    """A node that stops without closing its sockets is replaced only after the election timeout."""
+    figures: list[str] = []
+    cluster = Cluster(magpie)
+    for node in cluster.nodes:
+        # All timeouts are four times as long, so that a busy machine has time for the election.
+        node.environment["MAGPIE_CLUSTER__PAUSE_MAX"] = "2s"
+    with cluster:
+        *survivors, frozen = cluster.nodes
+        wait_until("the node leads a partition", 30, lambda: metric([frozen], "magpie_raft_leading") > 0)
+        with probed(survivors, figures, "failover"):
+            frozen.signal(signal.SIGSTOP)
+            time.sleep(10)
+        for node in cluster.nodes:
+            node.kill()
+    return figures[0]
+
+
 def run(magpie: Path, clients: int, has_tls: bool = True, has_token: bool = False) -> str:
     cluster, figures = Cluster(magpie), []
     tls_ports = secure(cluster)

@@ -94,6 +94,14 @@ pub(crate) fn readiness(facts: &Facts<'_>) -> Readiness {
 }
 
 impl ControlPlane {
+    /// Whether the group has lost its leader just now, and this node reaches a majority. Replacing a silent leader takes longer than
+    /// `quorum_lost_after`, and no other node would serve the clients better meanwhile.
+    fn is_electing(&self, group: GroupId) -> bool {
+        let age = 2 * self.inner.config.quorum_lost_after;
+        self.inner.leaders.confirmed_within(group, age)
+            && 2 * (1 + self.reachable_others().len()) > self.state(|state| state.members().len())
+    }
+
     /// Keeps [`readiness`](Self::readiness) up to date, and disconnects all clients when another node would serve them better. That happens
     /// at once if this node reaches no other node or is split off from its seeds, and otherwise before the cluster can declare it down.
     pub(crate) async fn watch_readiness(self) {
@@ -102,8 +110,8 @@ impl ControlPlane {
         let mut quorum_lost_at = None;
         let advised = ThrottledLog::default();
         loop {
-            let mut now =
-                readiness(&self.facts(&|| self.missing_names(), &|group| self.is_confirmed(group)));
+            let has_quorum = |group| self.is_confirmed(group) || self.is_electing(group);
+            let mut now = readiness(&self.facts(&|| self.missing_names(), &has_quorum));
             match &mut now {
                 Readiness::NotReady(why) if why.starts_with(NO_QUORUM) => {
                     let since = quorum_lost_at.get_or_insert_with(Instant::now);
