@@ -188,6 +188,17 @@ impl Publisher {
         }
     }
 
+    /// Whether a new publisher could take its place, provided that no message awaits its outcome.
+    pub(crate) fn is_replaceable(&self) -> bool {
+        self.published_ms == 0
+            && self.retained_qos0.is_empty()
+            && self.retained_partitions.is_empty()
+            && self.unreleased.is_empty()
+            && self.inherited.is_none()
+            && self.awaiting_both.is_empty()
+            && self.strict_order.is_none()
+    }
+
     /// Sets the client's authenticated user name.
     pub(crate) fn with_user(self, user: Option<Text>) -> Self {
         Self { user, ..self }
@@ -343,20 +354,15 @@ impl Publisher {
             original: _,
             purpose: _,
         } = outgoing;
-        let found = self.deliverer.find(&message.topic);
+        let found = self.deliverer.find_routed(&message.topic, cluster);
         compact(&mut message, &found);
         let published = Published::new(&self.client, qos, retain, self.published_ms, &message);
         self.deliverer.deliver_to(&found, published);
-        let shares = cluster.choose_direct_shares(&message.topic);
-        let elsewhere = shares.filter_map(|share| {
-            if share.node != cluster.node_id() {
-                return Some(share);
-            }
-            let redirect = || cluster.redirect_share(&share, &message.topic);
-            self.deliverer
-                .deliver_to_any_member(&share.filter, published, redirect)
-        });
-        let elsewhere = elsewhere.collect();
+        let elsewhere = self.deliverer.deliver_to_shares(cluster, &found, published);
+        // The routes of a retained message must be read after its hand-over, or a new subscriber could miss it both ways.
+        if qos == QoS::AtMostOnce && !retain && !found.routes.is_forwarded && elsewhere.is_empty() {
+            return;
+        }
         let direct = Direct {
             publisher: self.client.clone(),
             qos,

@@ -417,6 +417,19 @@ impl Cluster {
         self.inner.forwarder.forward(messages, done);
     }
 
+    /// Looks up the routes of a topic, for a cache. Read the [version](Self::routes_version) first.
+    #[must_use]
+    pub fn routes_of(&self, topic: &TopicName) -> crate::TopicRoutes {
+        self.inner.forwarder.routes_of(topic)
+    }
+
+    /// A number that increases whenever a route may have changed, before any node learns that this one has applied the change.
+    #[inline]
+    #[must_use]
+    pub fn routes_version(&self) -> u64 {
+        self.inner.control.changes()
+    }
+
     /// Chooses a node for each share group that matches a message of the direct class. Where the choice is this node, the caller delivers
     /// to a local member; it passes the other choices to [`forward`](Self::forward).
     pub fn choose_direct_shares(

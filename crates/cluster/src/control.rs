@@ -135,6 +135,7 @@ struct LocalMember {
     /// A copy of the flag in the control state, which every CONNECT checks.
     uses_topic_memberships: watch::Sender<bool>,
     has_history_rules: AtomicBool,
+    changes: Arc<follow::Changes>,
     readiness: watch::Sender<Readiness>,
     /// When this incarnation's announcement was committed.
     announced: watch::Sender<Option<Instant>>,
@@ -200,6 +201,7 @@ impl ControlPlane {
                 policy_confirmation: access::Confirmation::default(),
                 uses_topic_memberships: watch::Sender::new(false),
                 has_history_rules: AtomicBool::new(false),
+                changes: Arc::default(),
                 readiness: watch::Sender::new(Readiness::NotReady(String::from("starting"))),
                 announced: watch::Sender::new(None),
                 is_policy_current: AtomicBool::new(false),

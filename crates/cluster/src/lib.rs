@@ -72,7 +72,7 @@ pub use interface::error::{Error, Readiness};
 pub use interface::event::{Event, Events, Mark};
 pub use interface::group_ids::{CONTROL, group_of};
 pub use interface::publish::{
-    Committed, Direct, DirectOutcome, Exception, ShareTarget, Submission, Submitted,
+    Committed, Direct, DirectOutcome, Exception, ShareTarget, Submission, Submitted, TopicRoutes,
 };
 pub use interface::status::{
     ConsistencyCheck, Fatal, ForeignSeed, GroupStatus, LogStatus, MemberStatus, PartitionContents,

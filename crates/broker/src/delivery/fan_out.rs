@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use magpie_cluster::ShareTarget;
+use magpie_cluster::{Cluster, ShareTarget};
 use magpie_codec::{Message, QoS, TopicFilter, TopicName};
 use magpie_inbox::{Offered, Origin};
 use magpie_router::{CacheLimits, MatchCache};
@@ -103,6 +103,19 @@ impl Deliverer {
             .get_or_find(topic.as_str(), generation, || subscribers.find(topic))
     }
 
+    /// Like [`find`](Self::find), with the routes to other nodes and share groups. They share the cache, so a deliverer must use only one of them.
+    pub(crate) fn find_routed(&mut self, topic: &TopicName, cluster: &Cluster) -> Arc<TopicMatch> {
+        let subscribers = &self.subscribers;
+        // Both only increase, so their sum changes with either.
+        let generation = subscribers.generation() + cluster.routes_version();
+        self.cache.get_or_find(topic.as_str(), generation, || {
+            let (mut found, bytes) = subscribers.find(topic);
+            found.routes = cluster.routes_of(topic);
+            let shares = found.routes.local_shares.as_deref().map_or(0, size_of_val);
+            (found, bytes + shares)
+        })
+    }
+
     /// Delivers to all non-shared subscriptions.
     pub(crate) fn deliver(&mut self, published: Published<'_>) {
         let found = self.find(&published.message.topic);
@@ -143,6 +156,40 @@ impl Deliverer {
                 subscribers.for_each_of_many(&found.topic, index, push);
             }
         }
+    }
+
+    /// Delivers a direct message to one member of each share group. Returns the choices that the caller must forward to other nodes.
+    #[must_use]
+    pub(crate) fn deliver_to_shares(
+        &mut self,
+        cluster: &Cluster,
+        found: &TopicMatch,
+        published: Published<'_>,
+    ) -> Vec<ShareTarget> {
+        let (here, mut elsewhere) = (cluster.node_id(), Vec::new());
+        let mut deliver_here = |filter: &TopicFilter| {
+            let redirect = || {
+                let share = ShareTarget {
+                    filter: filter.clone(),
+                    node: here,
+                    declined_by: Vec::new(),
+                };
+                cluster.redirect_share(&share, &found.topic)
+            };
+            self.deliver_to_any_member(filter, published, redirect)
+        };
+        match &found.routes.local_shares {
+            Some(filters) => elsewhere.extend(filters.iter().filter_map(deliver_here)),
+            None => {
+                for share in cluster.choose_direct_shares(&found.topic) {
+                    match share.node == here {
+                        true => elsewhere.extend(deliver_here(&share.filter)),
+                        false => elsewhere.push(share),
+                    }
+                }
+            }
+        }
+        elsewhere
     }
 
     /// Delivers to one member of a share group on this node. If none can take the message now, `redirect` may choose another node instead, and

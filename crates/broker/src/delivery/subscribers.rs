@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use magpie_cluster::TopicRoutes;
 use magpie_codec::{QoS, ReasonCode, SubscriptionOptions, TopicFilter, TopicName};
 use magpie_failpoint::Size;
 use magpie_inbox::Grant;
@@ -76,6 +77,8 @@ pub(crate) struct TopicMatch {
     /// The partition whose log holds the topic's messages.
     pub(crate) partition: PartitionId,
     pub(crate) receivers: Receivers,
+    /// Only [a publisher's lookup](super::fan_out::Deliverer::find_routed) fills this in.
+    pub(crate) routes: TopicRoutes,
 }
 
 /// The non-shared subscribers of a topic.
@@ -217,6 +220,7 @@ impl Subscribers {
             topic,
             partition,
             receivers,
+            routes: TopicRoutes::default(),
         };
         (found, bytes)
     }

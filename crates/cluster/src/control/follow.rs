@@ -2,18 +2,39 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use magpie_raft::Failure;
+use bytes::Bytes;
+use magpie_raft::{Failure, Observer};
 use magpie_state::NodeId;
-use magpie_state::control::{ControlState, MemberState};
+use magpie_state::control::{ControlAnswer, ControlState, MemberState};
 use tokio::sync::watch;
 
 use super::ControlPlane;
 use crate::Fatal;
 use crate::interface::group_ids::CONTROL;
 
+/// Counts the changes of the control state.
+#[derive(Default)]
+pub(super) struct Changes(AtomicU64);
+
+impl Observer<ControlState> for Changes {
+    fn applied(&self, _: u64, _: &Bytes, _: &ControlAnswer) {
+        self.0.fetch_add(1, Ordering::Release);
+    }
+
+    fn jumped(&self, _: u64) {
+        self.0.fetch_add(1, Ordering::Release);
+    }
+}
+
 impl ControlPlane {
+    /// A number that increases after each change of the state, and before its index counts as applied. Reading it takes no lock.
+    #[inline]
+    pub(crate) fn changes(&self) -> u64 {
+        self.inner.changes.0.load(Ordering::Acquire)
+    }
+
     /// Whether the applied control state makes every CONNECT read its user's topic memberships.
     pub(crate) fn uses_topic_memberships(&self) -> &watch::Sender<bool> {
         &self.inner.uses_topic_memberships
@@ -31,7 +52,8 @@ impl ControlPlane {
             self.place(node, counter, &address);
         }
         let hold = Arc::new(u64::MAX.into());
-        let (group, _) = self.start_group(CONTROL, Arc::new(()), hold).await?;
+        let changes = Arc::clone(&inner.changes);
+        let (group, _) = self.start_group(CONTROL, changes, hold).await?;
         let applied = group.watch_applied();
         inner.groups.set_control(group);
         self.follow_state();

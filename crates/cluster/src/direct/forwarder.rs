@@ -16,7 +16,7 @@ use crate::control::ControlPlane;
 use crate::direct::link::{Links, Targets};
 use crate::interface::group_ids::CONTROL;
 use crate::partitions::leaders::Leaders;
-use crate::{Direct, DirectOutcome, ShareTarget};
+use crate::{Direct, DirectOutcome, ShareTarget, TopicRoutes};
 
 /// Routes messages of the direct class to other nodes. Cheap to clone.
 #[derive(Clone)]
@@ -80,6 +80,25 @@ impl Forwarder {
             }
         }
         targets
+    }
+
+    pub(crate) fn routes_of(&self, topic: &TopicName) -> TopicRoutes {
+        self.control.state(|state| {
+            let mut shares = Some(Vec::new());
+            state.routes().for_each_share(topic, |route| {
+                if route.members().any(|(node, _)| node != self.node) {
+                    shares = None;
+                } else if let Some(shares) = &mut shares {
+                    shares.push(route.shared_filter().clone());
+                }
+            });
+            let nodes = state.routes().nodes_for(topic);
+            TopicRoutes {
+                is_forwarded: nodes.iter().any(|node| *node != self.node)
+                    || !state.sinks().sinks.is_empty(),
+                local_shares: shares.map(Vec::into_boxed_slice),
+            }
+        })
     }
 
     /// Chooses a node for each share group that matches `topic`, a reachable one if possible.

@@ -97,6 +97,15 @@ pub struct Direct {
     pub shares: Vec<ShareTarget>,
 }
 
+/// The routes of a topic. They are valid while [`Cluster::routes_version`](crate::Cluster::routes_version) stays the same.
+#[derive(Debug, Default)]
+pub struct TopicRoutes {
+    /// Another node has a non-shared subscriber, or a sink may have to count the message as skipped.
+    pub is_forwarded: bool,
+    /// The matching share groups, if all their members are on this node. Otherwise a node must be chosen for each message.
+    pub local_shares: Option<Box<[TopicFilter]>>,
+}
+
 /// The node chosen to deliver one message for one share group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShareTarget {

@@ -89,7 +89,7 @@ async fn direct_messages_reach_the_nodes_that_have_subscribers() {
             .is_direct(&TopicName::from_static("chat/1"))
     );
     subscribe(&nodes[1], "telemetry/#").await;
-    until_it_forwards(&nodes[0]).await;
+    forward_until_received(&nodes[0], Vec::new()).await;
     let count = 500;
     let mut outcomes = Vec::new();
     for number in 0..count {
@@ -118,7 +118,8 @@ async fn direct_messages_reach_the_nodes_that_have_subscribers() {
         );
     }
     for number in 0..count {
-        assert_eq!(nodes[1].direct.recv().await.unwrap(), number.to_string());
+        let received = timeout(PATIENCE, nodes[1].direct.recv()).await.unwrap();
+        assert_eq!(received.unwrap(), number.to_string());
     }
     assert!(
         nodes[2].direct.try_recv().is_err(),
@@ -129,15 +130,20 @@ async fn direct_messages_reach_the_nodes_that_have_subscribers() {
     }
 }
 
-/// A node acknowledges no direct message until it has confirmed the control group's leader, which may just have changed.
-async fn until_it_forwards(node: &Node) {
+/// Repeats messages until they are acknowledged, like a client. A node acknowledges none while the control group's leader changes.
+async fn forward_until_received(node: &Node, messages: Vec<Direct>) {
     let confirmed = async {
+        // On a busy machine, a SUBSCRIBE stops waiting for its route.
+        let topic = TopicName::from_static("telemetry/1");
+        while !node.cluster.routes_of(&topic).is_forwarded {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         loop {
             let (done, outcome) = oneshot::channel();
             let done = Box::new(move |outcome| {
                 let _ = done.send(outcome);
             });
-            node.cluster.forward(Vec::new(), Some(done));
+            node.cluster.forward(messages.clone(), Some(done));
             if outcome.await.unwrap() == DirectOutcome::Received {
                 return;
             }
@@ -152,7 +158,6 @@ async fn a_link_goes_on_when_the_other_node_has_started_anew() {
     let mut nodes = nodes(3, &["telemetry/#"]).await;
     for life in 0..2 {
         subscribe(&nodes[1], "telemetry/#").await;
-        until_it_forwards(&nodes[0]).await;
         for number in 0..10 {
             let payload = format!("{life}-{number}");
             let direct = Direct {
@@ -164,14 +169,9 @@ async fn a_link_goes_on_when_the_other_node_has_started_anew() {
                 plain: true,
                 shares: Vec::new(),
             };
-            let (done, outcome) = oneshot::channel();
-            let done = Box::new(move |outcome| {
-                let _ = done.send(outcome);
-            });
-            nodes[0].cluster.forward(vec![direct], Some(done));
-            let outcome = timeout(PATIENCE, outcome).await.unwrap().unwrap();
-            assert_eq!(outcome, DirectOutcome::Received, "{payload}");
-            assert_eq!(nodes[1].direct.recv().await.unwrap(), payload);
+            forward_until_received(&nodes[0], vec![direct]).await;
+            let received = timeout(PATIENCE, nodes[1].direct.recv()).await.unwrap();
+            assert_eq!(received.unwrap(), payload);
         }
         if life == 0 {
             let restarted = restart(nodes.remove(1)).await;

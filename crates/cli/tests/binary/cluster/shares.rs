@@ -199,3 +199,26 @@ async fn a_member_that_moves_to_another_node_receives_qos_0_right_after_connack(
         receive_all(&mut member, 6).await;
     }
 }
+
+/// The cluster is not shared, because any subscription on the writer's node would clear its cache.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_publisher_that_has_cached_its_routes_reaches_new_subscribers_on_other_nodes() {
+    let (cluster, qos) = (Cluster::start().await, QoS::AtMostOnce);
+    let writer = cluster.nodes[0].client(ProtocolVersion::V5).await;
+    let mut local = members(&cluster.nodes[..1], "$share/g/cached", qos).await;
+    for filter in ["cached", "$share/g/cached"] {
+        publish(&writer, "cached", 0, qos).await;
+        receive(&mut local).await;
+        let mut remote = members(&cluster.nodes[1..2], filter, qos).await;
+        let repeat = async {
+            loop {
+                publish(&writer, "cached", 1, qos).await;
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::select! {
+            message = receive(&mut remote) => assert_eq!(message.payload, "1"),
+            () = repeat => {}
+        }
+    }
+}
