@@ -60,6 +60,7 @@ use history::HistoryRequests;
 use pacing::{AckWindow, WriteAhead};
 use subscription_change::BackendChanges;
 use timer::Timer;
+pub(crate) use timer::coarse::{CoarseTimers, run_coarse_timers};
 use write_buffer::WriteBuffer;
 
 /// The most rounds in one poll before the task yields.
@@ -94,13 +95,15 @@ pub(crate) fn span() -> Span {
 }
 
 /// Serves one client until its connection is closed. Run it in a connection [`span`].
-pub(crate) async fn run(node: Arc<NodeContext>, opened: Opened) {
+pub(crate) fn run(node: Arc<NodeContext>, opened: Opened) -> impl Future<Output = ()> {
     Span::current().record("remote", field::display(opened.peer.remote));
-    // The driver is boxed because it is moved into `end`, and every future that it passes through would reserve space for it.
+    // The driver is boxed outside the future, because every future that it or its parts pass through would reserve space for them.
     let mut driver = Box::new(Driver::new(node, opened));
-    let end = poll_fn(|cx| driver.poll(cx)).await;
-    // This future is boxed too: it runs briefly, but every connection would reserve space for it all its life.
-    Box::pin(driver.end(end)).await;
+    async move {
+        let end = poll_fn(|cx| driver.poll(cx)).await;
+        // This future is boxed too: it runs briefly, but every connection would reserve space for it all its life.
+        Box::pin(driver.end(end)).await;
+    }
 }
 
 /// The state of the connection task. Every idle connection pays for its size, so optional parts are boxed.
@@ -137,7 +140,7 @@ struct Driver {
     write_failed: bool,
     taken: Taken,
     is_evicted: bool,
-    /// Present once attached.
+    /// Present from a PUBLISH or PUBREL until the connection is idle, or longer if it has state to keep.
     publisher: Option<Box<Publisher>>,
     /// Present once attached, if the session is persistent.
     persistent: Option<Box<PersistentSession>>,
@@ -375,7 +378,7 @@ impl Driver {
             .chain(unpaced_at)
             .chain(self.throttled_until(now))
             .min();
-        self.timer.poll(cx, next_at, now)
+        self.timer.poll(cx, &self.node.coarse_timers, next_at, now)
     }
 
     /// Whether the connection holds memory that it could free when idle.
@@ -386,7 +389,7 @@ impl Driver {
             || self
                 .publisher
                 .as_ref()
-                .is_some_and(|it| it.deliverer.has_cache())
+                .is_some_and(|it| it.deliverer.has_cache() || it.is_replaceable())
     }
 
     /// A message to all makes all connections idle at the same time. Nothing paces timers, so they are spread out.
@@ -413,6 +416,10 @@ impl Driver {
         self.handle.mailbox.shrink();
         let passed = |partition| self.node.subscribers.positions.passed(partition);
         self.inbox.shrink(&*self.handle.mailbox, passed);
+        self.subscribing.shrink();
+        let is_settled = self.unanswered == 0 && self.subscribing.is_idle();
+        self.publisher
+            .take_if(|it| is_settled && it.is_replaceable());
         if let Some(publisher) = &mut self.publisher {
             publisher.deliverer.shrink();
         }
@@ -524,7 +531,7 @@ mod tests {
             size_of::<F>()
         }
         assert!(size_of::<Driver>() <= 976, "{}", size_of::<Driver>());
-        assert!(future_bytes(run) <= 192, "{}", future_bytes(run));
+        assert!(future_bytes(run) <= 64, "{}", future_bytes(run));
         assert!(size_of::<Handle>() + size_of::<crate::mailbox::Mailbox>() <= 440);
     }
 }

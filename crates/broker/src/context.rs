@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use magpie_cluster::Cluster;
 use magpie_config::Problem;
@@ -15,6 +16,7 @@ use tracing::warn;
 
 use crate::auth::access::Access;
 use crate::config::Config;
+use crate::connection::CoarseTimers;
 use crate::delivery::history;
 use crate::delivery::progress::ProgressTracker;
 use crate::delivery::share_groups::ShareGroups;
@@ -54,6 +56,7 @@ pub(crate) struct NodeContext {
     pub(crate) registry: Arc<Registry>,
     pub(crate) tracker: Arc<ProgressTracker>,
     pub(crate) last_seen: LastSeen,
+    pub(crate) coarse_timers: CoarseTimers,
     pub(crate) shares: Arc<ShareGroups>,
     pub(crate) history: history::Reader,
     pub(crate) checker: Checker,
@@ -105,6 +108,7 @@ impl NodeContext {
             registry: Arc::new(Registry::new()),
             tracker: Arc::new(ProgressTracker::new(cluster.partitions())),
             last_seen: LastSeen::default(),
+            coarse_timers: CoarseTimers::new(Instant::now()),
             shares: ShareGroups::start(&cluster, &subscribers, &metrics, &stop),
             history: history::Reader::new(cluster.clone(), config.history.concurrent_reads),
             checker,

@@ -84,12 +84,15 @@ fn accept(
         opened_at,
     };
     let node = Arc::clone(node);
+    // The future is boxed, because only the start of the connection needs its memory.
+    let opening = Box::pin(async move {
+        let opened = open_in_time(&node, incoming).await?;
+        Some(connection::run(node, opened))
+    });
     task::spawn_in(connection::span(), async move {
         let _slot = slot;
-        // The future is boxed, because only the start of the connection needs its memory.
-        let opened = Box::pin(open_in_time(&node, incoming)).await;
-        if let Some(opened) = opened {
-            connection::run(node, opened).await;
+        if let Some(running) = opening.await {
+            running.await;
         }
     });
 }
@@ -111,10 +114,11 @@ pub(crate) fn accept_in_memory(stream: Stream, node: &Arc<NodeContext>) {
         opened_at: Instant::now(),
         refusal: None,
     };
-    let node = Arc::clone(node);
-    task::spawn_in(connection::span(), async move {
+    let span = connection::span();
+    let running = span.in_scope(|| connection::run(Arc::clone(node), opened));
+    task::spawn_in(span, async move {
         let _slot = slot;
-        connection::run(node, opened).await;
+        running.await;
     });
 }
 

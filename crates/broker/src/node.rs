@@ -25,6 +25,7 @@ use crate::auth::access::Access;
 use crate::auth::{password_sharing, revocation};
 use crate::cluster_events;
 use crate::config::CLOSE_TIMEOUT;
+use crate::connection::run_coarse_timers;
 use crate::context::{Error, NodeContext, Totals};
 use crate::delivery::progress;
 use crate::delivery::tail;
@@ -94,6 +95,7 @@ impl Node {
             Arc::clone(&context.metrics),
         ));
         task::spawn(gauges::run(Arc::clone(&context)));
+        task::spawn(run_coarse_timers(Arc::clone(&context)));
         task::spawn(revocation::run(
             Arc::clone(&context.access),
             Arc::clone(&context.registry),

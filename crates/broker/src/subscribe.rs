@@ -271,6 +271,11 @@ impl Subscribing {
         self.pending.is_empty()
     }
 
+    /// Frees the queue of an idle connection.
+    pub(crate) fn shrink(&mut self) {
+        self.pending.shrink_to(0);
+    }
+
     /// Commits that the retained messages of a session are delivered. Only while nothing is pending.
     pub(crate) fn note(&mut self, context: SubscribeContext<'_>, record: Record) {
         let (cluster, handle) = (context.cluster.clone(), Arc::clone(context.handle));

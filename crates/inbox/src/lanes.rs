@@ -365,6 +365,8 @@ impl Lanes {
             .lanes
             .binary_search_by_key(&partition, |lane| lane.partition);
         let at = at.unwrap_or_else(|at| {
+            // Most sessions have few lanes, and never get more.
+            self.lanes.reserve_exact(1);
             self.lanes.insert(at, new());
             at
         });

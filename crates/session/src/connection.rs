@@ -17,7 +17,7 @@ use magpie_codec::{
 
 use crate::auth::fits;
 use crate::connect::Connecting;
-use crate::established::Established;
+use crate::established::{Established, OUTPUTS_KEPT};
 use crate::reason::carried_by;
 use crate::ticket::Subject;
 use crate::violation::Violation;
@@ -579,12 +579,14 @@ impl Connection {
         &self.limits
     }
 
-    /// Copies an idle client's unacknowledged messages out of the shared buffers that they keep alive, if [the copies](crate::copies_bytes) take less
-    /// than `bytes`.
+    /// Frees an idle client's spare memory. Its unacknowledged messages are copied out of the shared buffers that they keep alive, if
+    /// [the copies](crate::copies_bytes) take less than `bytes`.
     pub fn compact(&mut self, bytes: usize) {
         if let State::Established(established) = &mut self.state {
             established.session.inflight.compact(bytes);
+            established.shrink();
         }
+        self.outputs.shrink_to(OUTPUTS_KEPT);
     }
 
     /// The Session State, once the client is attached.

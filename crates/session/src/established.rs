@@ -34,8 +34,8 @@ use crate::topic_alias::{InboundAliases, OutboundAliases};
 use crate::violation::Violation;
 use crate::{Answer, CloseCause, Limits, Output, Session, Ticket};
 
-/// Room for outputs that an idle connection keeps.
-const OUTPUTS_KEPT: usize = 4;
+/// An idle connection keeps room for its PINGRESP.
+pub(crate) const OUTPUTS_KEPT: usize = 1;
 
 /// What client and server agreed on by CONNECT and CONNACK.
 #[derive(Debug, Clone, Copy)]
@@ -368,7 +368,7 @@ impl Established {
         oldest.checked_add(self.limits.answer_timeout)
     }
 
-    fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.session.shrink();
         self.publishing.shrink();
         self.publishes.shrink();

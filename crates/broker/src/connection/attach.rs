@@ -12,7 +12,7 @@ use magpie_codec::ReasonCode;
 use magpie_inbox::QueueLock;
 use magpie_router::CacheLimits;
 use magpie_session::{Answer, Eviction, Ticket};
-use magpie_state::{ClientId, Epoch, ShareSession, StoredWill, Version};
+use magpie_state::{ClientId, ShareSession, StoredWill, Version};
 
 use super::Driver;
 use crate::auth::reserved_topics::bridge_of;
@@ -147,18 +147,13 @@ impl Driver {
             permissions.set_memberships(memberships);
         }
         let session = self.begin_session(&client, &mut outcome);
-        let incarnation = self
-            .persistent
-            .as_ref()
-            .map(|persistent| persistent.incarnation);
-        let mut publisher = Box::new(self.new_publisher(client, epoch, incarnation));
         if self
             .session
             .offer_bridge(|| self.node.cluster.bridge_name())
+            && let Some(publisher) = self.ensure_publisher()
         {
             publisher.strict_order = Some(Arc::default());
         }
-        self.publisher = Some(publisher);
         self.append = Some(self.handle.mailbox.begin_append());
         if self.node.cluster.allows(Version::SECOND) {
             self.session.offer_ids(self.node.cluster.mark());
@@ -237,7 +232,19 @@ impl Driver {
         Some(session)
     }
 
-    fn new_publisher(&self, client: ClientId, epoch: Epoch, session: Option<Epoch>) -> Publisher {
+    /// Creates the publisher if there is none. Returns `None` before the attach.
+    #[inline]
+    pub(super) fn ensure_publisher(&mut self) -> Option<&mut Publisher> {
+        if self.publisher.is_none() {
+            self.publisher = self.new_publisher();
+        }
+        self.publisher.as_deref_mut()
+    }
+
+    #[cold]
+    fn new_publisher(&self) -> Option<Box<Publisher>> {
+        let (client, epoch) = (self.handle.client()?.clone(), self.handle.epoch()?);
+        let session = self.persistent.as_ref().map(|it| it.incarnation);
         let node = &self.node;
         let deliverer = Deliverer::new(
             Arc::clone(&node.subscribers),
@@ -247,6 +254,7 @@ impl Driver {
         let permissions = self.permissions.as_ref();
         let user =
             permissions.and_then(|permissions| permissions.identity().subject.username.clone());
-        Publisher::new(client, epoch, session, &self.handle, deliverer).with_user(user)
+        let publisher = Publisher::new(client, epoch, session, &self.handle, deliverer);
+        Some(Box::new(publisher.with_user(user)))
     }
 }

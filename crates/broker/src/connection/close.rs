@@ -32,6 +32,7 @@ use crate::sessions::suspension::{self, SuspensionChanges};
 impl Driver {
     /// Closes the connection. All its resources are released when this returns.
     pub(super) async fn end(mut self: Box<Self>, end: End) {
+        self.timer.cancel(&self.node.coarse_timers);
         let cause = end.cause;
         self.node.metrics.closed(cause);
         debug!(?cause, "connection closed");

@@ -111,7 +111,7 @@ impl Driver {
     }
 
     fn published(&mut self, ticket: Ticket, answer: Answer, now: Instant) {
-        let Some(publisher) = &mut self.publisher else {
+        let Some(publisher) = self.ensure_publisher() else {
             return;
         };
         if let Some(answer) = publisher.final_answer(ticket, answer) {

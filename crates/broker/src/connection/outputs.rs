@@ -66,6 +66,7 @@ impl Driver {
                 answered_as,
                 message,
             } => {
+                self.ensure_publisher();
                 let traces = &self.node.access.traces;
                 if traces.is_on() {
                     let head = Head {
@@ -256,7 +257,7 @@ impl Driver {
     }
 
     pub(super) fn publish(&mut self, outgoing: Outgoing) {
-        // The publisher always exists here: the session publishes nothing before it is attached.
+        // The publisher exists here: it is created for each PUBLISH, and stays while one is held.
         if let Some(publisher) = &mut self.publisher {
             self.unanswered += u32::from(outgoing.ticket.is_some());
             publisher.publish(&self.node.cluster, outgoing);
@@ -264,6 +265,7 @@ impl Driver {
     }
 
     fn release(&mut self, ticket: Ticket, packet_id: PacketId, known: bool, now: Instant) {
+        self.ensure_publisher();
         let (Some(publisher), Some(persistent)) = (&mut self.publisher, &self.persistent) else {
             return self.session.handle_answer(ticket, Answer::Released, now);
         };

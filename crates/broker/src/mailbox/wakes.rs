@@ -24,7 +24,7 @@ pub(crate) struct Wakes {
 
 impl Wakes {
     #[inline]
-    pub(super) fn add(&mut self, waker: Option<Waker>) {
+    pub(crate) fn add(&mut self, waker: Option<Waker>) {
         self.wakers.extend(waker);
     }
 

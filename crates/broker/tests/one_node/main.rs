@@ -9,6 +9,7 @@ mod changed_subscriptions;
 mod client;
 mod conformance;
 mod history;
+mod idle;
 mod limits;
 mod memberships;
 mod node;
