@@ -1,4 +1,4 @@
-"""Measures MagpieMQ beside whichever of Mosquitto and NATS is installed, and writes the figures into the manual and the README.
+"""Measures MagpieMQ beside whichever of Mosquitto, FlashMQ and NATS is installed, and writes the figures into the manual and the README.
 
     python -B tests/outer/benchmarks --magpie target/release/magpie
 

@@ -1,4 +1,4 @@
-"""Starts the brokers that are measured: ours, Mosquitto and NATS."""
+"""Starts the brokers that are measured: ours, Mosquitto, FlashMQ and NATS."""
 
 import contextlib
 import io
@@ -23,6 +23,20 @@ connection_messages false
 max_queued_messages 0
 max_inflight_messages 100
 set_tcp_nodelay true
+"""
+FLASHMQ_SETTINGS = """
+allow_anonymous true
+log_level error
+max_qos_msg_pending_per_client 65535
+max_qos_bytes_pending_per_client 1073741824
+client_max_write_buffer_size 16777216
+listen {{
+    protocol mqtt
+    inet_protocol ip4
+    inet4_bind_address 127.0.0.1
+    port {port}
+    tcp_nodelay true
+}}
 """
 NATS_SETTINGS = """
 server_name: node{number}
@@ -54,7 +68,11 @@ class Broker:
 def installed(magpie: Path) -> list[Broker]:
     """Ours comes first."""
     brokers = [Broker("MagpieMQ", version_of(magpie, "--version"), 3, partial(ours, magpie))]
-    for name, program, flag, nodes_max, start in (("Mosquitto", "mosquitto", "-h", 1, mosquitto), ("NATS", "nats-server", "--version", 3, nats)):
+    for name, program, flag, nodes_max, start in (
+        ("Mosquitto", "mosquitto", "-h", 1, partial(single, MOSQUITTO_SETTINGS)),
+        ("FlashMQ", "flashmq", "--version", 1, partial(single, FLASHMQ_SETTINGS)),
+        ("NATS", "nats-server", "--version", 3, nats),
+    ):
         if path := shutil.which(program) or shutil.which(program, path="/usr/sbin"):
             brokers.append(Broker(name, version_of(path, flag), nodes_max, partial(start, path)))
     return brokers
@@ -78,9 +96,9 @@ def ours(magpie: Path, nodes: int, *flags: str) -> Iterator[Running]:
 
 
 @contextlib.contextmanager
-def mosquitto(program: str, _nodes: int) -> Iterator[Running]:
+def single(settings: str, program: str, _nodes: int) -> Iterator[Running]:
     port = free_ports(1)
-    with peers(program, [port], lambda _home: [MOSQUITTO_SETTINGS.format(port=port)]) as running:
+    with peers(program, [port], lambda _home: [settings.format(port=port)]) as running:
         yield running
 
 

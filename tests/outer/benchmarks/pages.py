@@ -61,7 +61,7 @@ def blocks(brokers: list[Broker], results: Results, method: str) -> dict[str, st
     return {
         "method": f"Measured with {versions} on {os.cpu_count()} cores: {method}.",
         "saturated": compared("Load", scenarios.SATURATED, cpu_and_rate),
-        "paced": compared("Load", list(scenarios.PACED.values()), paced, False),
+        "paced": compared("Load", [*scenarios.PACED.values(), scenarios.LONE], paced, False),
         "idle": compared("Three nodes", scenarios.IDLE, lambda it: f"{number(it['percent'])}%", False),
         "arrivals": compared("One node", scenarios.ARRIVALS, cpu_and_rate),
         "held": compared("Memory", [scenarios.HELD], lambda it: f"{number(it['kib'])} KiB"),
@@ -80,7 +80,7 @@ def blocks(brokers: list[Broker], results: Results, method: str) -> dict[str, st
 
 
 def write(brokers: list[Broker], results: Results, method: str) -> None:
-    for (_, rate), scenario in scenarios.PACED.items():
+    for (_, rate), scenario in (*scenarios.PACED.items(), ((0, scenarios.LONE_RATE), scenarios.LONE)):
         for figures in filter(None, (results.get((scenario, it.name)) for it in brokers)):
             figures["is_on_time"] = figures["rate"] >= KEPT_UP * rate
     texts = blocks(brokers, results, method)

@@ -15,7 +15,9 @@ from report import say
 Figures = dict[str, float]
 # Log files are preallocated and leaders have moved to their preferred nodes by then, and an idle cluster has written its first checkpoints.
 SETTLE_S, IDLE_SETTLE_S = 2, 6
-ALL, OURS, BUT_NATS = ("MagpieMQ", "Mosquitto", "NATS"), ("MagpieMQ",), ("MagpieMQ", "Mosquitto")
+OURS = ("MagpieMQ",)
+BUT_NATS = (*OURS, "Mosquitto", "FlashMQ")
+ALL = (*BUT_NATS, "NATS")
 
 
 def deliveries(report: Any) -> Figures:
@@ -84,6 +86,7 @@ SATURATED = [
     Scenario("One node, QoS 1, direct class", 1, "pubsub -q 1 --topic-prefix direct/x", OURS),
     Scenario("One node, QoS 2, persistent sessions", 1, "pubsub -q 2 --durable", BUT_NATS),
     FANOUT,
+    Scenario("One node, fan-in of 100", 1, "fanin -q 0 --publishers 100 --subscribers 1"),
     Scenario("One node, shared subscription", 1, "fanin -q 0 --publishers 100 --subscribers 4 --shared", BUT_NATS),
     QOS0_ACROSS,
     QOS1_ACROSS,
@@ -95,6 +98,8 @@ PACED = {
     for qos in (0, 1)
     for rate in (200, 1000, 5000, 20000)
 }
+LONE_RATE = 1000
+LONE = Scenario(f"On one node, QoS 0, {LONE_RATE:,} per second", 1, f"latency -q 0 --rate {LONE_RATE}", BUT_NATS)
 IDLE = [
     Scenario(f"{partitions} partitions{', 500 offline sessions' * offline}", 3, "", OURS if offline or partitions > 8 else ALL, partitions=partitions, offline_sessions=500 * offline)
     for partitions in (8, 64)
@@ -106,4 +111,4 @@ ARRIVALS = [
 ]
 HELD = Scenario("An idle connection", 1, "connect --clients 5000 --rate 5000 --hold 1s", BUT_NATS, connections)
 OFFLINE = [Scenario(f"QoS {qos}", 3, f"offline -q {qos}", OURS, queues) for qos in (1, 2)]
-SCENARIOS = [*SATURATED, *PACED.values(), *IDLE, *ARRIVALS, HELD, *OFFLINE]
+SCENARIOS = [*SATURATED, *PACED.values(), LONE, *IDLE, *ARRIVALS, HELD, *OFFLINE]
