@@ -43,13 +43,14 @@ impl Sessions {
         let cursors = self.cursors(self.table.at(number));
         let reused: HashSet<PacketId> = new.iter().map(|it| it.packet_id).collect();
         let bound: HashSet<Delivery> = new.iter().map(Inflight::delivery).collect();
+        // The list has all deliveries since the last progress report. Most are older than the new ones, and need no lookup.
+        let oldest = new.iter().map(|it| it.position).min().unwrap_or_default();
+        let is_bound = |it: &Inflight| it.position >= oldest && bound.contains(&it.delivery());
         let session = self.table.at_mut(number);
-        let mut inflight = session.inflight().to_vec();
+        let mut inflight = session.take_inflight();
         // A reused identifier was free, so its earlier message is done and must not be redelivered with another one.
         let is_replaced = |it: &Inflight| {
-            it.stage != Stage::Done
-                && reused.contains(&it.packet_id)
-                && !bound.contains(&it.delivery())
+            it.stage != Stage::Done && reused.contains(&it.packet_id) && !is_bound(it)
         };
         // A message is done only with the last of its copies.
         let is_copy = |it: &&Inflight| it.copy != 0 && it.share.is_none();
@@ -84,7 +85,7 @@ impl Sessions {
             }
             !reused.contains(&it.packet_id)
                 // If the message is bound to a new identifier, it was never sent with the old one.
-                && !bound.contains(&it.delivery())
+                && !is_bound(it)
                 && !cursors::is_over(&cursors, it)
         });
         inflight.extend_from_slice(new);
@@ -134,7 +135,7 @@ impl Sessions {
             .map(|(partition, join_id, position)| (*partition, *position, Some(*join_id)))
             .collect();
         let session = self.table.at_mut(number);
-        let mut inflight = session.inflight().to_vec();
+        let mut inflight = session.take_inflight();
         inflight.retain(|it| !settled.contains(&(it.partition, it.position, it.share)));
         session.set_inflight(inflight);
         self.note_inflight(number);

@@ -148,6 +148,12 @@ impl Session {
         self.rare.as_ref().map_or(&[], |rare| &rare.inflight)
     }
 
+    /// Takes the list in order to change it without a copy. Return it with [`set_inflight`](Self::set_inflight).
+    pub(super) fn take_inflight(&mut self) -> Vec<Inflight> {
+        let rare = self.rare.as_mut();
+        rare.map_or_else(Vec::new, |rare| std::mem::take(&mut rare.inflight))
+    }
+
     pub(super) fn set_inflight(&mut self, inflight: Vec<Inflight>) {
         if !inflight.is_empty() || self.rare.is_some() {
             self.rare.get_or_insert_default().inflight = inflight;
@@ -200,7 +206,8 @@ impl Session {
                 && rare.replays.all.is_empty()
             {
                 self.rare = None;
-            } else {
+            } else if rare.inflight.capacity() > 2 * rare.inflight.len() {
+                // A busy session's list grows with every batch, so some spare capacity stays.
                 rare.inflight.shrink_to_fit();
             }
         }
@@ -220,7 +227,7 @@ impl Session {
     /// Drops finished deliveries, and the cursors that add nothing to the start positions of the subscriptions.
     pub(super) fn prune(&mut self) {
         if !self.inflight().is_empty() {
-            let mut inflight = self.inflight().to_vec();
+            let mut inflight = self.take_inflight();
             inflight.retain(|it| !cursors::is_over(&self.cursors, it));
             self.set_inflight(inflight);
         }
