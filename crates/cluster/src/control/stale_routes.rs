@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use magpie_codec::TopicFilter;
-use magpie_state::NodeId;
-use magpie_state::control::{ControlAnswer, ControlCommand, RouteChange};
+use magpie_state::control::{ControlAnswer, ControlCommand, ControlState, RouteChange};
+use magpie_state::{NodeId, StateMachine};
 
 use super::ControlPlane;
 
@@ -13,7 +13,7 @@ const PAGE_FILTERS: u32 = 200;
 /// The filter bytes at which a command is full, and the most changes in it.
 const COMMAND_BYTES: usize = 1 << 20;
 const COMMAND_CHANGES: usize = 2000;
-/// The pause before the routes are checked again.
+/// The pause before the routes are checked again, and between commands while a checkpoint is due.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 impl ControlPlane {
@@ -77,6 +77,10 @@ impl ControlPlane {
             };
             if !matches!(self.propose(command).await, Ok((_, ControlAnswer::Done))) {
                 return;
+            }
+            // A checkpoint blocks `apply` while it collects the changed rows, so they must not accumulate faster than it writes them.
+            if self.state(ControlState::wants_checkpoint) {
+                tokio::time::sleep(RETRY_AFTER).await;
             }
         }
     }

@@ -267,11 +267,16 @@ impl Sessions {
         let mut lowest: Option<Position> = None;
         self.interest.for_each_match(topic, |filter, number| {
             let session = self.table.at(number);
+            let floor = self.floor(session, partition);
+            // Most subscribers of a popular topic share their cohort's floor, and finding a subscription takes several cache misses.
+            if lowest.is_some_and(|lowest| lowest <= floor) {
+                return;
+            }
             let since = session
                 .subscription(filter)
                 .and_then(|subscription| subscription.since(partition))
                 .unwrap_or_default();
-            let above = since.max(self.floor(session, partition));
+            let above = since.max(floor);
             lowest = Some(lowest.map_or(above, |lowest| lowest.min(above)));
         });
         lowest
