@@ -21,7 +21,8 @@ pub(crate) struct ClusterSettings {
     /// are derived from it.
     #[serde(with = "humantime_serde")]
     pub(crate) election_timeout: Option<Duration>,
-    /// After this time without a quorum, the node fails its readiness check, so that the load balancer moves its clients.
+    /// After this time without a quorum, the node fails its readiness check, so that the load balancer moves its clients. A node
+    /// that reaches a majority of the nodes waits twice as long, which covers an election.
     #[serde(with = "humantime_serde")]
     pub(crate) quorum_lost_after: Option<Duration>,
     /// A node that is unresponsive for this time is declared down, and its clients count as disconnected. The node closes their connections itself
