@@ -13,6 +13,7 @@ mod config;
 mod connection;
 mod context;
 mod delivery;
+mod drain_pace;
 mod handle;
 mod limits;
 mod listener;

@@ -14,7 +14,7 @@ use magpie_codec::{MessageId, TopicName};
 use magpie_config::Problem;
 use magpie_session::{Eviction, SubscriptionChange};
 use magpie_state::{ClientId, PartitionId};
-use magpie_task::{WAKES_PER_STEP, give_way};
+use magpie_task::WAKES_PER_STEP;
 use magpie_transport::{Listening, Stream, Tls};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -29,6 +29,7 @@ use crate::connection::run_coarse_timers;
 use crate::context::{Error, NodeContext, Totals};
 use crate::delivery::progress;
 use crate::delivery::tail;
+use crate::drain_pace::{DrainPace, close_and_commit};
 use crate::handle::ClientInfo;
 use crate::listener;
 use crate::mailbox::Outcome;
@@ -45,9 +46,6 @@ use crate::{
     ClientPage, ClientQuery, Config, FilterPage, FilterQuery, ReceiverPage, ReceiverPlace,
     SubscriptionInfo, task,
 };
-
-/// A partition without a leader slows a drain down, but does not stop it.
-const DRAIN_STEP_MAX: Duration = Duration::from_millis(100);
 
 /// The broker of this node. Cheap to clone.
 #[derive(Clone)]
@@ -256,6 +254,7 @@ impl Node {
             registry, cluster, ..
         } = &**self.context;
         let (started, count) = (Instant::now(), registry.attached_count().max(1));
+        let (mut pace, mut step) = (DrainPace::new(), Vec::new());
         // Without time to spread them over, `await_no_clients` closes all at once.
         let shards = registry.shards().filter(|_| !drain.is_zero());
         for (closed, handle) in shards.flatten().enumerate() {
@@ -265,10 +264,10 @@ impl Node {
                 tokio::time::sleep_until(due).await;
             }
             handle.mailbox.evict(Eviction::ShuttingDown);
-            if (closed + 1) % WAKES_PER_STEP == 0 {
-                // Each close commits a detach, and perhaps a will. More than the cluster can commit would delay everybody else.
-                give_way().await;
-                let _ = tokio::time::timeout(DRAIN_STEP_MAX, cluster.writes_in_flight()).await;
+            step.push(handle);
+            if step.len() == WAKES_PER_STEP {
+                pace.wait(close_and_commit(std::mem::take(&mut step), cluster))
+                    .await;
             }
         }
         self.await_no_clients().await;
