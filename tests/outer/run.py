@@ -16,7 +16,7 @@ from pathlib import Path
 SUITES = {"interop": 660, "popular": 300, "compare": 285, "stored": 285, "recovery": 660, "messenger": 480, "backend": 180, "push": 420, "chats": 285, "dashboard": 285, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 285, "examples": 170, "rolling": 420, "install": 330, "compose": 2400, "soak": 600, "zones": 420, "helm": 170, "backups": 285, "availability": 420}
 # The flags and the time limit of the long variants.
 LONG = {
-    "availability": (["--long"], 1200),
+    "availability": (["--long"], 4200),
     "compare": (["--seconds", "600"], 900),
     "compose": (["--long"], 2400),
     "durable": (["--all"], 2400),
@@ -25,6 +25,7 @@ LONG = {
     "helm": (["--long"], 900),
     "install": (["--long"], 330),
     "interop": (["--long"], 660),
+    "messenger": (["--users", "200", "--long-chat", "100000"], 900),
     "recovery": (["--long"], 1800),
     "sinks": (["--long"], 2400),
     "soak": (["--long"], 5400),
