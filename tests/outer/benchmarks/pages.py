@@ -1,6 +1,7 @@
 """Writes the results into the manual: the text between `<!-- benchmarks: NAME -->` and `<!-- end -->`, and the plot."""
 
 import os
+import platform
 import re
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -25,6 +26,11 @@ def number(value: float) -> str:
     """Two significant digits, which is all that the runs agree on."""
     rounded = float(f"{value:.2g}")
     return f"{rounded:,.0f}" if rounded >= 10 else f"{rounded:#.2g}"
+
+
+def processor() -> str:
+    found = re.search(r"^model name\s*: (.+)$", Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.MULTILINE)
+    return found[1] if found else platform.machine()
 
 
 def table(head: list[str], rows: Iterable[list[str]], left_columns: int = 1) -> str:
@@ -59,7 +65,7 @@ def blocks(brokers: list[Broker], results: Results, method: str) -> dict[str, st
     connection_kib = ours(scenarios.HELD, "kib")
     versions = ", ".join(f"{it.name} {it.version}" for it in brokers)
     return {
-        "method": f"Measured with {versions} on {os.cpu_count()} cores: {method}.",
+        "method": f"Measured with {versions} on {os.cpu_count()} cores ({processor()}): {method}.",
         "saturated": compared("Load", scenarios.SATURATED, cpu_and_rate),
         "paced": compared("Load", [*scenarios.PACED.values(), scenarios.LONE], paced, False),
         "idle": compared("Three nodes", scenarios.IDLE, lambda it: f"{number(it['percent'])}%", False),
