@@ -47,8 +47,11 @@ impl Version {
     /// deletes, and scheduled messages.
     pub const FIFTH: Self = Self(5);
 
+    /// Release 0.5.0. It enables nothing beyond the fifth yet.
+    pub const SIXTH: Self = Self(6);
+
     /// The newest format that this release reads and writes.
-    pub const NEWEST: Self = Self::FIFTH;
+    pub const NEWEST: Self = Self::SIXTH;
 
     /// The error with which a cluster of this format refuses a node that reads only formats up to `newest`.
     #[must_use]
