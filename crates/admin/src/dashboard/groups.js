@@ -39,7 +39,7 @@ export function memberships({ query, signal }, user) {
     name: 'Memberships',
     query,
     signal,
-    find: user === undefined ? [{ name: 'filter', label: 'Members of group', placeholder: 'chat/42/#' }, { name: 'user', label: 'Groups of user' }] : [],
+    find: user === undefined ? [{ name: 'filter', label: 'Members of group', placeholder: 'chat/42' }, { name: 'user', label: 'Groups of user' }] : [],
     actions: [adminButton(user === undefined ? 'Add a member' : 'Add to a group', () => change(edit({ user, ...found.search })), { class: 'main' })],
     columns: [
       user === undefined && { title: 'User', cell: (membership) => linkToUser(membership.user) },
@@ -82,7 +82,7 @@ function edit({ user, filter, publish, qos = 1, history, receipts, joined_at_ms:
     text: isNew && 'All devices of the user, connected or offline, receive every later message of the group.',
     fields: [
       isNew && field('User name', { name: 'user', required: true, value: user }),
-      isNew && field('Group', { name: 'filter', required: true, value: filter, placeholder: 'chat/42/#' }),
+      isNew && field('Group', { name: 'filter', required: true, value: filter, placeholder: 'chat/42', hint: 'Use one topic for a chat. A filter with wildcards gets no row in the chat list.' }),
       field('Maximum QoS', { name: 'qos', value: String(qos) }, QOS),
       tick('May publish', { name: 'publish', checked: publish }),
       tick('Shares read receipts', { name: 'receipts', checked: receipts }),
