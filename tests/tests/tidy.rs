@@ -4,6 +4,7 @@
 
 mod tidy {
     mod arrows;
+    mod changelog;
     mod conformance;
     mod metrics;
     mod modules;
