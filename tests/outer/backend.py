@@ -4,65 +4,19 @@
 import argparse
 import json
 import sys
-import threading
 import time
 import urllib.error
 import urllib.request
 from collections import Counter
 
-import paho.mqtt.client as mqtt
+from clients import Paho, properties
+from mqtt_kit.background import Recorder, user_properties
 from nodes import Cluster
-from paho.mqtt.packettypes import PacketTypes
-from paho.mqtt.properties import Properties
 from report import Suite, check, wait_until
 
 PHONES = 60
 # An event is told within this, and on a busy machine within some seconds more.
 TOLD_WITHIN_S = 20
-
-
-class Client:
-    """A client of version 5 that wants ids, and notes what it gets."""
-
-    def __init__(self, name, node, lasting=False, user=None):
-        self.name, self.got, self.there = name, [], threading.Event()
-        self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, client_id=name, protocol=mqtt.MQTTv5)
-        self.client.on_connect = lambda *_: self.there.set()
-        self.client.on_message = lambda _client, _user, message: self.got.append(message)
-        self.acknowledged = {}
-        self.client.on_publish = lambda _client, _user, mid, _reason, properties: self.acknowledged.update({mid: pairs(properties).get("magpie-id")})
-        if user:
-            self.client.username_pw_set(*user)
-        properties = Properties(PacketTypes.CONNECT)
-        properties.UserProperty = [("magpie-want", "id"), ("magpie-want", "sender")]
-        if lasting:
-            properties.SessionExpiryInterval = 3600
-        self.client.connect(node.host, node.mqtt, clean_start=False, properties=properties)
-        self.client.loop_start()
-        check(self.there.wait(30), f"{name} is not let in")
-
-    def subscribe(self, filters):
-        done = threading.Event()
-        self.client.on_subscribe = lambda _client, _user, _mid, reasons, _properties: (check(not reasons[0].is_failure, f"{self.name}: {reasons}"), done.set())
-        self.client.subscribe([(one, mqtt.SubscribeOptions(qos=1)) for one in filters])
-        check(done.wait(30), f"{self.name}: no SUBACK")
-
-    def publish(self, topic, payload, key=None):
-        """Answers the id that the acknowledgement tells."""
-        properties = Properties(PacketTypes.PUBLISH)
-        if key:
-            properties.UserProperty = ("magpie-key", key)
-        sent = self.client.publish(topic, payload, 1, properties=properties)
-        wait_until("acknowledged", 30, lambda: sent.mid in self.acknowledged)
-        return self.acknowledged[sent.mid]
-
-    def leave(self):
-        self.client.disconnect()
-        self.client.loop_stop()
-
-
-def pairs(properties):
-    return dict(getattr(properties, "UserProperty", []))
 
 
 def post(node, body):
@@ -84,28 +38,28 @@ def post(node, body):
 def ids(cluster):
     """The same id for each receiver, on each node, and for the publisher; also of what waited and what is retained."""
     first, second, third = cluster.nodes
-    sleeper = Client("sleeper", third, lasting=True)
+    sleeper = Recorder("sleeper", third, is_persistent=True)
     sleeper.subscribe(["ids/#"])
-    sleeper.leave()
-    awake = Client("awake", second)
+    sleeper.close()
+    awake = Recorder("awake", second)
     awake.subscribe(["ids/#"])
-    writer = Client("writer", first)
+    writer = Recorder("writer", first)
     told = [writer.publish("ids/1", str(number)) for number in range(20)]
     check(None not in told and told == sorted(told) and len(set(told)) == 20, f"ids do not rise: {told}")
-    sleeper = Client("sleeper", first, lasting=True)
+    sleeper = Recorder("sleeper", first, is_persistent=True)
     for client in (awake, sleeper):
         wait_until(f"{client.name} has all", 30, lambda client=client: len(client.got) >= 20)
-        got = [pairs(message.properties) for message in client.got]
+        got = [user_properties(message.properties) for message in client.got]
         check([one["magpie-id"] for one in got] == told, f"{client.name} got other ids")
         check(all(abs(int(one["magpie-time"]) / 1000 - time.time()) < 120 for one in got), "times are not of now")
     for client in (sleeper, awake, writer):
-        client.leave()
+        client.close()
     return "20 messages, three clients"
 
 
 def repeats(cluster, random):
     """Publishing by HTTP while nodes are killed: whatever is repeated arrives once, under the first id."""
-    reader = Client("reader", cluster.nodes[0], lasting=True)
+    reader = Recorder("reader", cluster.nodes[0], is_persistent=True)
     reader.subscribe(["orders/#"])
     told, tries = {}, Counter()
     victim = random.choice(cluster.nodes[1:])
@@ -135,21 +89,21 @@ def repeats(cluster, random):
     got = Counter(message.payload.decode() for message in reader.got if not message.dup)
     double = [key for key, times in got.items() if times > 1]
     check(not double, f"double: {double[:5]}")
-    check({message.payload.decode(): pairs(message.properties)["magpie-id"] for message in reader.got} == told, "ids differ")
+    check({message.payload.decode(): user_properties(message.properties)["magpie-id"] for message in reader.got} == told, "ids differ")
     status, answer = post(cluster.nodes[0], {"topic": "orders/0", "payload": "other", "key": "0-0"})
     check(status == 409, f"another message under a known key: {status} {answer}")
     cluster.wait_ready()
-    reader.leave()
+    reader.close()
     return f"600 messages in {sum(tries.values())} requests, each once"
 
 
 def events(cluster):
     """Who comes and goes is told, also by the death of a node; and each sleeping phone is announced before it wakes, once."""
-    watcher = Client("watcher", cluster.nodes[0], lasting=True, user=("backend", "backend-secret"))
+    watcher = Recorder("watcher", cluster.nodes[0], is_persistent=True, user=("backend", "backend-secret"))
     watcher.subscribe(["$events/#"])
     phones = {}
     for number in range(PHONES):
-        phone = Client(f"phone{number}", cluster.nodes[number % 3], lasting=True, user=("people", "people-secret"))
+        phone = Recorder(f"phone{number}", cluster.nodes[number % 3], is_persistent=True, user=("people", "people-secret"))
         phone.subscribe(["group/1", f"inbox/{number}"])
         phones[phone.name] = phone
 
@@ -177,10 +131,10 @@ def events(cluster):
     check(presence()["phone0"]["user"] == "people", "the user is not named")
     asleep = [name for number, name in enumerate(phones) if number % 2]
     for name in asleep:
-        phones[name].leave()
+        phones[name].close()
     gone = all_are("disconnected", asleep)
     check(not set(waiting()) & set(phones), f"announced without a message: {waiting()}")
-    writer = Client("writer", cluster.nodes[1], user=("people", "people-secret"))
+    writer = Recorder("writer", cluster.nodes[1], user=("people", "people-secret"))
     for _ in range(5):
         writer.publish("group/1", "hello")
     started = time.monotonic()
@@ -202,7 +156,7 @@ def events(cluster):
     victim.start()
     cluster.wait_ready()
     for client in (writer, watcher, *(phone for name, phone in phones.items() if name not in lost)):
-        client.leave()
+        client.close()
     return (
         f"told after {connected:.1f} s, {gone:.1f} s, of a dead node's clients {dead:.1f} s; announced after {announced:.1f} s, {told / len(asleep):.0f} B each"
     )
@@ -210,21 +164,10 @@ def events(cluster):
 
 def refusals(cluster):
     """Nobody reads events, or writes them, without a rule."""
-    node = cluster.nodes[0]
-    curious = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, client_id="curious", protocol=mqtt.MQTTv5)
-    curious.username_pw_set("people", "people-secret")
-    reasons = []
-    curious.on_subscribe = lambda _client, _user, _mid, codes, _properties: reasons.extend(codes)
-    curious.on_publish = lambda _client, _user, _mid, code, _properties: reasons.append(code)
-    curious.connect(node.host, node.mqtt)
-    curious.loop_start()
-    curious.subscribe("$events/#", 1)
-    wait_until("SUBACK", 30, lambda: reasons)
-    curious.publish("$events/presence/0", "{}", 1)
-    wait_until("PUBACK", 30, lambda: len(reasons) == 2)
-    curious.disconnect()
-    curious.loop_stop()
-    check(all(reason.getName() == "Not authorized" for reason in reasons), f"{reasons}")
+    curious = Paho(cluster.nodes[0].mqtt, 5, "curious", user=("people", "people-secret"))
+    codes = [*curious.subscribe(("$events/#", 1)), curious.publish("$events/presence/0", "{}", 1)]
+    curious.close()
+    check(codes == [0x87, 0x87], f"the reason codes are {codes}")
 
 
 def prepare(node):
@@ -248,11 +191,10 @@ def prepare(node):
 def senders(cluster):
     """A subscriber on another node gets the publisher's user name at every QoS, and the sender that a backend names."""
     first, second, third = cluster.nodes
-    reader = Client("sender-reader", second, user=("backend", "backend-secret"))
+    reader = Recorder("sender-reader", second, user=("backend", "backend-secret"))
     reader.subscribe(["said/#"])
-    writer = Client("sender-writer", first, user=("people", "people-secret"))
-    claim = Properties(PacketTypes.PUBLISH)
-    claim.UserProperty = ("magpie-sender", "ceo")
+    writer = Recorder("sender-writer", first, user=("people", "people-secret"))
+    claim = properties("PUBLISH", UserProperty=("magpie-sender", "ceo"))
     expected = {}
     for qos in (0, 1, 2):
         writer.client.publish(f"said/mqtt/{qos}", "x", qos, properties=claim)
@@ -268,7 +210,7 @@ def senders(cluster):
     status, answer = post(third, {"topic": "said/empty", "sender": ""})
     check((status, answer.get("field")) == (400, "sender"), f"{status} {answer}")
     for client in (reader, writer):
-        client.leave()
+        client.close()
 
 
 def main():

@@ -12,7 +12,6 @@ import random
 import re
 import selectors
 import shutil
-import socket
 import struct
 import threading
 import time
@@ -21,6 +20,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import packets
+from mqtt_kit.blocking import Client
 from nodes import Cluster, Node, http
 from report import check, say, wait_until
 
@@ -46,13 +46,12 @@ class Load:
         self.next = list(range(SESSIONS))
         for session in range(SESSIONS):
             raw = self.connect(session)
-            raw.send(packets.subscribe([topic(session)], qos=1))
-            raw.expect(packets.SUBACK)
+            raw.subscribe(topic(session), qos=1)
             raw.close()
 
-    def connect(self, session: int) -> packets.Raw:
+    def connect(self, session: int) -> Client:
         port = self.nodes[session % len(self.nodes)].mqtt
-        return packets.connected(port, f"phone-{session}", clean=False, keep_alive_s=0, properties=packets.session_expiry(86_400))
+        return Client(port, f"phone-{session}", clean=False, keep_alive_s=0, properties=packets.session_expiry(86_400))
 
     def publish(self, count: int) -> None:
         """Returns when all are acknowledged. The windows in flight have different sessions, which keeps each session's messages in order."""
@@ -60,18 +59,18 @@ class Load:
         heads = [head + topic(session) for session in range(SESSIONS)]
         pack, rest = struct.Struct("!HxQ").pack, self.payload_bytes - 8
         ports = [self.nodes[number % len(self.nodes)].mqtt for number in range(PUBLISHERS)]
-        in_flight = {packets.connected(port, f"backend-{number}", keep_alive_s=0).socket: 0 for number, port in enumerate(ports)}
-        sockets, end = list(in_flight), self.sent + count
+        in_flight = {Client(port, f"backend-{number}", keep_alive_s=0): 0 for number, port in enumerate(ports)}
+        clients, end = list(in_flight), self.sent + count
         for turn, first in enumerate(range(self.sent, end, WINDOW)):
-            parts, connection = [], sockets[turn % PUBLISHERS]
+            parts, connection = [], clients[turn % PUBLISHERS]
             for packet_id, number in enumerate(range(first, min(first + WINDOW, end)), 1):
                 at = number * 7919 % MIB
                 parts += (heads[number % SESSIONS], pack(packet_id, number), self.noise[at : at + rest])
-            await_acknowledgements(connection, in_flight[connection])
-            connection.sendall(b"".join(parts))
+            connection.await_acknowledgements(in_flight[connection])
+            connection.send(b"".join(parts), 60)
             in_flight[connection] = len(parts) // 3
         for connection, waiting in in_flight.items():
-            await_acknowledgements(connection, waiting)
+            connection.await_acknowledgements(waiting)
             connection.close()
         self.sent = end
 
@@ -104,17 +103,6 @@ class Load:
                         raw.close()
                 ready = [(key, True) for key, _ in selector.select(60 if selector.get_map() else 0)]
         return drained
-
-
-def await_acknowledgements(connection: socket.socket, count: int) -> None:
-    """MQTT 5 reports refusals, and its successful PUBACK has four bytes."""
-    connection.settimeout(60)
-    received = b""
-    while len(received) < 4 * count:
-        data = connection.recv(4 * count - len(received))
-        check(data, "a publisher was disconnected")
-        received += data
-    check(received[1::4] == b"\x02" * count, "a message was refused")
 
 
 def disk_bytes(node: Node) -> int:
@@ -181,7 +169,7 @@ def restart(node: Node, load: Load) -> None:
     began = time.monotonic()
     node.start()
     wait_until("the node is ready", 600, node.is_ready)
-    packets.connected(node.mqtt, "first").close()
+    Client(node.mqtt, "first").close()
     connected = time.monotonic() - began
     # A session of this node, whose acknowledgements were stored long ago.
     load.drain(range(1))
@@ -200,7 +188,7 @@ def erase(cluster: Cluster) -> None:
 
 
 def replace(cluster: Cluster) -> None:
-    probe, node = packets.connected(cluster.nodes[0].mqtt, "probe", keep_alive_s=0), cluster.nodes[-1]
+    probe, node = Client(cluster.nodes[0].mqtt, "probe", keep_alive_s=0), cluster.nodes[-1]
     numbers = iter(range(1 << 62))
 
     def acknowledgement_s() -> float:

@@ -10,6 +10,8 @@ from dataclasses import dataclass, field
 import compare_wire as wire
 import packets
 from compare_steps import AT_ONCE, CLOSING, QUIET, SAME_SEGMENT, Conversation, Step, lasts
+from mqtt_kit.asynchronous import Connection
+from mqtt_kit.decoding import Packet
 
 ROOT = "compare/"
 # Longer than any answer takes on a machine that is busy.
@@ -52,28 +54,22 @@ class Broken(Exception):
     """The broker itself is not well."""
 
 
-class Watcher(asyncio.Protocol):
+class Watcher(Connection):
     """Sees all messages that a node hands out, for all conversations at once: so they know when something has happened that no client of theirs sees."""
 
     def __init__(self, port: int) -> None:
-        self.port, self.unread = port, b""
+        self.port = port
         self.plays: dict[str, Callable[[wire.Publish], None]] = {}
         self.pings: list[asyncio.Future[None]] = []
         self.ready: asyncio.Future[None]
-        self.transport: asyncio.Transport
 
-    async def open(self) -> None:
-        self.unread = b""
+    async def watch(self) -> None:
         self.ready = asyncio.get_running_loop().create_future()
-        await asyncio.get_running_loop().create_connection(lambda: self, "127.0.0.1", self.port)
+        await self.open(self.port)
         self.transport.write(packets.connect(f"watcher-{self.port}", 5) + packets.subscribe([ROOT + "#"], 1, 1))
         # `wait_for` would forget that the task is cancelled if the answer comes just then.
         async with asyncio.timeout(ANSWER_WITHIN_S):
             await self.ready
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self.transport = transport
 
     def connection_lost(self, _error: Exception | None) -> None:
         error = Broken(f"port {self.port} has closed the connection of the watcher")
@@ -82,21 +78,17 @@ class Watcher(asyncio.Protocol):
                 waiting.set_exception(error)
         self.pings = []
 
-    def data_received(self, data: bytes) -> None:
-        came, self.unread = packets.split(self.unread + data)
-        for first, body in came:
-            kind = first >> 4
-            if kind == packets.PUBLISH:
-                message = wire.decode_publish(first, body, 5)
-                if message.qos:
-                    self.transport.write(packets.acknowledge(packets.PUBACK, message.packet_id))
-                _, key, _ = message.topic.split("/", 2)
-                if key in self.plays:
-                    self.plays[key](message)
-            elif kind == packets.SUBACK:
-                self.ready.set_result(None)
-            elif kind == packets.PINGRESP:
-                self.pings.pop(0).set_result(None)
+    def handle(self, packet: Packet) -> None:
+        if packet.kind == packets.PUBLISH:
+            if packet.qos:
+                self.send(packets.acknowledge(packets.PUBACK, packet.packet_id))
+            _, key, _ = packet.topic.split("/", 2)
+            if key in self.plays:
+                self.plays[key](wire.comparable(packet))
+        elif packet.kind == packets.SUBACK:
+            self.ready.set_result(None)
+        elif packet.kind == packets.PINGRESP:
+            self.pings.pop(0).set_result(None)
 
     def ping(self) -> asyncio.Future[None]:
         pong: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -139,7 +131,7 @@ class Broker:
     async def watch_by(self, watcher: Watcher) -> None:
         for _ in range(60):
             try:
-                return await watcher.open()
+                return await watcher.watch()
             except (Broken, OSError, TimeoutError):
                 self.unwell_at = time.monotonic()
                 await asyncio.sleep(1)
@@ -173,7 +165,7 @@ class Person:
         return self.line is not None and not self.hold and not self.line.transport.is_closing() and bool(self.unfinished)
 
 
-class Line(asyncio.Protocol):
+class Line(Connection):
     """One connection."""
 
     def __init__(self, play: "Play", person: Person, step: Step, index: int) -> None:
@@ -182,7 +174,6 @@ class Line(asyncio.Protocol):
         self.play, self.person, self.connect, self.index = play, person, step, index
         self.name = f"{person.name}{person.connections}"
         self.version = step.number("version")
-        self.unread = b""
         # Whether the client has ended it, and whether another connection takes its place: what still comes then is a matter of time. It is not
         # acknowledged, so that the next connection tells of it.
         self.is_leaving = False
@@ -193,14 +184,8 @@ class Line(asyncio.Protocol):
         self.remembered = dict(person.unfinished)
         self.waiting: dict[tuple[int, int], tuple[int, asyncio.Future[None]]] = {}
         self.pings: list[asyncio.Future[None]] = []
-        self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.transport: asyncio.Transport
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self.transport = transport
-
-    def connection_lost(self, _error: Exception | None) -> None:
+    def connection_lost(self, error: Exception | None) -> None:
         if not self.is_leaving:
             self.note(Seen("closed", what=self.reason))
         for _, answered in self.waiting.values():
@@ -209,8 +194,7 @@ class Line(asyncio.Protocol):
         for pong in self.pings:
             if not pong.done():
                 pong.set_result(None)
-        if not self.closed.done():
-            self.closed.set_result(None)
+        super().connection_lost(error)
 
     def note(self, seen: Seen) -> None:
         self.play.note(self.name, seen)
@@ -226,44 +210,30 @@ class Line(asyncio.Protocol):
         self.transport.write(packets.PING)
         return pong
 
-    def data_received(self, data: bytes) -> None:
-        came, self.unread = packets.split(self.unread + data)
-        for first, body in came:
-            self.take(first >> 4, first, body)
-
-    def take(self, kind: int, first: int, body: bytes) -> None:
+    def handle(self, packet: Packet) -> None:
+        kind, packet_id = packet.kind, packet.packet_id
         if kind == packets.PUBLISH:
-            self.take_message(wire.decode_publish(first, body, self.version))
+            self.take_message(wire.comparable(packet))
         elif kind == packets.PUBREL:
-            self.take_release(int.from_bytes(body[:2], "big"))
+            self.take_release(packet_id)
         elif kind == packets.PINGRESP:
             if self.pings:
                 self.pings.pop(0).set_result(None)
         elif kind == packets.DISCONNECT:
-            self.reason = f"{body[0] if body else 0:#x}"
+            self.reason = f"{packet.code:#x}"
         elif kind == packets.CONNACK:
-            present = body[0] & 1
+            present = packet.is_session_present
             if not present:
                 self.person.forget()
                 self.remembered = {}
-            self.answer(kind, 0, "accepted" + ", session present" * present if body[1] == 0 else "refused")
-        else:
-            self.take_answer(kind, int.from_bytes(body[:2], "big"), body[2:])
-
-    def take_answer(self, kind: int, packet_id: int, rest: bytes) -> None:
-        if kind in (packets.SUBACK, packets.UNSUBACK):
-            codes = rest
-            if self.version == 5:
-                _, at = wire.decode_properties(rest, 0)
-                codes = rest[at:]
-            self.answer(kind, packet_id, codes.hex(" "))
-            return
-        # Whether somebody listens (0x10) need not be told [3.4.2.1].
-        code = "refused" if rest and rest[0] >= 0x80 else "taken"
-        if kind == packets.PUBREC and code == "taken":
+            self.answer(kind, 0, "accepted" + ", session present" * present if packet.code == 0 else "refused")
+        elif kind in (packets.SUBACK, packets.UNSUBACK):
+            self.answer(kind, packet_id, packet.payload.hex(" "))
+        elif kind == packets.PUBREC and packet.code < 0x80:
             self.write(packets.acknowledge(packets.PUBREL, packet_id))
         else:
-            self.answer(packets.PUBCOMP if kind == packets.PUBREC else kind, packet_id, code)
+            # A broker need not report that no subscription matches (0x10) [3.4.2.1].
+            self.answer(packets.PUBCOMP if kind == packets.PUBREC else kind, packet_id, "taken" if packet.code < 0x80 else "refused")
 
     def answer(self, kind: int, packet_id: int, what: str) -> None:
         index, answered = self.waiting.pop((kind, packet_id), (-1, None))
@@ -417,7 +387,7 @@ class Play:
         person.held = []
         line = Line(self, person, step, index)
         try:
-            await asyncio.get_running_loop().create_connection(lambda: line, "127.0.0.1", port)
+            await line.open(port)
         except OSError as error:
             raise Different(f"no connection for step {index + 1}: {error}") from error
         person.line = line
@@ -442,12 +412,11 @@ class Play:
         person.left_will = None
         if left and wire.will_delay(left) and lasts(left) and step.number("clean"):
             # It drops a will that still waits when Clean Start ends the session [3.1.2-8]: another connection of the same client leaves it.
-            reader, writer = await asyncio.open_connection("127.0.0.1", self.broker.ports[0])
-            writer.write(wire.connect(left.with_options(will_delay=0, expiry=0, clean=1), self.client_id(person), self.prefix))
-            await reader.readexactly(2)
-            writer.write_eof()
-            await reader.read()
-            writer.close()
+            other = await Connection().open(self.broker.ports[0])
+            other.send(wire.connect(left.with_options(will_delay=0, expiry=0, clean=1), self.client_id(person), self.prefix))
+            await other.receive(ANSWER_WITHIN_S)
+            other.transport.write_eof()
+            await other.closed
             await self.quiet_by_pings()
 
     def client_id(self, person: Person) -> str:

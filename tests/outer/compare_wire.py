@@ -5,15 +5,13 @@ from dataclasses import dataclass
 
 import packets
 from compare_steps import Step
+from mqtt_kit.decoding import EXPIRY, PACKET_SIZE, RECEIVE_MAXIMUM, SESSION_EXPIRY, SUBSCRIPTION_ID, TOPIC_ALIAS, TOPIC_ALIAS_MAXIMUM, Packet
 
 # Properties of a PUBLISH that a broker passes on as they are [3.3.2.3], as any one client may set them.
 PASSED_ON = (
     b"\x01\x01" + b"\x03" + packets.text("text/plain") + b"\x08" + packets.text("an/answer") + b"\x09" + packets.text("to this")
     + packets.user_property("colour", "black") + packets.user_property("colour", "white")
 )
-
-PROPERTY_LENGTHS = {0x01: 1, 0x02: 4, 0x11: 4, 0x13: 2, 0x17: 1, 0x19: 1, 0x21: 2, 0x22: 2, 0x23: 2, 0x24: 1, 0x25: 1, 0x27: 4, 0x28: 1, 0x29: 1, 0x2A: 1}
-EXPIRY, SUBSCRIPTION_ID, SESSION_EXPIRY, RECEIVE_MAXIMUM, TOPIC_ALIAS_MAXIMUM, TOPIC_ALIAS, PACKET_SIZE, USER = 0x02, 0x0B, 0x11, 0x21, 0x22, 0x23, 0x27, 0x26
 
 
 @dataclass(frozen=True)
@@ -91,61 +89,12 @@ def with_prefix(name: str, prefix: str) -> str:
     return prefix + name
 
 
-def decode_publish(first: int, body: bytes, version: int) -> Publish:
-    qos = first >> 1 & 3
-    end = 2 + int.from_bytes(body[:2], "big")
-    topic = body[2:end].decode()
-    packet_id = int.from_bytes(body[end:end + 2], "big") if qos else 0
-    end += 2 * (qos > 0)
-    alias, subscriptions, expires, others = 0, [], False, []
-    if version == 5:
-        properties, end = decode_properties(body, end)
-        for identifier, value in properties:
-            if identifier == TOPIC_ALIAS:
-                alias = int(value)
-            elif identifier == SUBSCRIPTION_ID:
-                subscriptions.append(int(value))
-            elif identifier == EXPIRY:
-                # How much is left depends on when it came.
-                expires = True
-            else:
-                others.append(f"{identifier:#x} {value}")
+def comparable(packet: Packet) -> Publish:
     # User properties keep their order [3.3.1-18]; that of different properties means nothing.
-    others.sort(key=lambda one: one.split()[0])
-    payload = body[end:].rstrip(b".").decode()
-    return Publish(topic, payload, qos, bool(first & 1), bool(first & 8), packet_id, alias, tuple(sorted(subscriptions)), expires, tuple(others))
-
-
-def decode_properties(body: bytes, at: int) -> tuple[list[tuple[int, str]], int]:
-    """Identifiers and values, and where the properties end."""
-    length, at = decode_varint(body, at)
-    end = at + length
-    found: list[tuple[int, str]] = []
-    while at < end:
-        identifier = body[at]
-        at += 1
-        if identifier == SUBSCRIPTION_ID:
-            number, at = decode_varint(body, at)
-            found.append((identifier, str(number)))
-        elif identifier in PROPERTY_LENGTHS:
-            size = PROPERTY_LENGTHS[identifier]
-            found.append((identifier, str(int.from_bytes(body[at:at + size], "big"))))
-            at += size
-        else:
-            words = []
-            for _ in range(2 if identifier == USER else 1):
-                size = int.from_bytes(body[at:at + 2], "big")
-                words.append(body[at + 2:at + 2 + size].decode())
-                at += 2 + size
-            found.append((identifier, "=".join(words)))
-    return found, end
-
-
-def decode_varint(body: bytes, at: int) -> tuple[int, int]:
-    number = shift = 0
-    while True:
-        number |= (body[at] & 127) << shift
-        shift += 7
-        at += 1
-        if body[at - 1] < 128:
-            return number, at
+    ordered = sorted(packet.properties, key=lambda it: it[0])
+    others = tuple(f"{identifier:#x} {value}" for identifier, value in ordered if identifier not in (TOPIC_ALIAS, SUBSCRIPTION_ID, EXPIRY))
+    [alias] = packet.values(TOPIC_ALIAS) or [0]
+    # The remaining expiry interval depends on the time of arrival.
+    expires, subscriptions = bool(packet.values(EXPIRY)), tuple(sorted(packet.values(SUBSCRIPTION_ID)))
+    payload = packet.payload.rstrip(b".").decode()
+    return Publish(packet.topic, payload, packet.qos, packet.retain, packet.dup, packet.packet_id, alias, subscriptions, expires, others)

@@ -13,13 +13,12 @@ import asyncio
 import json
 import os
 import statistics
-import struct
 import subprocess
 import sys
 import time
 import urllib.request
 
-import packets
+from mqtt_kit.asynchronous import AsyncClient
 from nodes import Cluster
 from report import Suite, check, say
 
@@ -55,34 +54,6 @@ def storm(arguments):
     return f"{arguments.clients} clients, medians of {arguments.times}: {'; '.join(ratios)}"
 
 
-class Member(asyncio.Protocol):
-    """Connects and subscribes; then it leaves, or stays and acknowledges what comes. Its id is as long as every server has to allow."""
-
-    def __init__(self, number, stays):
-        self.number, self.stays, self.left = number, stays, b""
-        loop = asyncio.get_running_loop()
-        self.is_settled, self.is_over = loop.create_future(), loop.create_future()
-
-    def connection_made(self, transport):
-        self.transport = transport
-        hello = packets.connect(f"member-{self.number:016}", clean=False, keep_alive_s=0, properties=packets.session_expiry(3600))
-        transport.write(hello + packets.subscribe([TOPIC], qos=1) + (b"" if self.stays else packets.GOODBYE))
-
-    def data_received(self, data):
-        whole, self.left = packets.split(self.left + data)
-        for first, body in whole:
-            if first >> 4 == packets.PUBLISH:
-                at = 2 + struct.unpack("!H", body[:2])[0]
-                self.transport.write(packets.acknowledge(packets.PUBACK, struct.unpack("!H", body[at : at + 2])[0]))
-            elif first >> 4 == packets.SUBACK and not self.is_settled.done():
-                self.is_settled.set_result(body[-1] == 1)
-
-    def connection_lost(self, _error):
-        if not self.is_settled.done():
-            self.is_settled.set_result(False)
-        self.is_over.set_result(None)
-
-
 async def join(ports, numbers, stays):
     """So many members at a time; answers those that stay."""
     turns = asyncio.Semaphore(WINDOW)
@@ -90,35 +61,27 @@ async def join(ports, numbers, stays):
 
     async def one(number):
         async with turns:
-            port = ports[number % len(ports)]
-            _, member = await asyncio.get_running_loop().create_connection(lambda: Member(number, stays), "127.0.0.1", port)
-            check(await member.is_settled, f"member {number} could not subscribe")
+            # The id has the greatest length that every server must allow.
+            member = AsyncClient(f"member-{number:016}")
+            # A visitor acknowledges none of its queued messages.
+            member.is_leaving = not stays
+            await member.connect(ports[number % len(ports)], 3600, clean=False)
+            await member.subscribe(TOPIC)
             if stays:
                 there.append(member)
             else:
-                await member.is_over
+                await member.close()
 
     await asyncio.gather(*map(one, numbers))
     return there
 
 
-class Watcher(asyncio.Protocol):
+class Watcher(AsyncClient):
     """Reads whom to wake."""
 
     def __init__(self):
-        self.left, self.payloads = b"", []
-
-    def connection_made(self, transport):
-        transport.write(packets.connect("watcher", keep_alive_s=0) + packets.subscribe(["$events/waiting/+"], qos=0))
-
-    def data_received(self, data):
-        whole, self.left = packets.split(self.left + data)
-        for first, body in whole:
-            if first >> 4 == packets.SUBACK:
-                check(body[-1] == 0, "events may not be read")
-            elif first >> 4 == packets.PUBLISH:
-                # Behind the topic, no packet id and no properties.
-                self.payloads.append(body[3 + struct.unpack("!H", body[:2])[0] :])
+        super().__init__("watcher", lambda payload: self.payloads.append(payload))
+        self.payloads = []
 
     async def take(self, quiet_s, patience_s=0):
         """What comes until nothing more comes for so long: the clients, and the bytes. The first may take longer."""
@@ -147,7 +110,8 @@ def group(arguments):
 
 async def measure(arguments, nodes):
     ports = [node.mqtt for node in nodes]
-    _, watcher = await asyncio.get_running_loop().create_connection(Watcher, "127.0.0.1", ports[0])
+    watcher = await Watcher().connect(ports[0])
+    await watcher.subscribe("$events/waiting/+", qos=0)
     began = time.monotonic()
     there = await join(ports, range(arguments.awake), True)
     sleepers = range(arguments.awake, arguments.members)

@@ -28,6 +28,7 @@ from durable_faults import state_of_process
 from messenger_members import ALL_WITHIN_S, Oracle, Stay, churn
 from messenger_phones import Fleet, PushService
 from messenger_service import Person, Service
+from mqtt_kit.blocking import Client
 from report import Failure, Suite, check, wait_until
 
 WRITERS = 10
@@ -288,9 +289,9 @@ def misbehaving_member(service):
     topic, access = f"chat/{chat}", person.ask("POST", "/api/token", client=None)
     other = "chat/" + Person(service, "stranger").ask("POST", "/api/chats", name="other chat")["id"]
     check((names := person.ask("GET", "/api/names")) == {topic: "chat"}, f"the user sees the names {names}")
-    with contextlib.closing(packets.connected(service.phones.port, access["client"], username="mallory", password=access["token"])) as device:
+    with contextlib.closing(Client(service.phones.port, access["client"], username="mallory", password=access["token"])) as device:
         device.send(packets.subscribe(["chat/+", other, "user/stranger", "$events/push/+"]))
-        codes = device.expect(packets.SUBACK)[-4:]
+        codes = device.receive(packets.SUBACK).payload
         check(codes == b"\x87" * 4, f"SUBACK {codes.hex()}")
         device.send(packets.publish(topic, b"no id"))
         for key, payload, retain, code in (
@@ -302,9 +303,9 @@ def misbehaving_member(service):
             ("\ufeff", "good \U0001f600".encode(), False, 0),
         ):
             device.send(packets.publish(topic, payload, 1, retain=retain, properties=packets.user_property("magpie-key", key) if key else b""))
-            while (packet := device.take())[0] >> 4 != packets.PUBACK:
-                check(b"no id" not in packet[1], "a message at QoS 0 is delivered")
-            check(int.from_bytes(packet[1][2:3]) == code and (not code or b"a message is a text" in packet[1]), f"{payload[:20]} gets {packet[1]}")
+            while (packet := device.receive()).kind != packets.PUBACK:
+                check(b"no id" not in packet.payload, "a message at QoS 0 is delivered")
+            check(packet.code == code and (not code or "a message is a text" in packet.reason()), f"{payload[:20]} gets {packet}")
     with contextlib.closing((device := history.Device(service, "mallory", access["client"], access["token"])).raw):
         stored = [(one["sender"], one["payload"]) for one in device.ask(topic)["messages"]]
         check(stored == [("mallory", text) for text in ("good \U0001f600", "no key")], f"the history is {stored}")

@@ -16,8 +16,10 @@ from urllib.parse import quote
 import packets
 from messenger_checks import token
 from messenger_members import NEVER
-from messenger_phones import text_of, user_properties
+from messenger_phones import text_of
 from messenger_service import Person
+from mqtt_kit import decoding
+from mqtt_kit.blocking import Client
 from report import Failure, check, wait_until
 
 if TYPE_CHECKING:
@@ -151,12 +153,12 @@ def read_files(node):
         index_end = len(content) - 72 - topics_bytes - senders_bytes
         blocks, index = Reader(content), Reader(content[index_end - index_bytes : index_end])
         while not index.is_empty():
-            block, position = Reader(blocks.take(index.number())), 0
-            _crc, _first_topic, *_bounds = index.number(), index.text(), *(index.number() for _ in range(4))
+            block, position = Reader(blocks.take(index.varint())), 0
+            _crc, _first_topic, *_bounds = index.varint(), index.text(), *(index.varint() for _ in range(4))
             while not block.is_empty():
-                if length := block.number():
+                if length := block.varint():
                     topic = block.take(length - 1).decode()
-                zigzag, _time, _flags = block.number(), block.number(), block.take(1)
+                zigzag, _time, _flags = block.varint(), block.varint(), block.take(1)
                 position += (zigzag >> 1) ^ -(zigzag & 1)
                 stored[topic].append((position, block.text().decode(), block.text()))
     for messages in stored.values():
@@ -164,49 +166,35 @@ def read_files(node):
     return stored
 
 
-class Reader:
-    def __init__(self, content):
-        self.content, self.at = content, 0
-
+class Reader(decoding.Reader):
     def is_empty(self):
         return self.at == len(self.content)
 
-    def take(self, count):
-        self.at += count
-        return self.content[self.at - count : self.at]
-
-    def number(self):
-        number = shift = 0
-        while True:
-            byte = self.content[self.at]
-            number, shift, self.at = number | (byte & 127) << shift, shift + 7, self.at + 1
-            if byte < 128:
-                return number
+    def varint(self):
+        check(self.at < len(self.content), "a history file ends early")
+        return super().varint()
 
     def text(self):
-        return self.take(self.number())
+        return self.take(self.varint())
 
 
 class Device:
     """A connection that asks for history, and records its other deliveries by topic."""
 
     def __init__(self, service, user, client, password):
-        self.raw = packets.connected(service.phones.port, client, properties=WANTS, username=user, password=password)
+        self.raw = Client(service.phones.port, client, properties=WANTS, username=user, password=password)
         self.live, self.request_ids = defaultdict(list), itertools.count()
 
     def receive(self):
         """Takes one packet. Returns it if it is the response to a request."""
-        first, body = self.raw.take(30)
-        check(first >> 4 != packets.SUBACK or body[-1] == 1, f"SUBACK {body.hex()}")
-        if first >> 4 != packets.PUBLISH:
-            return None
-        end = 2 + int.from_bytes(body[:2])
-        topic = body[2:end].decode()
-        if topic.startswith(("$history/", "$chats/")):
-            return json.loads(body[body.index(b'{"', end) :])
-        self.raw.send(packets.packet(packets.PUBACK, body[end : end + 2]))
-        properties, payload = user_properties(body[end + 2 :])
-        self.live[topic].append((properties["magpie-id"], properties["magpie-sender"], payload.decode()))
+        packet = self.raw.receive()
+        check(packet.kind != packets.SUBACK or packet.payload == b"\1", f"SUBACK {packet.payload.hex()}")
+        if packet.topic.startswith(("$history/", "$chats/")):
+            return json.loads(packet.payload)
+        if packet.kind == packets.PUBLISH:
+            self.raw.send(packets.acknowledge(packets.PUBACK, packet.packet_id))
+            properties = packet.user_properties()
+            self.live[packet.topic].append((properties["magpie-id"], properties["magpie-sender"], packet.payload.decode()))
         return None
 
     def ask(self, topic, **request):
@@ -293,7 +281,7 @@ def erasure(world):
 
     def connect(name):
         options = {"clean": False, "properties": packets.session_expiry(3600) + WANTS, "username": name, "password": access[name]["token"]}
-        return packets.connected(service.phones.port, access[name]["client"], **options)
+        return Client(service.phones.port, access[name]["client"], **options)
 
     def found_in(node, text):
         """Files may vanish during the search, which is status 2."""
@@ -304,8 +292,7 @@ def erasure(world):
     connect("absent").close(in_order=True)
     with contextlib.closing(connect("regretful")) as device:
         for text in (kept, secret):
-            device.send(packets.publish(topic, text.encode(), 1))
-            stamp = user_properties(device.expect(packets.PUBACK)[3:])[0]["magpie-id"]
+            stamp = device.publish(topic, text.encode()).user_properties()["magpie-id"]
     wait_until("the preview is pushed", 30, lambda: any(secret in shown["body"] for shown in world.push.shown))
     # Erasure leaves a push event alone while it is queued, and this suite's own subscriber may be slow.
     wait_until("the event is acknowledged", 30, lambda: call(nodes[0], "GET", "/users/events/devices")["devices"][0]["waiting_messages"] == 0)
@@ -315,8 +302,7 @@ def erasure(world):
 
     def delete_as(user):
         with contextlib.closing(connect(user)) as device:
-            device.send(packets.publish(topic, b"deleted", 1, properties=packets.user_property("magpie-deletes", stamp)))
-            device.expect(packets.PUBACK)
+            device.publish(topic, b"deleted", packets.user_property("magpie-deletes", stamp))
 
     delete_as("absent")
     check(len(call(nodes[0], "GET", f"/messages/{quote(topic, safe='')}")["messages"]) == 2, "another member has deleted the message")
@@ -331,6 +317,6 @@ def erasure(world):
         check(found_in(node, kept), f"{node.name} has lost the other message")
     with contextlib.closing(connect("absent")) as device:
         device.send(packets.publish(topic, b"last", 1))
-        queue = [device.expect(packets.PUBLISH) for _ in range(3)]
-    check(all(one.endswith(text.encode()) for one, text in zip(queue, (kept, "deleted", "last"), strict=True)), f"the phone got {queue}")
+        queue = [device.receive(packets.PUBLISH).payload.decode() for _ in range(3)]
+    check(queue == [kept, "deleted", "last"], f"the phone got {queue}")
     return f"it was in {', '.join(places)}"

@@ -1,16 +1,15 @@
 """Phones and tablets of the messenger: they sleep, are woken by the push service, lose their connections, and note what happens to them."""
 
 import asyncio
-import contextlib
 import itertools
 import json
 import random
-import struct
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import packets
+from mqtt_kit import asynchronous
 
 SESSION_S = 3600
 KEEP_ALIVE_S = 20
@@ -73,7 +72,7 @@ class Device:
         self.created = time.monotonic()
         self.got = {}  # (topic, verified sender, key) -> id, in the order of first arrival
         self.got_on = {}  # The same key -> the connection that delivered it first, unless it was a retransmission.
-        self.writer = None
+        self.link = None
         self.unacknowledged = {}  # packet id -> the packet to resend, and the future of its result
         self.packet_ids = itertools.count(1)
         self.doubles = []
@@ -87,7 +86,7 @@ class Device:
             before = len(self.connections)
             try:
                 await self.connection()
-            except (OSError, asyncio.IncompleteReadError, TimeoutError):
+            except (OSError, TimeoutError):
                 was_there = len(self.connections) > before
                 if was_there and self.is_phone and self.fleet.is_node_dead() and self.random.random() < 0.3:
                     # Its user has put it away just then: nobody says goodbye for it.
@@ -104,66 +103,61 @@ class Device:
     async def connection(self):
         self.access = await asyncio.to_thread(self.log_in, self.client)
         connection, pings = Connection(), None
-        reader, writer = await asyncio.open_connection("127.0.0.1", self.fleet.port)
+        link = await asynchronous.Connection().open(self.fleet.port)
         try:
             wants = packets.session_expiry(SESSION_S) + packets.user_property("magpie-want", "id") + packets.user_property("magpie-want", "sender")
-            writer.write(
+            link.send(
                 packets.connect(self.client, clean=False, keep_alive_s=KEEP_ALIVE_S, properties=wants, username=self.user, password=self.access["token"])
             )
-            # `wait_for` would forget that the task is cancelled if the packet comes just then.
-            async with asyncio.timeout(15):
-                kind, body = await packet(reader)
-            if kind >> 4 != packets.CONNACK or body[1]:
-                raise ConnectionError(f"{self.client} is refused: {body!r}")
+            connack = await link.receive(15)
+            if connack.kind != packets.CONNACK or connack.code:
+                raise ConnectionError(f"{self.client} is refused: {connack}")
             connection.accepted = time.monotonic()
-            if self.connections and not body[0] & 1:
+            if self.connections and not connack.is_session_present:
                 self.fleet.errors.append(f"{self.client} lost its session")
             self.connections.append(connection)
             self.pushed.clear()
-            self.writer = writer
+            self.link = link
             for packet_id in self.unacknowledged:
                 self.transmit(packet_id)
-            pings = asyncio.create_task(ping(writer))
-            await self.listen(reader, writer)
+            pings = asyncio.create_task(ping(link))
+            await self.listen(link)
         finally:
-            self.writer = None
+            self.link = None
             if pings:
                 pings.cancel()
             connection.ended = time.monotonic()
             if connection.left > connection.ended:
                 # The node may have told of it a moment before it was noticed here.
                 connection.left = connection.ended - 1
-            writer.close()
+            link.transport.close()
 
-    async def listen(self, reader, writer):
+    async def listen(self, link):
         """Until the phone goes to sleep, with a DISCONNECT or without."""
         while True:
             # A tablet hears something at least as often as it pings.
             patience = self.random.uniform(2, 6) if self.is_phone else 2 * KEEP_ALIVE_S
             try:
-                async with asyncio.timeout(patience):
-                    kind, body = await packet(reader)
+                packet = await link.receive(patience)
             except TimeoutError:
                 if not self.is_phone:
                     raise
                 break
-            if kind >> 4 == packets.PUBLISH:
-                self.take(kind, body, writer)
-            elif kind >> 4 in (packets.PUBACK, packets.PUBREC, packets.PUBCOMP):
-                self.acknowledged(kind >> 4, body)
-            elif kind >> 4 == packets.DISCONNECT:
-                if body[:1] == b"\x87":
+            if packet.kind == packets.PUBLISH:
+                self.take(packet, link)
+            elif packet.kind in (packets.PUBACK, packets.PUBREC, packets.PUBCOMP):
+                self.acknowledged(packet)
+            elif packet.kind == packets.DISCONNECT:
+                if packet.code == 0x87:
                     self.fleet.errors.append(f"{self.client} was disconnected as not authorized")
                 raise ConnectionError("the node stops")
         self.sleep()
         if self.random.random() < 0.7:
-            writer.write(packets.GOODBYE)
-            with contextlib.suppress(OSError):
-                await writer.drain()
+            link.send(packets.GOODBYE)
 
     def sleep(self):
         self.connections[-1].left = min(self.connections[-1].left, time.monotonic())
-        self.writer = None
+        self.link = None
         self.is_awake = False
 
     def __str__(self):
@@ -172,22 +166,19 @@ class Device:
         connections = ", ".join(f"{one.accepted - now:.1f} to {one.ended - now:.1f} ({one.messages} messages)" for one in self.connections[-4:])
         return f"{self.client}, connected {connections}, pushed {', '.join(f'{at - now:.1f}' for at in self.pushes[-6:])}"
 
-    def take(self, kind, body, writer):
-        end = 2 + struct.unpack("!H", body[:2])[0]
-        topic, qos = body[2:end].decode(), kind >> 1 & 3
-        packet_id, end = (struct.unpack("!H", body[end : end + 2])[0], end + 2) if qos else (None, end)
-        stamps, payload = user_properties(body[end:])
+    def take(self, packet, link):
+        topic, payload, stamps = packet.topic, packet.payload, packet.user_properties()
         self.connections[-1].messages += 1
         name, stamp = (topic, stamps["magpie-sender"], stamps["magpie-key"]), stamps["magpie-id"]
         if payload.decode() != text_of(name):
             self.fleet.errors.append(f"{self.client} got {payload} as {name}")
         if name not in self.got:
-            if not kind & DUP:
+            if not packet.dup:
                 self.got_on[name] = self.connections[-1]
             self.got[name] = stamp
         elif self.got[name] != stamp:
             self.doubles.append((name, self.got[name], stamp))
-        writer.write(packets.acknowledge(packets.PUBACK, packet_id))
+        link.send(packets.acknowledge(packets.PUBACK, packet.packet_id))
 
     def publish(self, topic, key, qos, is_forged):
         """From any thread. The future gives the message's id, or the reason code of a refusal."""
@@ -202,25 +193,25 @@ class Device:
         return asyncio.run_coroutine_threadsafe(send(), self.fleet.loop)
 
     def transmit(self, packet_id):
-        if not self.writer:
+        if not self.link:
             self.pushed.set()
             return
         data, result = self.unacknowledged[packet_id]
-        self.writer.write(data)
+        self.link.send(data)
         if data[0] >> 4 == packets.PUBLISH:
             self.unacknowledged[packet_id] = bytes([data[0] | DUP]) + data[1:], result
 
-    def acknowledged(self, kind, body):
-        packet_id, code = int.from_bytes(body[:2]), int.from_bytes(body[2:3])
+    def acknowledged(self, packet):
+        kind, packet_id, code = packet.kind, packet.packet_id, packet.code
         if kind == packets.PUBCOMP:
             del self.unacknowledged[packet_id]
         elif code == RETRY_LATER:
             # A new connection resends the message anyway.
-            writer = self.writer
-            self.fleet.loop.call_later(0.2, lambda: self.writer is writer and self.transmit(packet_id))
+            link = self.link
+            self.fleet.loop.call_later(0.2, lambda: self.link is link and self.transmit(packet_id))
         else:
             _, result = self.unacknowledged.pop(packet_id)
-            result.set_result(code or user_properties(body[3:])[0]["magpie-id"])
+            result.set_result(code or packet.user_properties()["magpie-id"])
             if kind == packets.PUBREC and not code:
                 self.unacknowledged[packet_id] = packets.acknowledge(packets.PUBREL, packet_id), None
                 self.transmit(packet_id)
@@ -278,37 +269,7 @@ class Fleet:
         self.thread.join(5)
 
 
-async def packet(reader):
-    """The first byte and the body of the next one."""
-    first = (await reader.readexactly(1))[0]
-    length = shift = 0
-    while True:
-        byte = (await reader.readexactly(1))[0]
-        length |= (byte & 127) << shift
-        shift += 7
-        if byte < 128:
-            return first, await reader.readexactly(length)
-
-
-async def ping(writer):
+async def ping(link):
     while True:
         await asyncio.sleep(KEEP_ALIVE_S * 0.75)
-        writer.write(packets.PING)
-
-
-def user_properties(rest):
-    """Those of a packet that has no others, and its payload."""
-    length, at = rest[0], 1
-    if length > 127:
-        length, at = length & 127 | rest[1] << 7, 2
-    end, found = at + length, {}
-    while at < end:
-        assert rest[at] == 0x26, rest[at]
-        pair = []
-        at += 1
-        for _ in range(2):
-            size = struct.unpack("!H", rest[at : at + 2])[0]
-            pair.append(rest[at + 2 : at + 2 + size].decode())
-            at += 2 + size
-        found[pair[0]] = pair[1]
-    return found, rest[end:]
+        link.send(packets.PING)

@@ -1,6 +1,7 @@
 """Queued messages that leave the log at each stage of an upgrade: for the store before data format 5, and for payload files from then on."""
 
 import packets
+from mqtt_kit.blocking import Client
 from nodes import Cluster, Node, http
 from report import check, wait_until
 
@@ -13,24 +14,22 @@ class Backlog:
         self.cluster = cluster
         self.sent: list[bytes] = []
 
-    def connect(self, node: Node, phone: str) -> packets.Raw:
-        return packets.connected(node.mqtt, f"backlog-{phone}", 4, clean=False)
+    def connect(self, node: Node, phone: str) -> Client:
+        return Client(node.mqtt, f"backlog-{phone}", 4, clean=False)
 
     def start(self) -> None:
         for phone in PHONES:
             raw = self.connect(self.cluster.nodes[0], phone)
-            raw.send(packets.subscribe([TOPIC], qos=1, version=4))
-            raw.expect(packets.SUBACK)
+            raw.subscribe(TOPIC, qos=1)
             raw.close()
         self.add(is_in_files=False)
 
     def add(self, is_in_files: bool) -> None:
         node = self.cluster.nodes[0]
-        raw = packets.connected(node.mqtt, "backlog-backend", 4)
+        raw = Client(node.mqtt, "backlog-backend", 4)
         for _ in range(5):
             self.sent.append(b"queued %d" % len(self.sent))
-            raw.send(packets.publish(TOPIC, self.sent[-1], 1, version=4))
-            raw.expect(packets.PUBACK)
+            raw.publish(TOPIC, self.sent[-1])
         raw.close()
         # A batch of erasures trims every log.
         wait_until("the logs are trimmed", 60, lambda: http(node.http, "/api/v1/erasures/flush", "POST", token=node.token, seconds=60)[0] == 200)
@@ -40,6 +39,6 @@ class Backlog:
 
     def drain(self, node: Node, phone: str) -> None:
         raw = self.connect(node, phone)
-        received = [raw.expect(packets.PUBLISH)[2 + len(TOPIC) + 2 :] for _ in self.sent]
+        received = [raw.receive(packets.PUBLISH).payload for _ in self.sent]
         raw.close()
         check(received == self.sent, f"{node.name} delivered {received}")

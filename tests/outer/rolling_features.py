@@ -10,8 +10,8 @@ import urllib.parse
 import urllib.request
 from http.client import HTTPException
 
-import paho.mqtt.client as mqtt
 import webhook
+from mqtt_kit.background import Recorder
 from report import Failure, check, wait_until
 from stored_features import BEN, ctl
 
@@ -28,29 +28,8 @@ def api(node, method, path, body=None):
         return json.loads(response.read() or "null")
 
 
-class Device:
-    """A device of the member. While it is online, it reconnects to its node. A persistent session gets the chat through the membership alone."""
-
-    def __init__(self, name, node, is_persistent=True):
-        self.name, self.node, self.received = name, node, []
-        self.connected = threading.Event()
-        self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, name, clean_session=not is_persistent)
-        self.client.username_pw_set(BEN[1], BEN[3])
-        self.client.reconnect_delay_set(1, 1)
-        self.client.on_connect = lambda _client, _data, _flags, reason, _properties: reason.is_failure or self.connected.set()
-        self.client.on_message = lambda _client, _data, message: self.received.append(message.payload.decode())
-
-    @contextlib.contextmanager
-    def online(self):
-        self.connected.clear()
-        self.client.connect_async(self.node.host, self.node.mqtt)
-        self.client.loop_start()
-        try:
-            check(self.connected.wait(WITHIN_S), f"{self.name} cannot connect")
-            yield self
-        finally:
-            self.client.disconnect()
-            self.client.loop_stop()
+def texts_of(messages):
+    return [message.payload.decode() for message in messages]
 
 
 class Chat:
@@ -59,7 +38,7 @@ class Chat:
     def __init__(self, cluster, magpie):
         self.nodes, self.magpie = cluster.nodes, magpie
         self.ids, self.texts, self.at_sink = [], [], []
-        self.stays, self.sleeps = Device("member-online", self.nodes[0]), Device("member-offline", self.nodes[1])
+        self.at_offline_device = []
         self.ends = contextlib.ExitStack()
 
     def start(self):
@@ -71,9 +50,10 @@ class Chat:
         ctl(self.magpie, node, "sink", "add", "archive", "--filter", "chat/#", "--filter", "t/#", "--url", url)
         ctl(self.magpie, node, "user", "add", "ben", stdin=BEN[3])
         ctl(self.magpie, node, "membership", "add", "ben", TOPIC)
-        self.ends.enter_context(self.stays.online())
-        with self.sleeps.online():
+        self.stays = self.ends.enter_context(self._device("online", 0))
+        with self._device("offline", 1) as device:
             self._publish()
+        self.at_offline_device += device.got
 
     def stop(self):
         self.ends.close()
@@ -104,13 +84,14 @@ class Chat:
     def verify(self):
         for node in self.nodes:
             check(self._history(node) == self.ids[1:], f"the history on {node.name} differs from the {len(self.ids)} acknowledged messages")
-        with self.sleeps.online():
-            for device in (self.stays, self.sleeps):
-                self._check_arrival(device.name, device.received, self.texts)
-        self._check_arrival("the sink", self.at_sink, self.texts)
-        with Device("member-replay", self.nodes[2], is_persistent=False).online() as device:
-            device.client.subscribe(f"$from/{self.ids[0]}/{TOPIC}", qos=1)
-            self._check_arrival("the replay", device.received, self.texts[1:])
+        self._check_arrival("the online device", lambda: texts_of(self.stays.got), self.texts)
+        with self._device("offline", 1) as device:
+            self._check_arrival("the offline device", lambda: texts_of(self.at_offline_device + device.got), self.texts)
+        self.at_offline_device += device.got
+        self._check_arrival("the sink", self.at_sink.copy, self.texts)
+        with self._device("replay", 2, is_persistent=False) as device:
+            device.subscribe([f"$from/{self.ids[0]}/{TOPIC}"])
+            self._check_arrival("the replay", lambda: texts_of(device.got), self.texts[1:])
         members = api(self.nodes[0], "GET", f"/memberships?filter={QUOTED}")["memberships"]
         check([member["user"] for member in members] == ["ben"], f"the members are {members}")
         return f"{len(self.ids)} messages in history, a replay, two devices of a member and a sink"
@@ -122,6 +103,10 @@ class Chat:
                 self._request("PUT", f"/users/ben/chats/{QUOTED}", {"read": self.ids[marked - 1]})
             [row] = self._request("GET", "/users/ben/chats?count_max=1000")["chats"]
             check((row["unread"], row["newest"]["id"]) == (min(len(self.ids) - marked, 1000), self.ids[-1]), f"{marked} of {len(self.ids)} are read: {row}")
+
+    def _device(self, name, number, is_persistent=True):
+        """A device of the member. A persistent session gets the chat through the membership alone."""
+        return contextlib.closing(Recorder(f"member-{name}", self.nodes[number], is_persistent, BEN[1::2], version=4))
 
     def _take(self, body):
         self.at_sink.extend(re.findall(r"chat message \d+", body.decode()))
@@ -159,6 +144,6 @@ class Chat:
     @staticmethod
     def _check_arrival(name, received, expected):
         """Redeliveries are allowed; the first arrivals are in order."""
-        wait_until(f"{name} has the last message", WITHIN_S, lambda: expected[-1] in received)
-        first = list(dict.fromkeys(list(received)))
+        wait_until(f"{name} has the last message", WITHIN_S, lambda: expected[-1] in received())
+        first = list(dict.fromkeys(received()))
         check(first == expected, f"{name} lacks {set(expected) - set(first)}, has {set(first) - set(expected)} too many, or is out of order")

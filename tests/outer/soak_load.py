@@ -6,19 +6,16 @@ take jobs. One client reads the events throughout.
 """
 
 import asyncio
-import contextlib
 import itertools
 import struct
 import time
 from dataclasses import dataclass
 
 import packets as mqtt
-from report import Failure, check
+from mqtt_kit.asynchronous import PATIENCE_S, WINDOW, AsyncClient
+from report import check
 
-PATIENCE_S = 60
 TICKS_PER_S = 20
-# Below the broker's Receive Maximum.
-WINDOW = 200
 VISITS_MAX = 100
 ABANDONED_ROUNDS = 5
 DAY_S = 86_400
@@ -36,69 +33,6 @@ class Shape:
     payload_bytes: int
     retained: int
     jobs: int
-
-
-class Connection:
-    """An MQTT 5 connection that acknowledges each delivery, and hands its payload to `on_message`."""
-
-    @classmethod
-    async def open(cls, node, client_id, on_message=None, expiry_s=0, clean=True, **login):
-        self = cls()
-        self.name, self.on_message, self.is_leaving = client_id, on_message, False
-        self.answers, self.window = {}, asyncio.Semaphore(WINDOW)
-        self.packet_ids = itertools.cycle(range(1, 65_536))
-        reader, self.writer = await asyncio.open_connection(node.host, node.mqtt)
-        self.reading = asyncio.create_task(self.read(reader))
-        connect = mqtt.connect(client_id, clean=clean, keep_alive_s=0, properties=mqtt.session_expiry(expiry_s), **login)
-        present, code, *_ = await self.request(0, connect)
-        check(code == 0, f"{client_id}: CONNACK {code:#x}")
-        check(clean or present, f"{client_id}: the session is gone")
-        return self
-
-    async def read(self, reader):
-        rest = b""
-        while more := await reader.read(1 << 18):
-            packets, rest = mqtt.split(rest + more)
-            for first, body in packets:
-                if first >> 4 == mqtt.PUBLISH:
-                    at = 2 + int.from_bytes(body[:2])
-                    if not self.is_leaving:
-                        self.writer.write(mqtt.packet(mqtt.PUBACK, body[at:at + 2]))
-                    # Its properties are shorter than 128 bytes.
-                    self.on_message(body[at + 3 + body[at + 2]:])
-                elif first >> 4 == mqtt.CONNACK:
-                    self.answers.pop(0).set_result(body)
-                elif first >> 4 in (mqtt.PUBACK, mqtt.SUBACK):
-                    self.answers.pop(int.from_bytes(body[:2])).set_result(body[2:])
-
-    async def request(self, packet_id, packet):
-        answer = self.answers[packet_id] = asyncio.get_running_loop().create_future()
-        self.writer.write(packet)
-        try:
-            async with asyncio.timeout(PATIENCE_S):
-                return await answer
-        except TimeoutError:
-            raise Failure(f"{self.name}: no answer to packet type {packet[0] >> 4}; closed: {self.reading.done()}") from None
-
-    async def subscribe(self, topic_filter):
-        packet_id = next(self.packet_ids)
-        answer = await self.request(packet_id, mqtt.subscribe([topic_filter], packet_id, qos=1))
-        check(answer[-1] == 1, f"{self.name}: SUBACK {answer[-1]:#x} for {topic_filter}")
-
-    async def publish(self, topic, payload, **options):
-        async with self.window:
-            packet_id = next(self.packet_ids)
-            answer = await self.request(packet_id, mqtt.publish(topic, payload, 1, packet_id, **options))
-        check(not answer or answer[0] < 0x80, f"{self.name}: PUBACK {answer.hex()} for {topic}")
-
-    async def close(self, expiry_s=None):
-        properties = b"" if expiry_s is None else mqtt.session_expiry(expiry_s)
-        self.writer.write(mqtt.packet(mqtt.DISCONNECT, b"\0" + mqtt.with_properties(5, properties)))
-        # The broker closes first. Closing with unread deliveries would reset the connection, and discard a DISCONNECT that is still unsent.
-        self.is_leaving = True
-        with contextlib.suppress(ConnectionError):
-            await asyncio.wait_for(self.reading, PATIENCE_S)
-        self.writer.close()
 
 
 class Inbox:
@@ -129,8 +63,8 @@ class Load:
         self.acknowledged, self.events = set(), 0
 
     async def begin(self):
-        self.publishers = [await Connection.open(node, f"publisher-{node.name}", **SUPERUSER) for node in self.nodes]
-        self.watcher = await Connection.open(self.nodes[0], "watcher", self.count_event, **SUPERUSER)
+        self.publishers = [await AsyncClient(f"publisher-{node.name}").connect(node.mqtt, **SUPERUSER) for node in self.nodes]
+        self.watcher = await AsyncClient("watcher", self.count_event).connect(self.nodes[0].mqtt, **SUPERUSER)
         await self.watcher.subscribe("$events/#")
         self.inboxes = await asyncio.gather(*(self.new_inbox() for _ in range(self.shape.clients)))
 
@@ -178,8 +112,10 @@ class Load:
     def count_event(self, _payload):
         self.events += 1
 
-    async def connect(self, client_id, inbox, **options):
-        return await Connection.open(self.random.choice(self.nodes), client_id, inbox.receive, **options, **SUPERUSER)
+    async def connect(self, client_id, inbox, expiry_s, clean=True):
+        client = await AsyncClient(client_id, inbox.receive).connect(self.random.choice(self.nodes).mqtt, expiry_s, clean=clean, **SUPERUSER)
+        check(clean or client.connack.is_session_present, f"{client_id}: the session is gone")
+        return client
 
     async def new_inbox(self):
         inbox = Inbox(f"phone-{next(self.numbers)}")

@@ -9,7 +9,6 @@ import argparse
 import contextlib
 import json
 import signal
-import socket
 import subprocess
 import tarfile
 import tempfile
@@ -17,7 +16,9 @@ import time
 import urllib.request
 from pathlib import Path
 
+import packets
 import stored_features
+from mqtt_kit.blocking import Client
 from nodes import Node, free_ports
 from report import Failure, Suite, check, wait_until
 
@@ -25,6 +26,7 @@ STORED = Path(__file__).with_name("stored")
 # The nodes know each other by these, so they are fixed; below the ports of the other suites, and of outgoing connections.
 CLUSTER_PORTS = (19881, 19882, 19883)
 WILL_DELAY_S = 30
+UNRELEASED_ID = 7
 CHAT = [f"message {number}" for number in range(20)]
 JOBS = [f"job {number}" for number in range(12)]
 LOG = [f"line {number}" for number in range(5)]
@@ -87,33 +89,23 @@ def tool(name, node, *arguments, seconds=90):
     return done.stdout.splitlines()
 
 
-class Raw:
-    """A client of version 3.1.1 that stops in the middle of a handshake."""
-
-    def __init__(self, node, client, expected_session):
-        self.socket = socket.create_connection(("127.0.0.1", node.mqtt), 30)
-        name = client.encode()
-        self.send(0x10, b"\x00\x04MQTT\x04\x00\x00\x3c" + len(name).to_bytes(2, "big") + name)
-        kind, body = self.next()
-        check((kind, body) == (0x20, bytes([expected_session, 0])), f"{client}: CONNACK {kind:x} {body.hex()}")
-
-    def send(self, kind, body):
-        self.socket.sendall(bytes([kind, len(body)]) + body)
-
-    def next(self):
-        def exactly(count):
-            data = b""
-            while len(data) < count:
-                more = self.socket.recv(count - len(data))
-                check(more, "the connection was closed")
-                data += more
-            return data
-
-        kind, length = exactly(2)
-        return kind, exactly(length)
+def persistent(node, name, is_session_present):
+    client = Client(node.mqtt, name, 4, clean=False)
+    check(client.connack.is_session_present == is_session_present, f"{name} got {client.connack}")
+    return client
 
 
-PUBLISHED_TWICE = b"\x00\x09chat/once\x00\x07" + b"exactly once"
+def expect(client, kind, packet_id):
+    packet = client.take(30)
+    check([packet] == packets.split(packets.acknowledge(kind, packet_id))[0], f"{packet} is not packet type {kind} with the id {packet_id}")
+
+
+def publish_unreleased(node, is_retry):
+    """Stops a QoS 2 handshake before its PUBREL."""
+    sender = persistent(node, "sender", is_retry)
+    sender.send(packets.publish("chat/once", b"exactly once", 2, UNRELEASED_ID, 4, dup=is_retry))
+    expect(sender, packets.PUBREC, UNRELEASED_ID)
+    return sender
 
 
 def make(magpie, version):
@@ -148,19 +140,15 @@ def make(magpie, version):
                 tool("mosquitto_pub", one, "-q", "1", "-t", "log", "-m", text)
             stored_features.make(magpie, one, home)
             # Received, and not released: a repeat must not be delivered again.
-            sender = Raw(one, "sender", 0)
-            sender.send(0x34, PUBLISHED_TWICE)
-            check(sender.next()[0] == 0x50, "no PUBREC")
+            _sender = publish_unreleased(one, is_retry=False)
             # Delivered and not completed.
-            receiver = Raw(two, "receiver", 0)
-            receiver.send(0x82, b"\x00\x01\x00\x04half\x02")
-            check(receiver.next()[0] == 0x90, "no SUBACK")
+            receiver = persistent(two, "receiver", False)
+            receiver.subscribe("half", qos=2)
             tool("mosquitto_pub", one, "-q", "2", "-t", "half", "-m", "x")
-            kind, body = receiver.next()
-            check(kind == 0x34, f"no PUBLISH: {kind:x}")
-            receiver.send(0x50, body[6:8])
-            check(receiver.next() == (0x62, body[6:8]), "no PUBREL")
-            (home / "packet_id").write_text(body[6:8].hex())
+            packet_id = receiver.receive(packets.PUBLISH).packet_id
+            receiver.send(packets.acknowledge(packets.PUBREC, packet_id))
+            expect(receiver, packets.PUBREL, packet_id)
+            (home / "packet_id").write_text(f"{packet_id:04x}")
             wisher = subprocess.Popen(["mosquitto_sub", "-p", str(one.mqtt), "-i", "wisher", "-c", "-V", "5", "-x", "600", "-q", "1", "-t", "none",
                                        "--will-topic", "gone/wisher", "--will-payload", "bye", "--will-qos", "1", "-D", "will", "will-delay-interval",
                                        str(WILL_DELAY_S)])
@@ -188,11 +176,9 @@ def opened(magpie, archive):
                                      stdout=subprocess.PIPE, text=True)
             ends.callback(wills.kill)
             # The sender repeats what it does not know to have arrived.
-            sender = Raw(two, "sender", 1)
-            sender.send(0x3C, PUBLISHED_TWICE)
-            check(sender.next() == (0x50, b"\x00\x07"), "no PUBREC")
-            sender.send(0x62, b"\x00\x07")
-            check(sender.next() == (0x70, b"\x00\x07"), "no PUBCOMP")
+            sender = publish_unreleased(two, is_retry=True)
+            sender.send(packets.acknowledge(packets.PUBREL, UNRELEASED_ID))
+            expect(sender, packets.PUBCOMP, UNRELEASED_ID)
             # Behind a repeat that was taken for a new message, in the order of their topic: who has got this has got the repeat, too.
             tool("mosquitto_pub", two, "-q", "2", "-t", "chat/once", "-m", "end")
             for node, client, version in ((two, "old", ()), (three_, "new", ("-V", "5", "-x", "4294967295"))):
@@ -210,9 +196,7 @@ def opened(magpie, archive):
                 check(publish_once(two) == (home / "id").read_text(), "a repeat is a new message")
             if (home / "calls").exists():
                 check_people(three, home)
-            receiver = Raw(three_, "receiver", 1)
-            packet_id = bytes.fromhex((home / "packet_id").read_text())
-            check(receiver.next() == (0x62, packet_id), "the open handshake does not go on with its PUBREL")
+            expect(persistent(three_, "receiver", True), packets.PUBREL, int((home / "packet_id").read_text(), 16))
             check("ann" in three.ctl("user", "list"), "the user is gone")
             rules = three.ctl("acl", "list")
             check("secret/#" in rules and "deny" in rules, f"the rules are {rules}")

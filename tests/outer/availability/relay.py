@@ -4,8 +4,9 @@ import time
 from pathlib import Path
 
 import packets
+from mqtt_kit.blocking import Client
 from network import Network
-from nodes import Cluster, Node
+from nodes import Cluster
 from report import check, wait_until
 from rig import alarms, metric, secure
 
@@ -14,19 +15,11 @@ CUT_S = 12
 TOPICS = 32
 
 
-def connected(node: Node, client_id: str) -> packets.Raw:
-    client = packets.Raw(node.mqtt, packets.connect(client_id, 4), host=node.host)
-    check(client.expect(packets.CONNACK)[1] == 0, f"{node.name} refuses {client_id}")
-    return client
-
-
-def publish_to_all_partitions(publisher: packets.Raw, seconds: float) -> float:
+def publish_to_all_partitions(publisher: Client, seconds: float) -> float:
     """Returns the longest wait for the acknowledgements."""
     end, longest = time.monotonic() + seconds, 0.0
     while (began := time.monotonic()) < end:
-        publisher.send(b"".join(packets.publish(f"load/{it}", b"x", 1, it + 1, 4) for it in range(TOPICS)))
-        for _ in range(TOPICS):
-            publisher.expect(packets.PUBACK)
+        publisher.publish_all((f"load/{it}", b"x") for it in range(TOPICS))
         longest = max(longest, time.monotonic() - began)
         time.sleep(0.05)
     return longest
@@ -38,9 +31,8 @@ def run(magpie: Path) -> str:
         secure(cluster)
         with cluster:
             first, second, third = cluster.nodes
-            publisher, subscriber = connected(first, "publisher"), connected(second, "subscriber")
-            subscriber.send(packets.subscribe(["direct"], version=4))
-            subscriber.expect(packets.SUBACK)
+            publisher, subscriber = Client(first.mqtt, "publisher", 4, first.host), Client(second.mqtt, "subscriber", 4, second.host)
+            subscriber.subscribe("direct")
             publish_to_all_partitions(publisher, 3)
 
             network.cut((first.host, second.host), (second.host, first.host))

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import login_services
-import packets
+from mqtt_kit.blocking import Client
 from nodes import Cluster, Node
 from report import check, wait_until
 from rig import metric, secure
@@ -21,12 +21,11 @@ SUBSCRIPTIONS = 5
 PROBE_EVERY_S = 0.02
 
 
-def probe_acknowledgements(client: packets.Raw, stop: threading.Event) -> list[float]:
+def probe_acknowledgements(client: Client, stop: threading.Event) -> list[float]:
     waits, due = [], time.monotonic()
     while not stop.wait(max(due - time.monotonic(), 0)):
         began = time.monotonic()
-        client.send(packets.publish(f"probe/{len(waits) % 97}", b"x", 1, 1, 4))
-        client.expect(packets.PUBACK, seconds=60)
+        client.publish(f"probe/{len(waits) % 97}", b"x", seconds=60)
         while due <= (now := time.monotonic()):
             waits.append(now - max(due, began))
             due += PROBE_EVERY_S
@@ -45,7 +44,7 @@ def probe_readiness(node: Node, stop: threading.Event) -> list[str]:
 @contextlib.contextmanager
 def probed(nodes: list[Node], figures: list[str], phase: str) -> Iterator[None]:
     stop, began = threading.Event(), time.monotonic()
-    clients = [packets.connected(node.mqtt, f"probe-{node.name}-{len(figures)}", 4) for node in nodes]
+    clients = [Client(node.mqtt, f"probe-{node.name}-{len(figures)}", 4) for node in nodes]
     with ThreadPoolExecutor(2 * len(nodes)) as pool:
         publishers = [pool.submit(probe_acknowledgements, client, stop) for client in clients]
         checkers = [pool.submit(probe_readiness, node, stop) for node in nodes]

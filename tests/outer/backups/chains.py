@@ -6,6 +6,7 @@ import subprocess
 from pathlib import Path
 
 import packets
+from mqtt_kit.blocking import Client
 from nodes import Node
 from report import check, wait_until
 from rig import Operator, call, files_with, history, keep_history, metric, send
@@ -15,14 +16,13 @@ from webhook import receiving
 
 def queued(node: Node, client: str) -> list[str]:
     """The payloads that a persistent session receives before a last message."""
-    device, payloads = packets.connected(node.mqtt, client, 4, clean=False), []
+    device, payloads = Client(node.mqtt, client, 4, clean=False), []
     for topic in ("chat/a", "chat/b"):
         send(node, topic, "last")
     while payloads.count("last") < 2:
-        body = device.expect(packets.PUBLISH)
-        end = 2 + int.from_bytes(body[:2])
-        payloads.append(bytes(body[end + 2:]).decode())
-        device.send(b"\x40\x02" + bytes(body[end:end + 2]))
+        message = device.receive(packets.PUBLISH)
+        payloads.append(message.payload.decode())
+        device.send(packets.acknowledge(packets.PUBACK, message.packet_id))
     device.close()
     return sorted(it for it in payloads if it != "last")
 
@@ -36,9 +36,8 @@ def disaster(operator: Operator, s3: S3) -> None:
             key = operator.ctl(node, "api-key", "add", "job", "--scope", "backup").stdout.strip()
             call(node, "POST", "/sinks/archive", {"url": url, "filters": ["chat/#"], "probe": False}, 201)
             operator.ctl(node, "sink", "pause", "archive")
-            phone = packets.connected(node.mqtt, "phone", 4, clean=False)
-            phone.send(packets.subscribe(["chat/#"], qos=1, version=4))
-            phone.expect(packets.SUBACK)
+            phone = Client(node.mqtt, "phone", 4, clean=False)
+            phone.subscribe("chat/#", qos=1)
             phone.close(in_order=True)
             call(node, "POST", "/memberships", {"add": [{"user": user, "filter": "chat/a"} for user in ("ann", "eve")]})
             single = send(node, "chat/a", "ERASED-single")

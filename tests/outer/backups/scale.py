@@ -16,7 +16,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
-import packets
+from mqtt_kit.blocking import Client
 from nodes import Node
 from recovery.scale import latency, measure, probe
 from report import check, say
@@ -30,12 +30,8 @@ TOPICS = 10_000
 
 def publish(node: Node, count: int) -> None:
     """The payloads are random, so they do not compress."""
-    client = packets.connected(node.mqtt, "backend", 4, keep_alive_s=0)
-    for first in range(0, count, WINDOW):
-        numbers = range(first, min(first + WINDOW, count))
-        client.send(b"".join(packets.publish(f"chat/{it % TOPICS}", os.urandom(PAYLOAD_BYTES), 1, it - first + 1, 4) for it in numbers))
-        for _ in numbers:
-            client.expect(packets.PUBACK)
+    client = Client(node.mqtt, "backend", 4, keep_alive_s=0)
+    client.publish_all(((f"chat/{it % TOPICS}", os.urandom(PAYLOAD_BYTES)) for it in range(count)), WINDOW)
     client.close()
 
 

@@ -7,8 +7,9 @@ import time
 from typing import Any
 
 import packets
-from checks import publish
 from lists import same
+from mqtt_kit.blocking import Client
+from mqtt_kit.decoding import Packet
 from nodes import Cluster, Node
 from nodes import http as get
 from packets import user_property
@@ -35,20 +36,19 @@ def set_window(node: Node, seconds: int) -> None:
     call(node, "PUT", "/history-rules/chat%2F%23", {"for_s": 86_400, "edit_within_s": seconds})
 
 
-def accepted(raw: packets.Raw, topic: str, payload: bytes, properties: bytes = b"") -> str:
-    code, answer = publish(raw, topic, payload, properties)
-    same(code, 0)
-    return answer[-20:].decode()
+def accepted(raw: Client, topic: str, payload: bytes, properties: bytes = b"") -> str:
+    answer = raw.publish(topic, payload, properties)
+    same(answer.code, 0)
+    return answer.user_properties().get("magpie-id", "")
 
 
-def refused(answer: tuple[int, bytes], code: int, words: str) -> None:
-    check(answer[0] == code and words.encode() in answer[1], f"{answer} in place of {code:#x} {words}")
+def refused(answer: Packet, code: int, words: str) -> None:
+    check(answer.code == code and words in answer.reason(), f"{answer} in place of {code:#x} {words}")
 
 
-def disconnected(raw: packets.Raw, packet: bytes) -> tuple[int, bytes]:
+def disconnected(raw: Client, packet: bytes) -> Packet:
     raw.send(packet)
-    body = raw.expect(packets.DISCONNECT)
-    return body[0], body
+    return raw.receive(packets.DISCONNECT)
 
 
 def connack(node: Node, **options: Any) -> str:
@@ -63,8 +63,7 @@ def unverified(cluster: Cluster) -> None:
     """The properties are ordinary ones until a rule enables edits. From then on, no receiver gets those that were never verified."""
     node, topic, lasting = cluster.nodes[0], "chat/forged", packets.session_expiry(600)
     absent = device(node, "ben", "absent", version=5, properties=lasting)
-    absent.send(packets.subscribe([topic], qos=1))
-    absent.expect(packets.SUBACK)
+    absent.subscribe(topic, qos=1)
     absent.close(in_order=True)
     original = send(node, topic, sender="ann")
     call(node, "POST", "/publish", {"topic": topic, "edits": original}, 409)
@@ -99,10 +98,10 @@ def refusals(cluster: Cluster) -> None:
     own, others = accepted(ann, topic, b"mine"), send(first, topic, sender="ben")
     for name in ("magpie-edits", "magpie-deletes"):
         claim = user_property(name, own)
-        refused(publish(ann, topic, b"x", user_property(name, others)), 0x87, "only the authenticated sender")
-        refused(publish(ann, topic, b"x", user_property(name, "7")), 0x83, "not a message id")
-        refused(publish(ann, topic, b"x", claim + claim), 0x83, "only one")
-        refused(publish(ann, f"$delayed/1/{topic}", b"x", claim), 0x83, "cannot be scheduled")
+        refused(ann.publish(topic, b"x", user_property(name, others)), 0x87, "only the authenticated sender")
+        refused(ann.publish(topic, b"x", user_property(name, "7")), 0x83, "not a message id")
+        refused(ann.publish(topic, b"x", claim + claim), 0x83, "only one")
+        refused(ann.publish(f"$delayed/1/{topic}", b"x", claim), 0x83, "cannot be scheduled")
         refused(disconnected(device(first, "ann", "other", version=5), packets.publish(topic, properties=claim)), 0x83, "needs QoS 1 or 2")
         same(connack(second, will=(topic, b"x", 1, False), will_properties=claim), "CONNACK 0x83")
     key = call(first, "POST", "/api-keys", {"name": "publisher", "scope": "publish"}, 201)["key"]
@@ -117,13 +116,13 @@ def refusals(cluster: Cluster) -> None:
     ids = [accepted(ann, topic, b"better", edit), accepted(ann, topic, b"", delete)]
     same([accepted(ann, topic, b"better", edit), accepted(ann, topic, b"", delete)], ids)
     same(accepted(ann, topic, b"", user_property("magpie-deletes", own)), "")
-    refused(publish(ann, topic, b"x", user_property("magpie-edits", own)), 0x87, "no message with this id")
+    refused(ann.publish(topic, b"x", user_property("magpie-edits", own)), 0x87, "no message with this id")
     same([(it["id"], it.get("deletes")) for it in call(first, "GET", "/messages/chat%2Fedits")["messages"]], [(ids[1], own), (others, None)])
 
     set_window(second, 1)
     old = accepted(ann, topic, b"old")
     time.sleep(1.1)
-    refused(publish(ann, topic, b"x", user_property("magpie-deletes", old)), 0x87, "has passed")
+    refused(ann.publish(topic, b"x", user_property("magpie-deletes", old)), 0x87, "has passed")
     check(send(first, topic, deletes=old) > old, "a backend is bound by the window")
 
 
@@ -131,17 +130,17 @@ def schedule(cluster: Cluster) -> None:
     first, second, third = cluster.nodes
     ann = device(first, "ann", version=5, properties=WANTS_IDS)
     for topic in ("$delayed/soon/a", "$delayed/-1/a", "$delayed/1.5/a", "$delayed//a", "$delayed/5", "$delayed/5/", "$delayed/5/$delayed/5/a"):
-        refused(publish(ann, topic, b"x"), 0x90, "$delayed/SECONDS/TOPIC")
+        refused(ann.publish(topic, b"x"), 0x90, "$delayed/SECONDS/TOPIC")
     for seconds in (3601, 10**30):
-        refused(publish(ann, f"$delayed/{seconds}/a", b"x"), 0x90, "cluster.delay_max")
-    refused(publish(ann, "$delayed/1/$history/chat/a", b"x"), 0x90, "cannot be scheduled")
-    same(publish(ann, "$delayed/1/$SYS/a", b"x")[0], 0x87)
+        refused(ann.publish(f"$delayed/{seconds}/a", b"x"), 0x90, "cluster.delay_max")
+    refused(ann.publish("$delayed/1/$history/chat/a", b"x"), 0x90, "cannot be scheduled")
+    same(ann.publish("$delayed/1/$SYS/a", b"x").code, 0x87)
     refused(disconnected(device(first, "ann", "other", version=5), packets.publish("$delayed/x/a")), 0x90, "$delayed/SECONDS/TOPIC")
     same(connack(first, will=("$delayed/1/a", b"x", 1, False)), "CONNACK 0x90")
     same(call(first, "POST", "/publish", {"topic": "a", "delay_s": 3601}, 400)["field"], "delay_s")
 
     ids = [accepted(ann, f"$delayed/{seconds}/later", b"x") for seconds in (300, 100, 200)]
-    refused(publish(ann, "$delayed/9/later", b"x"), 0x97, "cluster.user_delayed_max")
+    refused(ann.publish("$delayed/9/later", b"x"), 0x97, "cluster.user_delayed_max")
     spread = [send(second, f"later/{number}", delay_s=400 + number) for number in range(20)]
     listed, after = [], ""
     while after is not None:
@@ -161,9 +160,8 @@ def when_due(cluster: Cluster) -> None:
     first, second, third = cluster.nodes
     readers = [device(node, "cy", name) for node, name in ((second, "reader"), (third, "worker"))]
     for reader, name in zip(readers, ("due", "$share/g/due"), strict=True):
-        reader.send(packets.subscribe([name], version=4))
-        reader.expect(packets.SUBACK)
-    same(publish(device(first, "mal", version=5), "$delayed/2/due", b"banned")[0], 0)
+        reader.subscribe(name)
+    same(device(first, "mal", version=5).publish("$delayed/2/due", b"banned").code, 0)
     send(first, "due", "banned too", sender="mal", delay_s=2)
     call(first, "PUT", "/bans/user:mal", {})
     old, began = device(first, "dan"), time.monotonic()

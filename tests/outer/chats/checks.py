@@ -8,6 +8,7 @@ from typing import Any
 
 import packets
 from lists import same
+from mqtt_kit.decoding import REASON_STRING
 from nodes import Cluster
 from nodes import http as get
 from report import check, wait_until
@@ -50,13 +51,6 @@ class Handler(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def publish(raw: packets.Raw, topic: str, payload: bytes, properties: bytes = b"") -> tuple[int, bytes]:
-    """The reason code and the properties of the PUBACK."""
-    raw.send(packets.publish(topic, payload, 1, properties=properties))
-    body = raw.expect(packets.PUBACK)
-    return (body + b"\0")[2], body[4:]
-
-
 def payloads(cluster: Cluster, topic: str) -> list[str]:
     return [it["payload"] for it in call(cluster.nodes[0], "GET", f"/messages/{topic.replace('/', '%2F')}")["messages"]]
 
@@ -67,9 +61,9 @@ def keys(cluster: Cluster, service: Service) -> None:
     answers = []
     for node in cluster.nodes:
         phone = device(node, "ann", version=5, properties=packets.user_property("magpie-want", "id"))
-        answers.append(publish(phone, topic, b"\xff", key))
-    check(answers == [answers[0]] * 3 and b"magpie-id" in answers[0][1], f"the retries got {answers}")
-    same(publish(phone, topic, b"another", key)[0], 0x83)
+        answers.append(phone.publish(topic, b"\xff", key))
+    check(answers == [answers[0]] * 3 and "magpie-id" in answers[0].user_properties(), f"the retries got {answers}")
+    same(phone.publish(topic, b"another", key).code, 0x83)
     send(cluster.nodes[0], topic, "unchecked")
     same(payloads(cluster, topic), ["unchecked", "1"])
     expected = {"topic": topic, "payload_base64": "/w==", "qos": 1, "retain": False, "client_id": "ann", "username": "ann",
@@ -81,10 +75,11 @@ def bad_answers(cluster: Cluster, service: Service) -> None:
     topic, phone = "chat/checked/bad", device(cluster.nodes[0], "ben", version=5)
     bad = ["allow", {"result": "maybe"}, {"result": "allow", "payload": "x" * (8 << 20)}]
     service.answers = [*bad, {"result": "deny", "reason": "no links"}, {"result": "allow", "payload": "x" * 500_000}]
-    same([publish(phone, topic, b"x")[0] for _ in bad], [0x83] * len(bad))
-    same(publish(phone, topic, b"x"), (0x87, b"\x1f" + packets.text("no links")))
+    same([phone.publish(topic, b"x").code for _ in bad], [0x83] * len(bad))
+    denied = phone.publish(topic, b"x")
+    same((denied.code, denied.properties), (0x87, [(REASON_STRING, "no links")]))
     same(payloads(cluster, topic), [])
-    check(publish(phone, topic, b"x")[0] < 0x80, "a large replacement is refused")
+    check(phone.publish(topic, b"x").code < 0x80, "a large replacement is refused")
     wait_until("an alarm", 30, lambda: "publish_check" in json.dumps(call(cluster.nodes[0], "GET", "/alarms")), every=0.5)
 
 
@@ -99,7 +94,7 @@ def flood(cluster: Cluster, service: Service) -> str:
         metrics = get(node.http, "/metrics", token=node.token)[1].splitlines()
     pending = next(float(it.split()[1]) for it in metrics if it.startswith("magpie_publish_checks_pending"))
     check(0 < pending < 1000, f"{pending} checks wait")
-    check(publish(device(node, "dan", version=5), "chat/unchecked", b"x")[0] < 0x80, "another topic is refused")
+    check(device(node, "dan", version=5).publish("chat/unchecked", b"x").code < 0x80, "another topic is refused")
     old = device(node, "eve")
     old.send(packets.publish(topic, b"x", 1, version=4))
     closed_after, received = old.until_closed(30)

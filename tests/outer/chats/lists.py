@@ -4,7 +4,7 @@ import json
 import subprocess
 import time
 
-import packets
+from mqtt_kit.blocking import Client
 from nodes import Cluster
 from report import check
 from rig import ask, call, device, join, marker_path, send, take
@@ -49,8 +49,7 @@ def receipts(cluster: Cluster) -> None:
     join(first, [("cay", chat), ("dan", chat)], receipts=True)
     join(first, [("eve", chat)])
     phone, laptop, shy = device(first, "cay"), device(second, "cay", "laptop"), device(third, "eve")
-    laptop.send(packets.subscribe(["$chats/#"], version=4))
-    laptop.expect(packets.SUBACK)
+    laptop.subscribe("$chats/#")
     ids = [send(first, chat) for _ in range(2)]
     same([ask(phone, chat, read=it)["read"] for it in ids[::-1]], [ids[1]] * 2)
     same(json.loads(take(laptop, "$chats/")), {"event": "read", "topic": chat, "read": ids[1]})
@@ -75,7 +74,7 @@ def bad_input(cluster: Cluster) -> None:
     same(ask(phone, "chat/not-hers", muted_until_ms=1)["code"], "not_authorized")
     call(node, "PUT", marker_path("nobody", chat), {"read": own}, 404)
     same(ask(phone, after="x")["field"], "after")
-    same(ask(packets.connected(node.mqtt, "anonymous", 4))["code"], "not_authorized")
+    same(ask(Client(node.mqtt, "anonymous", 4))["code"], "not_authorized")
     same(stable(ask(phone)["chats"]), before)
 
 

@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 import packets
 from login_services import SECRET, token
+from mqtt_kit.blocking import Client
 from nodes import Cluster, Node
 from report import check
 
@@ -52,21 +53,19 @@ def send(node: Node, topic: str, payload: str = "x", **fields: Any) -> str:
     return str(call(node, "POST", "/publish", {"topic": topic, "payload": payload, "qos": 1, **fields})["id"])
 
 
-def device(node: Node, user: str, client: str = "", version: int = 4, **options: Any) -> packets.Raw:
-    return packets.connected(node.mqtt, client or user, version, username=user, password=token({"sub": user, "exp": int(time.time()) + 3600}), keep_alive_s=0, **options)
+def device(node: Node, user: str, client: str = "", version: int = 4, **options: Any) -> Client:
+    return Client(node.mqtt, client or user, version, username=user, password=token({"sub": user, "exp": int(time.time()) + 3600}), keep_alive_s=0, **options)
 
 
-def take(raw: packets.Raw, prefix: str, seconds: float = 20) -> bytes:
-    """The payload of the next message below `prefix` to an MQTT 3.1.1 device."""
+def take(raw: Client, prefix: str, seconds: float = 20) -> bytes:
+    """The payload of the next message below `prefix`."""
     deadline = time.monotonic() + seconds
-    while True:
-        first, body = raw.take(deadline - time.monotonic())
-        end = 2 + int.from_bytes(body[:2])
-        if first >> 4 == packets.PUBLISH and body[2:end].startswith(prefix.encode()):
-            return bytes(body[end + (2 if first & 6 else 0):])
+    while not (packet := raw.receive(packets.PUBLISH, deadline - time.monotonic())).topic.startswith(prefix):
+        pass
+    return packet.payload
 
 
-def ask(raw: packets.Raw, chat: str = "", **fields: Any) -> Any:
+def ask(raw: Client, chat: str = "", **fields: Any) -> Any:
     """A request of an MQTT 3.1.1 device. It passes over notices."""
     raw.send(packets.publish(f"$chats/{chat}", json.dumps(fields).encode(), version=4))
     while "event" in (answer := json.loads(take(raw, "$chats/"))):

@@ -12,7 +12,6 @@ import http.client
 import json
 import os
 import re
-import socket
 import statistics
 import sys
 import time
@@ -24,6 +23,7 @@ from urllib.parse import quote
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import packets
+from mqtt_kit.blocking import Client
 from nodes import Cluster, Node
 from report import Suite, check, say, wait_until
 
@@ -60,29 +60,20 @@ class Load:
         return [self.payload((turn * self.probes + probe) * self.stride).decode() for turn in range(PAGE)]
 
     def publish(self, node: Node) -> None:
-        """Returns when all are acknowledged. MQTT 5 reports refusals, and its successful PUBACK has four bytes."""
+        """Returns when all are acknowledged."""
         head = packets.publish(self.topic(0), self.payload(0), 1)[: -(self.topic_bytes + 3 + self.payload_bytes)]
         middles = [packet_id.to_bytes(2) + b"\0" for packet_id in range(1, WINDOW + 1)]
-        sockets = [packets.connected(node.mqtt, f"load-{number}", keep_alive_s=0).socket for number in range(CONNECTIONS)]
-        in_flight = dict.fromkeys(sockets, 0)
+        clients = [Client(node.mqtt, f"load-{number}", keep_alive_s=0) for number in range(CONNECTIONS)]
+        in_flight = dict.fromkeys(clients, 0)
         for turn, first in enumerate(range(0, self.messages, WINDOW)):
-            numbers, connection = range(first, min(first + WINDOW, self.messages)), sockets[turn % CONNECTIONS]
+            numbers, connection = range(first, min(first + WINDOW, self.messages)), clients[turn % CONNECTIONS]
             batch = b"".join([head + self.topic(number) + middle + self.payload(number) for number, middle in zip(numbers, middles, strict=False)])
-            take_acknowledgements(connection, in_flight[connection])
-            connection.sendall(batch)
+            connection.await_acknowledgements(in_flight[connection])
+            connection.send(batch, 60)
             in_flight[connection] = len(numbers)
         for connection, count in in_flight.items():
-            take_acknowledgements(connection, count)
+            connection.await_acknowledgements(count)
             connection.close()
-
-
-def take_acknowledgements(connection: socket.socket, count: int) -> None:
-    connection.settimeout(60)
-    received = b""
-    while len(received) < 4 * count:
-        received += (more := connection.recv(4096))
-        check(more, "the node closed a connection")
-    check(received[::4] == b"\x40" * count and received[1::4] == b"\x02" * count, f"a message was refused: {received[:40].hex()}")
 
 
 @contextlib.contextmanager

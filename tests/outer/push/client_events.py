@@ -23,7 +23,7 @@ def wait_for_presence(site, client, event):
 
 def failed_wake_up(site):
     """The cluster sees no difference between a lost notification, a refused login and a node that died before the attach."""
-    site.device("asleep", "inbox/1").leave()
+    site.device("asleep", "inbox/1").close()
     site.publish("inbox/1", "first")
     wait_until("the first wake-up", WITHIN_S, lambda: times_named(site, "asleep") == 1)
     site.publish("inbox/1", "second")
@@ -32,8 +32,8 @@ def failed_wake_up(site):
 
 def deleted_sessions(site):
     site.call("POST", "users/leaver", {"password": "leaver-secret"})
-    site.device("forgotten", "inbox/2").leave()
-    site.device("erased", "inbox/2", user=("leaver", "leaver-secret")).leave()
+    site.device("forgotten", "inbox/2").close()
+    site.device("erased", "inbox/2", user=("leaver", "leaver-secret")).close()
     connected = site.subscribed("evicted", "inbox/2", site.nodes[1])
     for client in ("forgotten", "erased"):
         wait_for_presence(site, client, "disconnected")
@@ -70,18 +70,18 @@ def message_after_a_crash(site):
         wait_until("the wake-up", WITHIN_S, lambda: times_named(site, "stranded"))
     finally:
         site.restart(victim)
-        device.leave()
+        device.close()
 
 
 def last_seen(site):
     victim = site.nodes[1]
-    site.device("visitor", "inbox/4").leave()
+    site.device("visitor", "inbox/4").close()
     wait_for_presence(site, "visitor", "disconnected")
     second_visit = now_ms()
     visitor = site.device("visitor", "inbox/4", victim)
     # Without this, the next wait could end with the first visit's event, before the node has read the DISCONNECT.
     wait_for_presence(site, "visitor", "connected")
-    visitor.leave()
+    visitor.close()
     wait_for_presence(site, "visitor", "disconnected")
     left = now_ms()
     device = stranded(site, "crashed", "inbox/5", victim)
@@ -95,7 +95,7 @@ def last_seen(site):
     killed = now_ms()
     site.restart(victim)
     wait_for_presence(site, "crashed", "disconnected")
-    device.leave()
+    device.close()
     before = seen()
     check(second_visit <= before["visitor"] <= left, f"{before} is not the second visit, {second_visit} to {left}")
     check(connected <= before["crashed"] <= killed, f"{before} is not between {connected} and {killed}")

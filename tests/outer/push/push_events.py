@@ -5,7 +5,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
-from backend import Client
+from mqtt_kit.background import Recorder
 from nodes import http
 from report import check, wait_until
 from site_under_test import WITHIN_S
@@ -25,8 +25,8 @@ def wait_for_id(site, topic, message_id):
 
 def content(site):
     site.call("POST", "users/removed", {"password": "removed-secret"})
-    site.device("offline", "chat/1").leave()
-    site.device("denied", "chat/1", user=("removed", "removed-secret")).leave()
+    site.device("offline", "chat/1").close()
+    site.device("denied", "chat/1", user=("removed", "removed-secret")).close()
     site.subscribed("banned", "chat/1").disconnect()
     site.subscribed("elsewhere", "chat/2").disconnect()
     unresponsive = site.subscribed("unresponsive", "chat/+", site.nodes[1])
@@ -34,7 +34,7 @@ def content(site):
     site.call("POST", "acl", {"effect": "deny", "action": "all", "who": "user:removed", "pattern": "chat/1"})
     site.call("PUT", "bans/client:banned", {})
     # This session would be named if events caused events.
-    site.device("idle backend", "$events/#", user=("backend", "backend-secret")).leave()
+    site.device("idle backend", "$events/#", user=("backend", "backend-secret")).close()
     site.publish("chat/1", "first", sender="ben")
     newest = site.publish("chat/1", "안녕하세요", sender="ann")
     wait_for_id(site, "chat/1", newest)
@@ -53,15 +53,15 @@ def content(site):
     counted = sum(map(int, re.findall(r"^magpie_push_events_total (\d+)$", metrics, re.MULTILINE)))
     check(counted == len(site.events("push")), f"{counted} events are counted")
     unresponsive.disconnect()
-    reading.leave()
-    woken.leave()
+    reading.close()
+    woken.close()
 
 
 def memberships(site):
     """No ACL rule allows the group, so only the membership lets a user read it."""
     for name in ("member", "former", "silenced"):
         site.call("POST", f"users/{name}", {"password": f"{name}-secret"})
-        Client(name, site.node, lasting=True, user=(name, f"{name}-secret")).leave()
+        Recorder(name, site.node, is_persistent=True, user=(name, f"{name}-secret")).close()
         site.call("PUT", f"users/{name}/memberships/team%2F1", {})
     everything = next(rule for rule in site.call("GET", "acl")["rules"] if rule["pattern"] == "#")
     site.call("DELETE", f"acl/{everything['id']}")
@@ -106,7 +106,7 @@ def killed_leaders(site):
             upto += event["count"]
             check(ids[topic][upto - 1:upto] == [event["id"]], f"{topic}: {events}")
         check(len(events) <= rounds_max, f"{len(events)} events for {topic}")
-    reading.leave()
+    reading.close()
     return f"{sum(map(len, ids.values()))} messages in {sum(len(of_topic(site, topic)) for topic in topics)} events"
 
 

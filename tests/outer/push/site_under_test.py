@@ -4,7 +4,8 @@ import json
 import time
 import urllib.request
 
-from backend import Client, post, prepare
+from backend import post, prepare
+from mqtt_kit.background import Recorder
 from report import check, wait_until
 from wire_client import SUBACK, Lost, Wire
 
@@ -20,12 +21,12 @@ class Site:
 
     def __enter__(self):
         prepare(self.node)
-        self.watcher = Client("watcher", self.node, lasting=True, user=("backend", "backend-secret"))
+        self.watcher = Recorder("watcher", self.node, is_persistent=True, user=("backend", "backend-secret"))
         self.watcher.subscribe(["$events/#"])
         return self
 
     def __exit__(self, *_):
-        self.watcher.leave()
+        self.watcher.close()
 
     def call(self, method, path, body=None):
         headers = {"Content-Type": "application/json", "Authorization": f"Bearer {self.node.token}"}
@@ -69,7 +70,7 @@ class Site:
 
     def device(self, client, topic_filter, node=None, user=PEOPLE):
         """A user's client that acknowledges everything."""
-        device = Client(client, node or self.node, lasting=True, user=user)
+        device = Recorder(client, node or self.node, is_persistent=True, user=user)
         device.subscribe([topic_filter])
         return device
 

@@ -23,6 +23,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import packets
+from mqtt_kit.blocking import Client
 from nodes import Cluster, Node
 from report import check
 
@@ -62,23 +63,18 @@ async def create_sessions(ports: list[int], count: int) -> None:
 
 def queue_messages(port: int, count: int, size: int) -> None:
     """The payloads are random, so they do not compress."""
-    client = packets.connected(port, "backend", 4, keep_alive_s=0)
-    for first in range(0, count, PUBLISH_WINDOW):
-        numbers = range(first, min(first + PUBLISH_WINDOW, count))
-        client.send(b"".join(packets.publish(f"inbox/{number}", os.urandom(size), 1, number - first + 1, 4) for number in numbers))
-        for _ in numbers:
-            client.expect(packets.PUBACK)
+    client = Client(port, "backend", 4, keep_alive_s=0)
+    client.publish_all(((f"inbox/{number}", os.urandom(size)) for number in range(count)), PUBLISH_WINDOW)
     client.close()
 
 
 def probe(port: int, stop: threading.Event) -> list[float]:
     """Publishes to all partitions in turn until `stop`, and returns the sorted times to PUBACK in milliseconds."""
-    client = packets.connected(port, "probe", 4, keep_alive_s=0)
+    client = Client(port, "probe", 4, keep_alive_s=0)
     times: list[float] = []
     while not stop.wait(PROBE_EVERY_S):
         started = time.monotonic()
-        client.send(packets.publish(f"probe/{len(times) % 100}", b"x", 1, 1, 4))
-        client.expect(packets.PUBACK)
+        client.publish(f"probe/{len(times) % 100}", b"x")
         times.append((time.monotonic() - started) * 1000)
     client.close()
     return sorted(times)

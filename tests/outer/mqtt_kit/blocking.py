@@ -1,0 +1,58 @@
+"""A client for tests that decide every packet. It acknowledges nothing by itself."""
+
+import itertools
+import time
+from collections.abc import Iterable
+from typing import Any
+
+import packets
+from report import check
+
+from .decoding import Packet, decode
+
+
+class Client(packets.Raw):
+    """Connects with the options of `packets.connect`. A refusal raises `packets.Closed`."""
+
+    def __init__(self, port: int, client_id: str, version: int = 5, host: str = "127.0.0.1", **options: Any) -> None:
+        super().__init__(port, packets.connect(client_id, version, **options), host)
+        self.version = version
+        self.connack = self.receive()
+        check(self.connack.kind == packets.CONNACK, f"{client_id} got {self.connack} before CONNACK")
+        if self.connack.code:
+            self.close()
+            raise packets.Closed(f"CONNACK {self.connack.code:#x}")
+
+    def receive(self, kind: int | None = None, seconds: float = 30) -> Packet:
+        """Returns the next packet, or skips to the next one of a kind."""
+        deadline = time.monotonic() + seconds
+        while True:
+            packet = decode(*self.take(deadline - time.monotonic()), self.version)
+            if kind in (None, packet.kind):
+                return packet
+
+    def subscribe(self, *filters: str | bytes, qos: int = 0) -> None:
+        self.send(packets.subscribe(filters, qos=qos, version=self.version))
+        codes = self.receive(packets.SUBACK, 20).payload
+        check(list(codes) == [qos] * len(filters), f"SUBACK {codes.hex()} for {filters}")
+
+    def publish(self, topic: str, payload: bytes, properties: bytes = b"", seconds: float = 20) -> Packet:
+        """Publishes at QoS 1, and returns the PUBACK."""
+        self.send(packets.publish(topic, payload, 1, version=self.version, properties=properties))
+        return self.receive(packets.PUBACK, seconds)
+
+    def publish_all(self, messages: Iterable[tuple[str, bytes]], window: int = 100) -> None:
+        """Publishes topics and payloads at QoS 1, with one write for each window."""
+        rest = iter(messages)
+        while batch := list(itertools.islice(rest, window)):
+            self.send(b"".join(packets.publish(*message, 1, number, self.version) for number, message in enumerate(batch, 1)))
+            self.await_acknowledgements(len(batch), 20)
+
+    def await_acknowledgements(self, count: int, seconds: float = 60) -> None:
+        """The next packets must be successful PUBACKs of four bytes. They are not decoded, because benchmarks read millions."""
+        self.socket.settimeout(seconds)
+        while len(self.read) < 4 * count:
+            self.read += (more := self.socket.recv(4 * count))
+            check(more, "a publisher was disconnected")
+        received, self.read = self.read[:4 * count], self.read[4 * count:]
+        check(received[::4] == b"\x40" * count and received[1::4] == b"\x02" * count, f"a message was refused: {received[:40].hex()}")
