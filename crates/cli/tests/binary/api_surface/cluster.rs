@@ -229,6 +229,10 @@ impl Cluster {
         self.ctl("history show", &["chat/a"]);
         self.ctl("erasure topic", &["chat/b", "--yes"]);
         self.ctl("membership list", &["--user", "ann"]);
+        self.ctl("membership chats", &["ann"]);
+        self.ctl("erasure export", &[]);
+        self.ctl("secrets", &[]);
+        self.ctl("reload", &[]);
         for list in ["history list", "sink list", "api-key list"] {
             self.ctl(list, &[]);
         }
