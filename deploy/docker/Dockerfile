@@ -4,19 +4,36 @@
 ARG BUILDER=rust:1.95-slim-bookworm
 ARG RUNTIME=debian:bookworm-slim
 
-FROM ${BUILDER} AS build
-# `dist` is the smallest and fastest binary; `release` builds in a fraction of the time.
-ARG PROFILE=dist
-# For `magpie --version`, since the context has no git: --build-arg MAGPIE_COMMIT="$(git rev-parse --short=10 HEAD)"
-ARG MAGPIE_COMMIT
+# The manifests, with an empty program in place of each target. An edit of the sources leaves this result unchanged, so the layer with the
+# compiled dependencies stays cached. A cache mount would need BuildKit, which Debian 12's docker-compose does not use.
+FROM ${BUILDER} AS skeleton
 WORKDIR /src
-ENV CARGO_NET_RETRY=10
 COPY . .
+RUN cargo metadata --no-deps --format-version 1 >/metadata.json \
+    && find crates proto tests ! -type d ! -name Cargo.toml -delete \
+    && for file in $(grep -o '"src_path":"[^"]*"' /metadata.json | cut -d'"' -f4); do echo '#![allow(warnings)] fn main() {}' >"$file"; done \
+    && rm -r deploy \
+    && find . -type d -empty -delete
+
+FROM ${BUILDER} AS build
+# `dist` makes the smallest and fastest binary, `release` builds sooner, and `dev` is a debug build for tests.
+ARG PROFILE=dist
+WORKDIR /src
+ENV CARGO_NET_RETRY=10 CARGO_INCREMENTAL=0
+COPY --from=skeleton /src .
+# Cargo compares file times, and would take the compiled empty programs for newer than the real sources. So they are removed.
 RUN cargo build --locked --profile "${PROFILE}" --package magpie-cli --bin magpie \
-    && cp "target/${PROFILE}/magpie" /magpie \
-    && strip /magpie \
+    && cargo clean --locked --profile "${PROFILE}" --workspace
+COPY proto proto
+COPY crates crates
+# For `magpie --version`, since the context has no git: --build-arg MAGPIE_COMMIT="$(git rev-parse --short=10 HEAD)"
+# A new value repeats every RUN below it.
+ARG MAGPIE_COMMIT
+RUN cargo build --locked --profile "${PROFILE}" --package magpie-cli --bin magpie \
+    && strip -o /magpie target/*/magpie \
     && rm -rf target
 
+# deploy/release/image builds this stage alone, around an existing binary.
 FROM ${RUNTIME}
 # Public CA certificates, for JWKS URLs and HTTP authenticators that use HTTPS.
 RUN apt-get update \
