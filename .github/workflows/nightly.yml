@@ -1,0 +1,20 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "23 1 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  # The whole long tier takes more time than one job may.
+  long:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [checks, simulation, clients, resilience, scale, packaging]
+    uses: ./.github/workflows/ci.yml
+    with:
+      part: ${{ matrix.part }}
