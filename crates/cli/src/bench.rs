@@ -70,6 +70,7 @@ impl BenchArgs {
     /// Exit code 0 if the QoS guarantees held, 1 if messages or connections were lost. Ctrl-C or SIGTERM ends the measurement; the results so far are
     /// printed, and the exit code is that of the signal.
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
+        crate::build_note::print();
         raise_open_files();
         let interrupt = Interrupt::listen(None)?;
         match self.scenario {

@@ -72,6 +72,7 @@ impl DevArgs {
 /// Starts the nodes, and returns when all have exited.
 async fn run(plan: &Plan, root: &DataRoot, started: Instant) -> anyhow::Result<ExitCode> {
     let colours = Colours::for_stdout();
+    crate::build_note::print();
     for ignored in &plan.ignored {
         eprintln!("magpie: warning: {ignored}");
     }

@@ -5,6 +5,7 @@
 mod print;
 
 mod bench;
+mod build_note;
 mod check_config;
 mod clients;
 mod completions;
