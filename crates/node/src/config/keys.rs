@@ -1,5 +1,7 @@
 //! The keys that can be set, with their documentation and their defaults.
 
+use std::sync::LazyLock;
+
 use serde_json::Value;
 
 use super::Settings;
@@ -102,15 +104,19 @@ impl Key {
 
     /// The default value; `None` if the key is unset by default.
     pub(crate) fn default(&self) -> Option<Value> {
-        self.value_in(&Settings::default())
+        // Every command asks for each default while it builds its flags.
+        static DEFAULTS: LazyLock<Value> = LazyLock::new(|| to_json(&Settings::default()));
+        self.find_in(&DEFAULTS)
     }
 
     /// The value in `settings`; `None` if the key is unset.
     pub(crate) fn value_in(&self, settings: &Settings) -> Option<Value> {
-        let settings =
-            serde_json::to_value(settings).expect("the settings are strings, numbers and lists");
+        self.find_in(&to_json(settings))
+    }
+
+    fn find_in(&self, settings: &Value) -> Option<Value> {
         let table = match self.section {
-            "" => &settings,
+            "" => settings,
             section => settings.get(section)?,
         };
         table
@@ -118,6 +124,10 @@ impl Key {
             .filter(|value| !value.is_null())
             .cloned()
     }
+}
+
+fn to_json(settings: &Settings) -> Value {
+    serde_json::to_value(settings).expect("the settings are strings, numbers and lists")
 }
 
 #[cfg(test)]
