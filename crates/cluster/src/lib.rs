@@ -39,9 +39,6 @@ mod interface;
 mod node;
 mod operator;
 mod partitions;
-#[cfg(test)]
-#[path = "../../../tests/ports.rs"]
-mod ports;
 mod queued;
 
 mod services;

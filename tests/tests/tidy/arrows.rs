@@ -175,9 +175,10 @@ fn each_crate_uses_what_the_design_says() {
                 "{krate} does not use {used} any more: take the arrow away"
             ));
         }
-        // Tests may use what the code uses; those of `node` also need an MQTT client.
+        // Tests may use what the code uses, and the kit; those of `node` also need an MQTT client.
         for used in ours(&dependencies(krate, "dev-dependencies")).difference(&expected) {
-            if krate != "node" || !["client", "codec"].contains(&used.as_str()) {
+            let is_client = krate == "node" && ["client", "codec"].contains(&used.as_str());
+            if used != "tests" && !is_client {
                 wrong.push(format!("the tests of {krate} must not use {used}"));
             }
         }

@@ -44,6 +44,7 @@ use magpie_codec::{
     Unsubscribe,
 };
 use magpie_state::ClientId;
+use magpie_tests::eventually;
 
 use client::TestClient;
 use node::TestNode;
@@ -51,13 +52,7 @@ use node::TestNode;
 const ALL_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    for _ in 0..1000 {
-        if holds() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("{what} did not come true");
+    eventually(Duration::from_secs(10), what, async || holds()).await;
 }
 
 /// [MQTT-4.2.0-1], [MQTT-7.1.1-1 v3.1.1], [MQTT-7.0.0-2 v3.1.1]

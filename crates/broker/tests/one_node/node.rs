@@ -8,6 +8,7 @@ use magpie_broker::{Config, Node};
 use magpie_cluster::{Cluster, Events, Readiness};
 use magpie_codec::Text;
 use magpie_state::{ClientId, Epoch, PartitionId, Record};
+use magpie_tests::scratch_dir;
 use tempfile::TempDir;
 
 /// Long enough for a busy machine.
@@ -36,7 +37,7 @@ impl TestNode {
         change_cluster: impl FnOnce(&mut magpie_cluster::Config),
         change: impl FnOnce(&mut Config),
     ) -> Self {
-        let data_dir = tempfile::tempdir().expect("a temporary directory");
+        let data_dir = scratch_dir();
         let (cluster, events) = cluster(&data_dir, change_cluster).await;
         let formed = tokio::time::timeout(PATIENCE, cluster.formed());
         formed.await.expect("a cluster of one forms by itself");

@@ -7,42 +7,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use magpie_tests::{Node, Process, magpie, scratch_dir};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::common::{Process, free_ports, magpie, run, shell};
-
-/// Starts a cluster of one with these variables, and returns it with its HTTP address and its MQTT port.
-pub(crate) fn node_in(data_dir: &Path, variables: &[(&str, &str)]) -> (Process, String, String) {
-    let ports = free_ports(3);
-    let address = |offset: u16| format!("127.0.0.1:{}", ports + offset);
-    let mut command = magpie(&["start", "--allow-anonymous", "--partitions", "2"]);
-    command
-        .arg("--data-dir")
-        .arg(data_dir)
-        .envs(variables.iter().copied());
-    command.args(["--mqtt-listen", &address(0), "--http-listen", &address(1)]);
-    command.args(["--cluster-listen", &address(2)]);
-    let mut node = Process::start(command);
-    node.wait_for("listening");
-    for _ in 0..600 {
-        if run(&["health", "--http", &address(1)]).0 == 0 {
-            return (node, address(1), ports.to_string());
-        }
-        std::thread::sleep(std::time::Duration::from_millis(100));
-    }
-    panic!("the node is not ready");
-}
-
-/// Runs a shell line in `home`, in which `magpie` is the binary and `ctl` talks to `http`. Returns the exit code and all output.
-pub(crate) fn sh(home: &Path, http: &str, line: &str) -> (i32, String) {
-    let binary = env!("CARGO_BIN_EXE_magpie");
-    let mut command = shell(&format!("magpie() {{ '{binary}' \"$@\"; }}; {line}"));
-    command.current_dir(home).env("MAGPIE_HTTP_LISTEN", http);
-    let output = command.output().unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    (output.status.code().unwrap(), text)
-}
 
 fn names(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).unwrap();
@@ -54,27 +21,22 @@ fn names(directory: &Path) -> Vec<String> {
 
 #[test]
 fn a_backup_is_written_verified_recorded_and_pruned() {
-    let home = tempfile::tempdir().unwrap();
-    let home = home.path();
-    let (_node, http, mqtt) = node_in(&home.join("data"), &[]);
+    let node = Node::anonymous();
+    let home = node.path("");
     let ok = |line: &str| {
-        let (code, text) = sh(home, &http, line);
+        let (code, text) = node.sh(line);
         assert_eq!(code, 0, "{line}: {text}");
         text
     };
     let refused = |line: &str, why: &str| {
-        let (code, text) = sh(home, &http, line);
+        let (code, text) = node.sh(line);
         assert!(code == 1 && text.contains(why), "{line}: {code} {text}");
     };
     let parsed = |line: &str| serde_json::from_str::<Value>(&ok(line)).unwrap();
     let last_ms = || parsed("magpie ctl --json status")["last_backup_ms"].clone();
-    ok(&format!(
-        "magpie sub -p {mqtt} -i phone -c -x 600 -q 1 -t news -E"
-    ));
-    ok(&format!("magpie pub -p {mqtt} -q 1 -t news -m queued"));
-    ok(&format!(
-        "magpie pub -p {mqtt} -q 1 -t state -r -m retained"
-    ));
+    node.prints("sub -i phone -c -x 600 -q 1 -t news -E");
+    node.prints("pub -q 1 -t news -m queued");
+    node.prints("pub -q 1 -t state -r -m retained");
     ok("echo 'a secret' | magpie ctl user add ann");
 
     // A backup that was not stored does not count.
@@ -89,16 +51,9 @@ fn a_backup_is_written_verified_recorded_and_pruned() {
     assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
     assert_eq!(written["bytes"], metadata.len());
     assert_eq!(written["started_ms"], last_ms());
-    let mut metrics = ureq::get(format!("http://{http}/metrics")).call().unwrap();
     let seconds = last_ms().as_u64().unwrap() / 1000;
     let metric = format!("\nmagpie_backup_last_timestamp_seconds {seconds}\n");
-    assert!(
-        metrics
-            .body_mut()
-            .read_to_string()
-            .unwrap()
-            .contains(&metric)
-    );
+    assert!(node.http.metrics().contains(&metric));
 
     for line in [
         "magpie inspect --json a",
@@ -172,7 +127,7 @@ fn an_unfinished_download_leaves_the_previous_backup_and_no_other_file() {
         (&failed, None, "the backup failed: no quorum"),
         (&start, Some(Signal::INT), "the backup was interrupted"),
     ] {
-        let home = tempfile::tempdir().unwrap();
+        let home = scratch_dir();
         let file = home.path().join("a");
         fs::write(&file, "the previous backup").unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -196,7 +151,7 @@ fn an_unfinished_download_leaves_the_previous_backup_and_no_other_file() {
             None => stream.shutdown(std::net::Shutdown::Write).unwrap(),
         }
         assert_eq!(ctl.end(), Some(1));
-        assert!(ctl.seen.contains(expected), "{}", ctl.seen);
+        assert!(ctl.log().contains(expected), "{}", ctl.log());
         assert_eq!(names(home.path()), ["a"]);
         assert_eq!(fs::read(&file).unwrap(), b"the previous backup");
     }

@@ -4,6 +4,5 @@ mod bench;
 mod ends;
 mod lines;
 mod lost_server;
-pub(crate) mod node;
 mod older_server;
 mod options;

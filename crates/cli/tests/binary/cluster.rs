@@ -11,7 +11,6 @@ mod history_pages;
 mod load;
 mod losses;
 mod messages;
-mod nodes;
 mod operators;
 mod passwords;
 mod people;

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::common::run;
+use magpie_tests::run;
 use serde_json::{Value, json};
 
 /// Answers requests, each with a connection of its own, by their method and path, until the test ends. Gives its address.

@@ -2,14 +2,13 @@
 
 use std::net::TcpListener;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::common::{
-    Process, free_ports, kill, magpie, processes_with, room_for_a_cluster, run, shell, typed,
-    wait_until_gone,
+use magpie_tests::{
+    ClusterPermit, Http, PATIENCE, Process, free_ports, kill, magpie, processes_with, run,
+    scratch_dir, shell, typed, until, within,
 };
 use rustix::process::Signal;
-use tokio::sync::SemaphorePermit;
 
 struct Dev {
     process: Process,
@@ -17,7 +16,7 @@ struct Dev {
     http: u16,
     /// In the command line of each of its nodes, and of no other process.
     data: tempfile::TempDir,
-    _permit: SemaphorePermit<'static>,
+    _permit: ClusterPermit,
 }
 
 impl Dev {
@@ -27,8 +26,8 @@ impl Dev {
 
     /// With what else is said about the process.
     fn start_with(flags: &[&str], prepare: impl FnOnce(&mut Command)) -> Self {
-        let permit = room_for_a_cluster();
-        let data = tempfile::tempdir().unwrap();
+        let permit = ClusterPermit::acquire();
+        let data = scratch_dir();
         let (mqtt, http, cluster) = (free_ports(3), free_ports(3), free_ports(3));
         let mut command = magpie(&["dev", "--data-dir", data.path().to_str().unwrap()]);
         command.args([
@@ -39,6 +38,7 @@ impl Dev {
         ]);
         command.args(["--cluster-port", &cluster.to_string()]);
         command.args(flags);
+        command.env("MAGPIE_PARTITIONS", "3");
         prepare(&mut command);
         let mut process = Process::start(command);
         process.wait_for("All 3 nodes are ready");
@@ -68,22 +68,18 @@ impl Dev {
 
 #[test]
 fn one_command_gives_a_cluster_that_carries_messages_and_survives_a_node() {
-    let mut dev = Dev::start(&[]);
+    let mut dev = Dev::start_with(&[], |command| _ = command.env_remove("MAGPIE_PARTITIONS"));
     // What it says one can type next works.
     let subscribe = dev.process.wait_for(" sub -p ");
     let publish = dev.process.wait_for(" pub -p ");
     let status = dev.process.wait_for(" ctl status ");
     dev.process.wait_for("Ctrl-C stops everything");
     let mut subscriber = Process::start(typed(&format!("{subscribe} -C 2")));
-    let started = Instant::now();
-    loop {
-        let (_, clients, _) = run(&["ctl", "clients", "--json", "--http", &dev.http(1)]);
-        let clients: serde_json::Value = serde_json::from_str(&clients).unwrap();
-        if clients["clients"][0]["subscriptions"] == 1 {
-            break;
-        }
-        assert!(started.elapsed() < Duration::from_secs(60), "{clients}");
-    }
+    let log = dev.process.log();
+    assert_eq!(log.contains("not optimized"), cfg!(debug_assertions));
+    until("the client has subscribed", || {
+        Http::at(dev.http).get("/clients")["clients"][0]["subscriptions"] == 1
+    });
     // And acknowledged.
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(Process::start(typed(&publish)).end(), Some(0));
@@ -114,9 +110,9 @@ fn one_command_gives_a_cluster_that_carries_messages_and_survives_a_node() {
     let mut by_hand = Process::start(typed(&again));
     by_hand.wait_for("listening");
     dev.process.signal(Signal::INT);
-    assert_eq!(dev.process.end(), Some(0), "{}", dev.process.seen);
+    assert_eq!(dev.process.end(), Some(0));
     (1..=3).for_each(|number| assert!(processes_with(&dev.node_directory(number)).is_empty()));
-    assert_eq!(by_hand.end(), Some(0), "{}", by_hand.seen);
+    assert_eq!(by_hand.end(), Some(0));
 }
 
 #[test]
@@ -128,9 +124,7 @@ fn clients_are_listed_and_kicked_wherever_they_are() {
     let port = (plain + 1).to_string();
     let mut subscriber = Process::start(magpie(&["sub", "-p", &port, "-i", "a/b", "-t", "x"]));
     let listed = || run(&["ctl", "clients", "--all-nodes", "--http", &dev.http(1)]).1;
-    while !listed().contains("a/b") {
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    until("the client is listed", || listed().contains("a/b"));
     assert!(listed().contains("node2"));
     let (code, said, error) = run(&["ctl", "kick", "a/b", "--http", &dev.http(1)]);
     assert_eq!(code, 0, "{error}");
@@ -144,7 +138,7 @@ fn clients_are_listed_and_kicked_wherever_they_are() {
 
 #[test]
 fn variables_and_a_configuration_file_are_for_all_nodes() {
-    let here = tempfile::tempdir().unwrap();
+    let here = scratch_dir();
     let first = free_ports(3);
     let config = format!(
         "ws_listen = \"127.0.0.1:{first}\"\nlog_level = \"warn\"\napi_token_file = \"token\""
@@ -156,7 +150,7 @@ fn variables_and_a_configuration_file_are_for_all_nodes() {
         command.env("MAGPIE_SESSION__TOPIC_LEVELS", "2");
         command.env("MAGPIE_HTTP_LISTEN", "127.0.0.1:9883");
     });
-    let seen = dev.process.seen.clone();
+    let seen = dev.process.log();
     assert!(seen.contains("MAGPIE_HTTP_LISTEN has no effect"), "{seen}");
     assert!(!seen.contains("INFO"), "{seen}");
     let third = format!("ws://127.0.0.1:{}/mqtt", first + 2);
@@ -175,17 +169,15 @@ fn variables_and_a_configuration_file_are_for_all_nodes() {
     let mut by_hand = Process::start(by_hand);
     wait_until_ready(&dev.http(3));
     dev.process.signal(Signal::INT);
-    assert_eq!(dev.process.end(), Some(0), "{}", dev.process.seen);
-    assert_eq!(by_hand.end(), Some(0), "{}", by_hand.seen);
+    assert_eq!(dev.process.end(), Some(0));
+    assert_eq!(by_hand.end(), Some(0));
 }
 
 /// A busy machine may also keep a node that was ready from being so for a moment.
 fn wait_until_ready(http: &str) {
-    let started = Instant::now();
-    while run(&["health", "--http", http]).0 != 0 {
-        let waited = started.elapsed();
-        assert!(waited < Duration::from_secs(60), "{http} is not ready");
-    }
+    until("the node is ready", || {
+        run(&["health", "--http", http]).0 == 0
+    });
 }
 
 #[test]
@@ -216,7 +208,9 @@ fn no_node_outlives_a_killed_dev() {
     let mut dev = Dev::start(&[]);
     dev.process.signal(Signal::KILL);
     assert_eq!(dev.process.end(), None);
-    (1..=3).for_each(|number| wait_until_gone(&dev.node_directory(number)));
+    within(PATIENCE, "the nodes exit", || {
+        (1..=3).all(|number| processes_with(&dev.node_directory(number)).is_empty())
+    });
 }
 
 #[test]

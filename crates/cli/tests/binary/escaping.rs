@@ -1,8 +1,7 @@
 //! A client's text reaches neither a terminal nor a log with raw control characters.
 
+use magpie_tests::Node;
 use serde_json::Value;
-
-use crate::clients::node::Node;
 
 const NAME: &str = "a\u{202e}b\u{2028}c\u{9b}d";
 const ESCAPED: &str = r"a\u202eb\u2028c\u009bd";
@@ -15,9 +14,9 @@ fn check(output: &str) {
 
 #[test]
 fn ctl_escapes_tables_details_errors_traces_and_json() {
-    let node = Node::start();
+    let node = Node::anonymous();
     let mut traces =
-        ["ctl trace --topic #", "ctl --json trace --topic #"].map(|it| node.client(it));
+        ["ctl trace --topic #", "ctl --json trace --topic #"].map(|it| node.background(it));
     node.prints(&format!("sub -c -i {NAME} -q 1 -t {NAME} -E"));
     node.prints(&format!("pub -q 1 -r -i p{NAME} -t {NAME} -m {NAME}"));
     for command in [
@@ -35,7 +34,7 @@ fn ctl_escapes_tables_details_errors_traces_and_json() {
     check(&node.run(&format!("ctl retained clear x{NAME}")).2);
 
     // A trace shows only what happens after it has started.
-    let _publisher = node.client(&format!(
+    let _publisher = node.background(&format!(
         "pub -t t/{NAME} -n --repeat 600 --repeat-delay 0.1"
     ));
     for trace in &mut traces {
@@ -48,9 +47,9 @@ fn ctl_escapes_tables_details_errors_traces_and_json() {
 #[test]
 fn the_log_is_escaped_in_both_formats() {
     for format in ["text", "json"] {
-        let mut node = Node::start_with(&["--allow-anonymous", "--log-format", format]);
+        let mut node = Node::new(&[("log_format", format)]).started();
         node.prints(&format!("ctl acl add allow all {NAME} --yes"));
-        let line = node.process.wait_for("acl.add");
+        let line = node.wait_for("acl.add");
         check(&line);
         if format == "json" {
             let line: Value = serde_json::from_str(&line).unwrap();

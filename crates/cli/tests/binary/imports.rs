@@ -2,10 +2,9 @@
 
 use std::fmt::Write as _;
 
+use magpie_tests::Node;
 use serde_json::Value;
 use tempfile::NamedTempFile;
-
-use crate::clients::node::Node;
 
 /// Hashes of `secret` with the salt `s4lt`; PBKDF2 with 4096 iterations.
 const SHA256_PREFIX: &str = "56fb59a0918a8e898cc46532428936acd1717e608c197eef668b7c6ef2f3c655";
@@ -74,7 +73,7 @@ fn patterns(node: &Node) -> Vec<String> {
 
 #[test]
 fn users_are_imported_with_their_passwords() {
-    let node = Node::start();
+    let node = Node::anonymous();
     let file = "user_id;password;password_hash;is_superuser\nann;secret;;TRUE\nben;;$8$101$c2FsdA==$aGFzaA==;\n";
     let plan = imports(&node, "user import --dry-run", file);
     assert!(plan.contains("line 2: ann, a superuser"), "{plan}");
@@ -93,7 +92,7 @@ fn users_are_imported_with_their_passwords() {
 
 #[test]
 fn a_file_of_another_format_creates_no_users() {
-    let node = Node::start();
+    let node = Node::anonymous();
     let unknown = "not a known format";
     for (text, reason) in [
         ("accounts:\n  - name: ann\n    password: hunter2\n", unknown),
@@ -114,7 +113,7 @@ fn a_file_of_another_format_creates_no_users() {
 
 #[test]
 fn the_password_logs_in_and_its_hash_does_not() {
-    let node = Node::start();
+    let node = Node::anonymous();
     let sql = format!("username,password,salt\nann,{SHA256_PREFIX},s4lt\n");
     refuses(&node, "user import", &sql, "hold hashes");
     imports(
@@ -157,7 +156,7 @@ fn the_password_logs_in_and_its_hash_does_not() {
 
 #[test]
 fn mosquitto_rules_are_reported_and_then_apply() {
-    let node = Node::start();
+    let node = Node::anonymous();
     let file =
         "topic read news/#\n\nuser ann\ntopic write news/#\ntopic deny news/closed\ntopic odd a\n";
     let plan = imports(&node, "acl import --dry-run", file);
@@ -187,7 +186,7 @@ fn mosquitto_rules_are_reported_and_then_apply() {
 
 #[test]
 fn a_closing_deny_in_a_second_file_locks_nobody_out() {
-    let node = Node::start();
+    let node = Node::anonymous();
     imports(&node, "user import", "ann:secret\n");
     let own = r#"{"data": [{"username": "ann", "rules": [{"topic": "a/+", "permission": "allow", "action": "publish"}]}]}"#;
     imports(&node, "acl import", own);
@@ -204,7 +203,7 @@ fn a_closing_deny_in_a_second_file_locks_nobody_out() {
 
 #[test]
 fn everything_that_an_acl_conf_denies_stays_denied() {
-    let node = Node::start();
+    let node = Node::anonymous();
     let file = r##"% Denies that a rule cannot express exactly.
         {deny, all, subscribe, ["$SYS/#", {eq, "#"}]}.
         {deny, {ipaddr, "127.0.0.0/8"}, {publish, [{qos, 1}]}, ["valves/#"]}.
@@ -223,7 +222,7 @@ fn everything_that_an_acl_conf_denies_stays_denied() {
 
 #[test]
 fn rules_for_a_prefix_apply_to_the_names_that_start_with_it() {
-    let node = Node::start();
+    let node = Node::anonymous();
     imports(&node, "user import", "backend-1:secret\nann:secret\n");
     let file = r#"{deny, {clientid, {re, "^test-"}}, all, ["jobs/#"]}.
         {allow, {username, {re, "^backend-"}}, all, ["jobs/#"]}."#;
@@ -244,7 +243,7 @@ fn rules_for_a_prefix_apply_to_the_names_that_start_with_it() {
 
 #[test]
 fn a_dry_run_predicts_the_limits_on_rules() {
-    let node = Node::start();
+    let node = Node::anonymous();
     let lines = |count: usize, start: &str| {
         (0..count).fold(String::new(), |mut text, number| {
             writeln!(text, "{start}/{number}").unwrap();

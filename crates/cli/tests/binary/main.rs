@@ -7,15 +7,12 @@ mod api_surface;
 mod backup;
 mod clients;
 mod cluster;
-mod common;
 mod ctl;
 mod damage;
 mod dev;
 mod endless_input;
 mod escaping;
 mod imports;
-#[path = "../../../../tests/ports.rs"]
-mod ports;
 mod reference;
 mod restore;
 mod start;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::common::magpie;
+use magpie_tests::magpie;
 
 #[test]
 fn the_configuration_page_is_current() {

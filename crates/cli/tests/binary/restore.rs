@@ -8,12 +8,10 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use magpie_tests::{Node, scratch_dir, sh, until};
 use serde_json::{Value, json};
-
-use crate::backup::{node_in, sh};
-use crate::common::Process;
 
 /// Enough to reach all partitions.
 const TOPICS: usize = 24;
@@ -22,79 +20,43 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The ids of each topic's messages, oldest first.
 type Ids = BTreeMap<usize, Vec<String>>;
 
-/// A running node, which is killed when this is dropped.
-struct Node<'a> {
-    home: &'a Path,
-    http: String,
-    mqtt_port: String,
-    _process: Process,
+/// Starts a node on the directory `name`. If it `flushes`, it writes its history files several times a second; otherwise it only has its log.
+fn start(home: &Path, name: &str, flushes: bool) -> Node {
+    let log_retain = if flushes { "300ms" } else { "1h" };
+    Node::at(home, name, &[("cluster.log_retain", log_retain)]).started()
 }
 
-impl<'a> Node<'a> {
-    /// Starts on the directory `name`. A node that `flushes` writes its history files several times a second; another one only has its log.
-    fn start(home: &'a Path, name: &str, flushes: bool) -> Self {
-        let log_retain = if flushes { "300ms" } else { "1h" };
-        Self::start_with(home, name, &[("MAGPIE_CLUSTER__LOG_RETAIN", log_retain)])
-    }
+/// Publishes a message with its idempotency key to each topic, and returns their ids.
+fn publish(node: &Node, text: &str) -> Vec<String> {
+    let publish = |topic| {
+        let body = json!({ "topic": format!("chat/{topic}"), "payload": text, "key": text });
+        id_of(&node.http.expect("POST /publish", body, 200))
+    };
+    (0..TOPICS).map(publish).collect()
+}
 
-    fn start_with(home: &'a Path, name: &str, variables: &[(&str, &str)]) -> Self {
-        let (process, http, mqtt_port) = node_in(&home.join(name), variables);
-        Self {
-            home,
-            http,
-            mqtt_port,
-            _process: process,
-        }
+fn add(node: &Node, text: &str, ids: &mut Ids) {
+    for (topic, id) in publish(node, text).into_iter().enumerate() {
+        ids.entry(topic).or_default().push(id);
     }
+}
 
-    fn ctl(&self, line: &str) -> String {
-        let (code, text) = sh(self.home, &self.http, &format!("magpie ctl {line}"));
-        assert_eq!(code, 0, "{line}: {text}");
-        text
-    }
-
-    fn get(&self, path: &str) -> Value {
-        let mut response = ureq::get(format!("http://{}/api/v1{path}", self.http))
-            .call()
-            .unwrap();
-        serde_json::from_reader(response.body_mut().as_reader()).unwrap()
-    }
-
-    /// Publishes a message with its idempotency key to each topic, and returns their ids.
-    fn publish(&self, text: &str) -> Vec<String> {
-        let publish = |topic| {
-            let body = json!({ "topic": format!("chat/{topic}"), "payload": text, "key": text });
-            let request = ureq::post(format!("http://{}/api/v1/publish", self.http));
-            let mut response = request
-                .content_type("application/json")
-                .send(body.to_string())
-                .unwrap();
-            id_of(&serde_json::from_reader(response.body_mut().as_reader()).unwrap())
-        };
-        (0..TOPICS).map(publish).collect()
-    }
-
-    fn add(&self, text: &str, ids: &mut Ids) {
-        for (topic, id) in self.publish(text).into_iter().enumerate() {
-            ids.entry(topic).or_default().push(id);
-        }
-    }
-
-    /// Reads all history backwards, in pages of one message.
-    fn history(&self) -> Ids {
-        let mut all = Ids::new();
-        for topic in 0..TOPICS {
-            let mut before = Some(String::new());
-            while let Some(query) = before {
-                let page = self.get(&format!("/messages/chat%2F{topic}?limit=1{query}"));
-                for message in page["messages"].as_array().unwrap() {
-                    all.entry(topic).or_default().insert(0, id_of(message));
-                }
-                before = page["next"].as_str().map(|id| format!("&before={id}"));
+/// Reads all history backwards, in pages of one message.
+fn history(node: &Node) -> Ids {
+    let mut all = Ids::new();
+    for topic in 0..TOPICS {
+        let mut before = Some(String::new());
+        while let Some(query) = before {
+            let page = node
+                .http
+                .get(&format!("/messages/chat%2F{topic}?limit=1{query}"));
+            for message in page["messages"].as_array().unwrap() {
+                all.entry(topic).or_default().insert(0, id_of(message));
             }
+            before = page["next"].as_str().map(|id| format!("&before={id}"));
         }
-        all
     }
+    all
 }
 
 fn id_of(message: &Value) -> String {
@@ -103,7 +65,7 @@ fn id_of(message: &Value) -> String {
 
 /// Runs `magpie` without a node, and returns its output.
 fn offline(home: &Path, line: &str, expected_code: i32) -> String {
-    let (code, text) = sh(home, "", &format!("magpie {line}"));
+    let (code, text) = sh(home, &format!("magpie {line}"));
     assert_eq!(code, expected_code, "{line}: {text}");
     text
 }
@@ -130,21 +92,15 @@ fn files_with(directory: &Path, text: &str) -> Vec<PathBuf> {
 
 /// Waits until each of `count` messages with this payload is in a history file.
 fn wait_flushed(directory: &Path, text: &str, count: usize) {
-    let started = Instant::now();
     let in_file = |path: &PathBuf| {
         String::from_utf8_lossy(&fs::read(path).unwrap_or_default())
             .matches(text)
             .count()
     };
-    while files_with(directory, text)
-        .iter()
-        .map(in_file)
-        .sum::<usize>()
-        < count
-    {
-        assert!(started.elapsed() < PATIENCE, "{text} is not flushed");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    until("the messages are flushed", || {
+        let files = files_with(directory, text);
+        files.iter().map(in_file).sum::<usize>() >= count
+    });
 }
 
 /// Starts an HTTP receiver, and returns its URL and the ids of the events that it gets.
@@ -185,18 +141,18 @@ fn receiver() -> (String, mpsc::Receiver<String>) {
 
 #[test]
 fn history_sinks_and_ids_survive_two_splits() {
-    let home = tempfile::tempdir().unwrap();
+    let home = scratch_dir();
     let (home, mut ids, (url, received)) = (home.path(), Ids::new(), receiver());
-    let node = Node::start(home, "two", true);
-    node.ctl("history set 'chat/#' --for 1d");
-    node.ctl(&format!(
-        "sink add all --filter 'chat/#' --url {url} --batch 10"
+    let node = start(home, "two", true);
+    node.prints("ctl history set chat/# --for 1d");
+    node.prints(&format!(
+        "ctl sink add all --filter chat/# --url {url} --batch 10"
     ));
-    node.ctl("sink pause all");
-    node.add("first", &mut ids);
+    node.prints("ctl sink pause all");
+    add(&node, "first", &mut ids);
     wait_flushed(&home.join("two"), "first", 2 * TOPICS);
-    node.add("second", &mut ids);
-    node.ctl("backup two.backup");
+    add(&node, "second", &mut ids);
+    node.prints("ctl backup two.backup");
     drop(node);
     for source in ["two", "two.backup"] {
         let found = inspect(home, source);
@@ -227,9 +183,9 @@ fn history_sinks_and_ids_survive_two_splits() {
         output.contains("All sinks are paused") && !output.contains("warning"),
         "{output}"
     );
-    let node = Node::start(home, "six", false);
-    assert_eq!(node.history(), ids);
-    node.add("third", &mut ids);
+    let node = start(home, "six", false);
+    assert_eq!(history(&node), ids);
+    add(&node, "third", &mut ids);
     drop(node);
 
     // The third messages are only in the log.
@@ -240,24 +196,24 @@ fn history_sinks_and_ids_survive_two_splits() {
         0,
     );
     assert!(!output.contains("warning"), "{output}");
-    let node = Node::start(home, "twelve", false);
-    node.add("fourth", &mut ids);
-    node.ctl("backup twelve.backup");
+    let node = start(home, "twelve", false);
+    add(&node, "fourth", &mut ids);
+    node.prints("ctl backup twelve.backup");
     drop(node);
 
     offline(home, "restore twelve.backup --data-dir last", 0);
-    let node = Node::start(home, "last", true);
+    let node = start(home, "last", true);
     for (round, text) in ["first", "second", "third", "fourth"]
         .into_iter()
         .enumerate()
     {
         let first_ids: Vec<_> = ids.values().map(|it| it[round].clone()).collect();
-        assert_eq!(node.publish(text), first_ids, "the retry of {text}");
+        assert_eq!(publish(&node, text), first_ids, "the retry of {text}");
     }
-    node.add("fifth", &mut ids);
-    assert_eq!(node.history(), ids);
+    add(&node, "fifth", &mut ids);
+    assert_eq!(history(&node), ids);
     assert!(received.try_recv().is_err());
-    node.ctl("sink resume all");
+    node.prints("ctl sink resume all");
     let mut missing: BTreeSet<_> = ids.into_values().flatten().collect();
     while !missing.is_empty() {
         let id = received.recv_timeout(PATIENCE).unwrap();
@@ -267,17 +223,17 @@ fn history_sinks_and_ids_survive_two_splits() {
 
 #[test]
 fn without_history_a_rule_begins_at_the_restore_and_a_sink_keeps_its_backlog() {
-    let home = tempfile::tempdir().unwrap();
+    let home = scratch_dir();
     let (home, mut lost, mut ids) = (home.path(), Ids::new(), Ids::new());
-    let node = Node::start(home, "old", false);
-    node.ctl("history set 'chat/#' --for 1d");
-    node.ctl(&format!(
-        "sink add all --filter 'chat/#' --url {} --batch 10",
+    let node = start(home, "old", false);
+    node.prints("ctl history set chat/# --for 1d");
+    node.prints(&format!(
+        "ctl sink add all --filter chat/# --url {} --batch 10",
         receiver().0
     ));
-    node.ctl("sink pause all");
-    node.add("first", &mut lost);
-    node.ctl("backup old.backup --no-history");
+    node.prints("ctl sink pause all");
+    add(&node, "first", &mut lost);
+    node.prints("ctl backup old.backup --no-history");
     drop(node);
     let found = inspect(home, "old.backup");
     let facts = ["omits_history", "history_messages", "sink_messages"].map(|name| &found[name]);
@@ -293,22 +249,24 @@ fn without_history_a_rule_begins_at_the_restore_and_a_sink_keeps_its_backlog() {
         json!([restored["history_holes"], restored["sink_messages"]]),
         json!([0, TOPICS])
     );
-    let node = Node::start(home, "new", false);
-    node.add("second", &mut ids);
-    assert_eq!(node.history(), ids);
-    let page = node.get(&format!("/messages/chat%2F0?after={}", lost[&0][0]));
+    let node = start(home, "new", false);
+    add(&node, "second", &mut ids);
+    assert_eq!(history(&node), ids);
+    let page = node
+        .http
+        .get(&format!("/messages/chat%2F0?after={}", lost[&0][0]));
     assert_eq!(page["gap"], true);
     assert!(page["complete_from_ms"].as_u64() > found["started_ms"].as_u64());
 }
 
 #[test]
 fn another_source_replaces_a_damaged_history_file() {
-    let home = tempfile::tempdir().unwrap();
+    let home = scratch_dir();
     let (home, mut ids) = (home.path(), Ids::new());
-    let (old, node) = (home.join("old"), Node::start(home, "old", true));
-    node.ctl("history set 'chat/#' --for 1d");
+    let (old, node) = (home.join("old"), start(home, "old", true));
+    node.prints("ctl history set chat/# --for 1d");
     for text in ["first", "second"] {
-        node.add(text, &mut ids);
+        add(&node, text, &mut ids);
         wait_flushed(&old, text, TOPICS);
     }
     drop(node);
@@ -318,11 +276,11 @@ fn another_source_replaces_a_damaged_history_file() {
         "restore --from-data-dir old --data-dir files --yes",
         0,
     );
-    let node = Node::start(home, "files", false);
-    node.ctl("backup older.backup");
-    node.add("third", &mut ids);
+    let node = start(home, "files", false);
+    node.prints("ctl backup older.backup");
+    add(&node, "third", &mut ids);
     drop(node);
-    assert_eq!(sh(home, "", "cp -a files copy").0, 0);
+    assert_eq!(sh(home, "cp -a files copy").0, 0);
     let damaged = files_with(&home.join("files"), "second").remove(0);
     let mut bytes = fs::read(&damaged).unwrap();
     bytes[10] ^= 1;
@@ -358,24 +316,24 @@ fn another_source_replaces_a_damaged_history_file() {
             0,
         );
         assert!(!output.contains("warning"), "{output}");
-        assert_eq!(Node::start(home, name, false).history(), ids);
+        assert_eq!(history(&start(home, name, false)), ids);
     }
     assert_eq!(fs::read(&damaged).unwrap(), bytes);
 }
 
 #[test]
 fn erased_messages_stay_out_of_backups_and_restored_clusters() {
-    let home = tempfile::tempdir().unwrap();
+    let home = scratch_dir();
     let (home, mut ids) = (home.path(), Ids::new());
-    let erase_first = |node: &Node<'_>, ids: &mut Ids, topic: usize| {
+    let erase_first = |node: &Node, ids: &mut Ids, topic: usize| {
         let id = ids.remove(&topic).unwrap().remove(0);
-        node.ctl(&format!("erasure message chat/{topic} {id}"));
+        node.prints(&format!("ctl erasure message chat/{topic} {id}"));
     };
-    let node = Node::start(home, "old", false);
-    node.ctl("history set 'chat/#' --for 1d");
-    node.add("first", &mut ids);
+    let node = start(home, "old", false);
+    node.prints("ctl history set chat/# --for 1d");
+    add(&node, "first", &mut ids);
     erase_first(&node, &mut ids, 0);
-    node.ctl("backup old.backup");
+    node.prints("ctl backup old.backup");
     drop(node);
     let found = inspect(home, "old.backup");
     assert_eq!(
@@ -392,13 +350,13 @@ fn erased_messages_stay_out_of_backups_and_restored_clusters() {
             &format!("restore {source} --data-dir {name} --partitions 8"),
             0,
         );
-        let (node, mut ids) = (Node::start(home, name, false), ids.clone());
-        assert_ne!(node.get("/erasures")["pending"], 0);
-        assert_eq!(node.history(), ids);
+        let (node, mut ids) = (start(home, name, false), ids.clone());
+        assert_ne!(node.http.get("/erasures")["pending"], 0);
+        assert_eq!(history(&node), ids);
         // Most of these ids name a partition that no longer has the topic.
         (1..9).for_each(|topic| erase_first(&node, &mut ids, topic));
-        node.ctl("erasure flush");
-        assert_eq!(node.get("/erasures")["pending"], 0);
-        assert_eq!(node.history(), ids);
+        node.prints("ctl erasure flush");
+        assert_eq!(node.http.get("/erasures")["pending"], 0);
+        assert_eq!(history(&node), ids);
     }
 }

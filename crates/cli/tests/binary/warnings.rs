@@ -1,6 +1,6 @@
 //! What `ctl` says before a change, and what `ctl explain` says after it, is what happens to clients.
 
-use crate::clients::node::Node;
+use magpie_tests::Node;
 
 const LOCKOUT: &str = "clients without credentials cannot connect any more";
 
@@ -27,7 +27,7 @@ fn explains(node: &Node, user: &str, reason: &str) {
 
 #[test]
 fn the_first_rule_warns_that_it_locks_out_clients_without_credentials() {
-    let node = Node::start_with(&[]);
+    let node = Node::new(&[]).started();
     explains(&node, "-", "allowed: there is no rule");
     let (_, _, warning) = node.run("ctl acl add allow all #");
     assert!(warning.contains(LOCKOUT), "{warning}");
@@ -38,7 +38,7 @@ fn the_first_rule_warns_that_it_locks_out_clients_without_credentials() {
 
 #[test]
 fn so_does_the_first_user() {
-    let node = Node::start_with(&[]);
+    let node = Node::new(&[]).started();
     assert!(add_user(&node, "ann").contains(LOCKOUT));
     assert_eq!(add_user(&node, "ben"), "");
     explains(&node, "-", "refused: a client without credentials");
@@ -50,7 +50,7 @@ fn so_does_the_first_user() {
 
 #[test]
 fn nothing_locks_them_out_where_they_are_allowed() {
-    let node = Node::start();
+    let node = Node::anonymous();
     let (_, _, warning) = node.run("ctl acl add allow all # --user ann");
     assert!(warning.contains("no rule yet") && !warning.contains(LOCKOUT));
     explains(&node, "ann", "counts as anonymous");
@@ -60,7 +60,7 @@ fn nothing_locks_them_out_where_they_are_allowed() {
 
 #[test]
 fn clients_that_are_away_are_named_with_the_subscription_they_lose() {
-    let node = Node::start();
+    let node = Node::anonymous();
     node.prints("ctl acl add allow all #");
     node.prints("sub -c -i owl -q 1 -t day -t night/# -E");
     node.prints("sub -c -i lark -q 1 -t day -E");

@@ -11,7 +11,7 @@ use magpie_backup::{Contents, Error, Reader};
 use magpie_cluster::BackupError;
 use magpie_state::{Epoch, PublishHead};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::history::{self, numbered, publish, set_rule};
 use crate::node::sessions::{
@@ -19,7 +19,7 @@ use crate::node::sessions::{
 };
 use crate::node::{
     Node, PATIENCE, assert_committed, client, delivered, head, nodes, nodes_with, restart,
-    subscribe,
+    subscribe, until,
 };
 
 /// A backup that advances only while the test polls it.
@@ -87,15 +87,6 @@ fn assert_holds(contents: &Contents, count: usize) {
     assert_eq!(found, (count, count, count));
 }
 
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let waiting = async {
-        while !condition() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(PATIENCE, waiting).await.expect(what);
-}
-
 fn outbox_batches(nodes: &[Node]) -> usize {
     let groups = nodes.iter().flat_map(|node| node.cluster.status().groups);
     groups.filter_map(|group| Some(group.holds?.outbox)).sum()
@@ -152,7 +143,10 @@ async fn an_interrupted_backup_releases_its_pause_and_pins() {
     assert!(matches!(second, Err(BackupError::Busy(_))));
 
     drop(running);
-    until("the outboxes are emptied", || outbox_batches(&nodes) == 0).await;
+    until("the outboxes are emptied", async || {
+        outbox_batches(&nodes) == 0
+    })
+    .await;
     // These rows reach a backup only through new checkpoints, which a pin would block.
     fill(&nodes[0], "a").await;
     let contents = Running::start(&nodes[2]).await.finish().await.unwrap();
@@ -168,7 +162,10 @@ async fn an_interrupted_backup_releases_its_pause_and_pins() {
         "{outcome:?}"
     );
     let is_released = |node: &Node| node.cluster.backup_status().pinned == 0;
-    until("the pins are released", || nodes.iter().all(is_released)).await;
+    until("the pins are released", async || {
+        nodes.iter().all(is_released)
+    })
+    .await;
     stop(&nodes).await;
 }
 
@@ -178,7 +175,10 @@ async fn the_pause_ends_although_the_coordinator_stalls() {
     let mut running = Running::start(&nodes[0]).await;
     running.until_pinned(&nodes[1]).await;
     send_will(&mut nodes, "will").await;
-    until("the outboxes are emptied", || outbox_batches(&nodes) == 0).await;
+    until("the outboxes are emptied", async || {
+        outbox_batches(&nodes) == 0
+    })
+    .await;
     assert_eq!(nodes[1].cluster.backup_status().pinned, 1);
     running.finish().await.unwrap();
     stop(&nodes).await;
@@ -224,7 +224,7 @@ async fn history_is_copied_without_a_pin_and_can_be_left_out() {
         publish(&nodes[0], "chat/1", &numbered(first..first + 2000)).await;
     }
     // The coordinator's own replica fails within a run, so the backup continues on another one.
-    until("a flush", || !history::files(&nodes[1]).is_empty()).await;
+    until("a flush", async || !history::files(&nodes[1]).is_empty()).await;
     for path in history::files(&nodes[1]) {
         // A merge may have replaced the file.
         if let Ok(file) = std::fs::OpenOptions::new().write(true).open(path) {

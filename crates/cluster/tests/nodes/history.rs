@@ -10,7 +10,9 @@ use magpie_failpoint::wall_ms;
 use magpie_state::{EncodedRecords, Epoch, HistoryChange, PartitionId, PublishHead};
 use tokio::sync::oneshot;
 
-use crate::node::{Node, PATIENCE, assert_committed, client, head, message, nodes_with, restart};
+use crate::node::{
+    Node, PATIENCE, assert_committed, client, head, message, nodes_with, restart, until,
+};
 
 const PARTITION: PartitionId = PartitionId(0);
 
@@ -115,15 +117,6 @@ fn has_on_disk(node: &Node, payloads: &[String]) -> bool {
         .collect();
     let text = String::from_utf8_lossy(&bytes);
     payloads.iter().all(|payload| text.contains(payload))
-}
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, waiting).await.expect(what);
 }
 
 #[tokio::test]

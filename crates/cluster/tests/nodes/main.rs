@@ -8,8 +8,6 @@ mod data_path;
 mod erasure;
 mod history;
 mod node;
-#[path = "../../../../tests/ports.rs"]
-mod ports;
 mod reconnect;
 mod sessions;
 mod shares;

@@ -26,7 +26,7 @@ async fn arrivals(node: &mut Node, count: usize) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_will_is_published_once_by_takeover_death_or_when_its_delay_is_over() {
+async fn a_will_is_published_once_by_takeover_or_when_its_delay_is_over() {
     let mut nodes = nodes(3, &[]).await;
     subscribe(&nodes[2], "will/#").await;
 
@@ -53,8 +53,13 @@ async fn a_will_is_published_once_by_takeover_death_or_when_its_delay_is_over() 
     assert_eq!(delivered(&mut nodes[2], 1).await, ["will/resumed"]);
     assert!(gone.elapsed() >= Duration::from_secs(2), "never early");
     assert_eq!(arrivals(&mut nodes[2], 0).await, Vec::<String>::new());
+    stop(&nodes).await;
+}
 
-    // The node dies.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_will_is_published_once_when_its_node_dies() {
+    let mut nodes = nodes(3, &[]).await;
+    subscribe(&nodes[2], "will/#").await;
     let dies = with_will(attach("phone", 3600), "will/node-died", 0);
     nodes[0].cluster.attach(dies).await.unwrap();
     drop(nodes.remove(0));

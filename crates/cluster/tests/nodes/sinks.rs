@@ -14,7 +14,9 @@ use magpie_state::{
 use tokio::sync::oneshot;
 
 use crate::node::receiver::Receiver;
-use crate::node::{Node, PATIENCE, assert_committed, client, head, message, nodes_with, restart};
+use crate::node::{
+    Node, PATIENCE, assert_committed, client, head, message, nodes_with, restart, until,
+};
 
 /// Nodes that trim their logs, and so write their backlogs into files, several times a second.
 async fn nodes(count: usize, partitions: u16) -> Vec<Node> {
@@ -75,15 +77,6 @@ async fn publish_with(
     let partition = node.cluster.partition_of(&message.topic);
     node.cluster.submit(partition, submission).await.unwrap();
     assert_committed(&outcome.await.unwrap());
-}
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, waiting).await.expect(what);
 }
 
 /// Waits for a complete status of the oldest sink that meets a condition.

@@ -344,7 +344,7 @@ async fn what_is_handed_over_while_the_fence_is_raised_counts_and_ends_the_wait(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fences_are_lowered_in_a_partition_that_was_down() {
-    for is_raised_there in [true, false] {
+    let check = async |is_raised_there: bool| {
         let mut nodes = separate_nodes(Duration::from_secs(2)).await;
         let topic = key_led_by(&nodes[2], "chat/");
         let id = key_led_by(&nodes[1], "phone-");
@@ -390,7 +390,8 @@ async fn fences_are_lowered_in_a_partition_that_was_down() {
         let lowered = timeout(PATIENCE, while_gone(old, probing)).await;
         lowered.expect("the fence is lowered");
         stop(&nodes).await;
-    }
+    };
+    tokio::join!(check(true), check(false));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,9 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use magpie_cluster::{
-    Attach, Cluster, Config, Detach, Events, Fetch, Readiness, Submission, Submitted,
-};
+use magpie_cluster::{Attach, Cluster, Config, Detach, Fetch, Submission, Submitted};
 use magpie_codec::{Message, QoS, SubscriptionOptions, Text, TopicFilter, TopicName};
 use magpie_state::{
     ClientId, Cursor, EncodedRecords, Epoch, Laggard, PartitionId, Position, PublishHead, Record,
@@ -15,106 +13,7 @@ use magpie_state::{
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::ports::free_ports;
-
-const PATIENCE: Duration = Duration::from_secs(120);
-
-struct Node {
-    cluster: Cluster,
-    config: Config,
-    _events: Events,
-    dir: tempfile::TempDir,
-    /// Its own, so that a restart leaves nothing of the old life behind.
-    runtime: Option<tokio::runtime::Runtime>,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
-async fn start(dir: tempfile::TempDir, config: Config) -> Node {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .unwrap();
-    let started = runtime.spawn(async move {
-        let (cluster, events) = Cluster::start(config.clone()).await.unwrap();
-        timeout(PATIENCE, cluster.formed())
-            .await
-            .expect("formed in time");
-        (cluster, events, config)
-    });
-    let (cluster, events, config) = started.await.unwrap();
-    Node {
-        cluster,
-        config,
-        _events: events,
-        dir,
-        runtime: Some(runtime),
-    }
-}
-
-/// Stops a node and starts it again, with its data, as another life.
-async fn restart(mut node: Node) -> Node {
-    node.cluster.stop().await;
-    let runtime = node.runtime.take().unwrap();
-    let dir = std::mem::replace(&mut node.dir, tempfile::tempdir().unwrap());
-    let config = node.config.clone();
-    drop(node);
-    let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(PATIENCE));
-    ended.await.unwrap();
-    let node = start(dir, config).await;
-    ready(&node.cluster).await;
-    node
-}
-
-async fn nodes(count: usize, change: impl Fn(&mut Config)) -> Vec<Node> {
-    let _ = tracing_subscriber::fmt()
-        .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
-        .with_test_writer()
-        .try_init();
-    let addresses: Vec<String> = (0..count)
-        .map(|_| format!("127.0.0.1:{}", free_ports(1)))
-        .collect();
-    let started = addresses.iter().enumerate().map(|(number, address)| {
-        let dir = tempfile::tempdir().unwrap();
-        let mut config = Config {
-            data_dir: dir.path().to_owned(),
-            node_name: format!("node-{number}"),
-            cluster_listen: address.clone(),
-            cluster_advertise: address.clone(),
-            seeds: if count > 1 {
-                addresses.clone()
-            } else {
-                Vec::new()
-            },
-            cluster_secret: Some("secret".to_owned()),
-            partitions: 3,
-            ..Config::default()
-        };
-        change(&mut config);
-        start(dir, config)
-    });
-    let nodes = futures::future::join_all(started).await;
-    for node in &nodes {
-        ready(&node.cluster).await;
-    }
-    nodes
-}
-
-async fn ready(cluster: &Cluster) {
-    let mut readiness = cluster.readiness();
-    let ready = readiness.wait_for(|readiness| *readiness == Readiness::Ready);
-    timeout(PATIENCE, ready)
-        .await
-        .expect("ready in time")
-        .unwrap();
-}
+use crate::node::{Node, PATIENCE, nodes_without_tails as nodes, restart};
 
 /// Publishes messages to one topic each, in batches, and waits until they are committed.
 async fn publish(node: &Node, messages: &[(String, String)]) {

@@ -331,16 +331,26 @@ fn unsynced_files(write: impl FnOnce(&mut Checkpoint, &Content)) -> usize {
     blobs.unwrap().count()
 }
 
+fn unsynced_files_of_checkpoint(format: Version) -> usize {
+    unsynced_files(|checkpoint, all| {
+        checkpoint.raise_format(format);
+        write(checkpoint, all, 1).unwrap();
+    })
+}
+
+/// This shows that the rows of the next two tests are large enough.
+#[test]
+fn long_keys_of_format_4_leave_files_that_sled_does_not_sync() {
+    assert_ne!(unsynced_files_of_checkpoint(Version::FOURTH), 0);
+}
+
 #[test]
 fn long_keys_leave_no_file_that_sled_does_not_sync() {
-    let checkpointed = |format| {
-        unsynced_files(|checkpoint, all| {
-            checkpoint.raise_format(format);
-            write(checkpoint, all, 1).unwrap();
-        })
-    };
-    assert_ne!(checkpointed(Version::FOURTH), 0, "the rows are too small");
-    assert_eq!(checkpointed(Version::FIFTH), 0);
+    assert_eq!(unsynced_files_of_checkpoint(Version::FIFTH), 0);
+}
+
+#[test]
+fn long_keys_of_a_snapshot_leave_no_file_that_sled_does_not_sync() {
     let installed = unsynced_files(|checkpoint, all| {
         let mut staging = checkpoint.stage(Version::FIFTH).unwrap();
         let rows = all.iter().map(|(k, v)| (k.clone(), v.clone().into()));

@@ -1,4 +1,4 @@
-//! The log on real and on simulated disks, through what `cluster` sees of it.
+//! The log and the store beside it, on real and on simulated disks, through their public interfaces.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -6,5 +6,6 @@ mod common;
 mod damage;
 mod kill;
 mod power_loss;
+mod rewrite;
 mod room;
 mod scrub;

@@ -1,26 +1,21 @@
 //! History rules by `ctl` and by the API, and `ctl history show`.
 
+use magpie_tests::Node;
 use serde_json::{Value, json};
 
-use super::node::{Node, TOKEN};
-use crate::common::free_ports;
+use super::{audited, guarded};
 
 /// The exit code and the standard error of a `ctl` command.
 pub(super) fn outcome(node: &Node, line: &str) -> (i32, String) {
-    let output = node.ctl(TOKEN, line).output().unwrap();
-    let error = String::from_utf8(output.stderr).unwrap();
-    (output.status.code().unwrap(), error)
-}
-
-pub(super) fn json_of(node: &Node, line: &str) -> Value {
-    serde_json::from_str(&node.prints(&format!("--json {line}"))).unwrap()
+    let (code, _, error) = node.run(&format!("ctl {line}"));
+    (code, error)
 }
 
 #[test]
 fn a_history_rule_is_set_changed_listed_and_removed() {
-    let node = Node::alone();
+    let node = guarded(&[]).started();
     let limits = |line| {
-        let rule = json_of(&node, line);
+        let rule = node.ctl(line);
         (rule["for_s"].clone(), rule["bytes_max"].clone())
     };
     assert_eq!(
@@ -33,30 +28,32 @@ fn a_history_rule_is_set_changed_listed_and_removed() {
         limits("history set chat/# --for 12h"),
         (json!(43_200), json!(50_u64 << 30))
     );
-    node.audited(&["history.set", r#""target":"chat/#""#, r#""for_s":43200"#]);
+    audited(
+        &node,
+        &["history.set", r#""target":"chat/#""#, r#""for_s":43200"#],
+    );
 
     let message = json!({ "topic": "chat/a", "payload": "x".repeat(5000) }).to_string();
-    node.expect(TOKEN, "POST /publish", &message, 200);
-    let rule = &json_of(&node, "history list")["rules"][0];
+    node.http.expect("POST /publish", &message, 200);
+    let rule = &node.ctl("history list")["rules"][0];
     assert!(rule["bytes"].as_u64().unwrap() > 5000, "{rule}");
     assert_eq!(rule["complete_from_ms"], rule["created_ms"]);
-    let table = node.prints("history list");
+    let table = node.prints("ctl history list");
     assert!(table.contains("chat/#  12h  50.0 GiB"), "{table}");
 
-    node.prints("history remove chat/#");
-    node.audited(&["history.remove", r#""target":"chat/#""#, "done"]);
-    assert_eq!(json_of(&node, "history list"), json!({ "rules": [] }));
+    node.prints("ctl history remove chat/#");
+    audited(&node, &["history.remove", r#""target":"chat/#""#, "done"]);
+    assert_eq!(node.ctl("history list"), json!({ "rules": [] }));
     let (code, error) = outcome(&node, "history remove chat/#");
     assert!(code == 1 && error.contains("no history rule"), "{error}");
 }
 
 #[test]
 fn a_history_rule_that_is_invalid_or_without_effect_is_explained() {
-    let mut node = Node::new(free_ports(3));
+    let mut node = guarded(&[]);
     node.write("config", "direct_filters = [\"chat/+/typing\"]");
-    node.file_flag("config", "config");
+    node.set("config", "config");
     node.start();
-    node.wait_for("listening");
     let quiet = outcome(&node, "history set other/# --for 1d --bytes 64MiB");
     assert_eq!(quiet, (0, String::new()));
     for (arguments, expected_code, expected) in [
@@ -79,22 +76,22 @@ fn a_history_rule_that_is_invalid_or_without_effect_is_explained() {
             "{arguments}: {code} {error}"
         );
     }
-    let rules = json_of(&node, "history list");
+    let rules = node.ctl("history list");
     assert_eq!(rules["rules"].as_array().unwrap().len(), 5, "{rules}");
 }
 
 #[test]
 fn history_show_pages_both_ways_and_escapes_text() {
-    let node = Node::alone();
-    node.prints("history set chat/# --for 1d");
+    let node = guarded(&[]).started();
+    node.prints("ctl history set chat/# --for 1d");
     let publish = |message: Value| {
-        let published = node.expect(TOKEN, "POST /publish", &message.to_string(), 200);
+        let published = node.http.expect("POST /publish", &message, 200);
         published["id"].as_str().unwrap().to_owned()
     };
     let ids =
         ["one", "two", "three"].map(|it| publish(json!({ "topic": "chat/a", "payload": it })));
     let payloads = |options: &str| {
-        let page = json_of(&node, &format!("history show chat/a {options}"));
+        let page = node.ctl(&format!("history show chat/a {options}"));
         let messages = page["messages"].as_array().unwrap().iter();
         let payloads: Vec<_> = messages.map(|it| it["payload"].as_str().unwrap()).collect();
         payloads.join(" ")
@@ -106,12 +103,12 @@ fn history_show_pages_both_ways_and_escapes_text() {
         payloads("--from 2020-01-01T00:00:00+01:00"),
         "one two three"
     );
-    let table = node.prints("history show chat/a --limit 2");
+    let table = node.prints("ctl history show chat/a --limit 2");
     assert!(table.contains(&format!("--before {}", ids[1])), "{table}");
 
     publish(json!({ "topic": "chat/b", "payload": "a\u{1b}[2J\nb", "sender": "\u{202e}nna" }));
     publish(json!({ "topic": "chat/b", "payload_base64": "/w==" }));
-    let table = node.prints("history show chat/b");
+    let table = node.prints("ctl history show chat/b");
     for expected in ["\\u202enna", "a\\u001b[2J\\u000ab", "(Base64) /w=="] {
         assert!(table.contains(expected), "{table}");
     }

@@ -1,7 +1,8 @@
 //! The HTTPS listener, with `ctl` and `health` as its clients.
 
-use super::node::{Node, TOKEN};
-use crate::common::{free_ports, magpie};
+use magpie_tests::{Node, magpie, streams};
+
+use super::{TOKEN, check_config, guarded};
 
 /// Writes a new self-signed certificate, and a copy of it named `ca`.
 fn certify(node: &Node, ca: &str) {
@@ -17,27 +18,24 @@ fn run(node: &Node, line: &str, variables: &[(&str, &str)]) -> Result<String, St
     command
         .current_dir(node.path(""))
         .env("MAGPIE_API_TOKEN", TOKEN);
-    let output = command.envs(variables.iter().copied()).output().unwrap();
-    match output.status.success() {
-        true => Ok(String::from_utf8(output.stdout).unwrap()),
-        false => Err(String::from_utf8(output.stderr).unwrap()),
+    match streams(command.envs(variables.iter().copied())) {
+        (0, out, _) => Ok(out),
+        (_, _, error) => Err(error),
     }
 }
 
 #[test]
 fn ctl_and_health_speak_https_and_sighup_renews_the_certificate() {
-    let mut node = Node::new(free_ports(4));
-    let (plain, port) = (node.port + 1, node.port + 3);
-    node.flag("https-listen", &format!("127.0.0.1:{port}"));
-    let (code, error) = node.check_config();
+    let mut node = guarded(&[]);
+    let (plain, port) = (node.port + 1, node.listen("https_listen"));
+    let (code, error) = check_config(&node);
     assert!(code == 1 && error.contains("tls_cert"), "{error}");
     certify(&node, "first.pem");
-    node.file_flag("tls-cert", "node.pem");
-    node.file_flag("tls-key", "node.key");
+    node.set("tls_cert", "node.pem");
+    node.set("tls_key", "node.key");
     // MQTT clients would need a certificate; those of the API do not.
-    node.file_flag("tls-client-ca", "first.pem");
+    node.set("tls_client_ca", "first.pem");
     node.start();
-    node.wait_for("listening");
 
     let url = format!("https://localhost:{port}");
     let health =

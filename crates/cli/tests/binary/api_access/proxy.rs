@@ -3,10 +3,10 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 
+use magpie_tests::run;
 use serde_json::{Value, json};
 
-use super::node::{Node, TOKEN, call};
-use crate::common::{free_ports, run};
+use super::guarded;
 
 /// Serves requests without a body, and returns its address. `answer` maps one such as `GET /readyz` to a status with any headers, and a body.
 fn proxy(mut answer: impl FnMut(&str) -> (String, String) + Send + 'static) -> String {
@@ -30,11 +30,12 @@ fn proxy(mut answer: impl FnMut(&str) -> (String, String) + Send + 'static) -> S
 
 #[test]
 fn reads_follow_a_redirect_and_changes_report_it() {
-    let mut node = Node::new(free_ports(3));
-    node.without_token();
+    let mut node = guarded(&[]);
+    node.unset("api_token_file");
     node.start();
-    node.wait_for("listening");
-    node.expect("", "POST /users/ann", r#"{"password": "secret"}"#, 201);
+    node.http
+        .with("")
+        .expect("POST /users/ann", r#"{"password": "secret"}"#, 201);
     let port = node.port + 1;
     let redirecting = |scheme: &'static str| {
         proxy(move |request| {
@@ -57,12 +58,12 @@ fn reads_follow_a_redirect_and_changes_report_it() {
 
 #[test]
 fn a_script_drains_a_node_that_the_load_balancer_stops_using() {
-    let node = Node::alone();
-    let status = node.expect(TOKEN, "GET /status", "", 200);
-    let (port, mut has_moved) = (node.port, false);
+    let node = guarded(&[]).started();
+    let status = node.http.get("/status");
+    let (target, mut has_moved) = (node.http.clone(), false);
     let http = proxy(move |request| {
-        let (code, body) = call(port, TOKEN, &request.replace("/api/v1", ""), "");
-        let mut body: Value = serde_json::from_str(&body).unwrap_or_default();
+        let response = target.call(&request.replace("/api/v1", ""), "");
+        let (code, mut body) = (response.status, response.json());
         // From the drain on, it answers as if another node were there and had taken over.
         if has_moved && request.contains("/status") {
             body["node_id"] = "other".into();
@@ -77,5 +78,5 @@ fn a_script_drains_a_node_that_the_load_balancer_stops_using() {
     assert_eq!((code, error.as_str()), (0, ""));
     let output: Value = serde_json::from_str(&output).unwrap();
     assert_eq!(output, json!({ "drained": status["node_name"] }));
-    assert_eq!(node.expect(TOKEN, "GET /status", "", 200)["draining"], true);
+    assert_eq!(node.http.get("/status")["draining"], true);
 }

@@ -2,28 +2,19 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::process::Command;
 
+use magpie_tests::{Node, output, shell, until};
 use rcgen::{CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;
 
-use super::node::{Node, TOKEN, until};
-use crate::common::{free_ports, magpie, shell};
+use super::{TOKEN, audited, check_config, guarded};
 
 const NEW: &str = "the-second-token-of-a-test";
 const JWT_SECRET: &str = "a secret for tokens, of more than 32 bytes";
 
-/// The exit code, and both outputs.
-fn output(mut command: Command) -> (i32, String) {
-    let output = command.output().unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    (output.status.code().unwrap(), text)
-}
-
 /// The settings of `magpie_reload_failed` that are 1.
 fn failed(node: &Node) -> Vec<String> {
-    let response = ureq::get(format!("http://127.0.0.1:{}/metrics", node.port + 1)).call();
-    let text = response.unwrap().body_mut().read_to_string().unwrap();
+    let text = node.http.metrics();
     let setting = |line: &str| {
         let rest = line.strip_prefix("magpie_reload_failed{setting=\"")?;
         rest.strip_suffix("\"} 1").map(str::to_owned)
@@ -39,13 +30,9 @@ fn systemctl_reload(node: &Node) -> (i32, String) {
     let line = unit
         .lines()
         .find_map(|line| line.strip_prefix("ExecReload="));
-    let mut command = shell(
-        &line
-            .unwrap()
-            .replace("/usr/bin/magpie", env!("CARGO_BIN_EXE_magpie")),
-    );
-    command.env("MAINPID", node.process.as_ref().unwrap().id().to_string());
-    output(command)
+    let mut command = shell(&line.unwrap().replace("/usr/bin/magpie", "magpie"));
+    command.env("MAINPID", node.process().id().to_string());
+    output(&mut command)
 }
 
 /// Sets the section `[auth]` to files of the node.
@@ -56,13 +43,13 @@ fn with_auth(node: &mut Node, files: &[(&str, &str)]) {
         "config",
         format!("[auth]\njwt_audience = \"mqtt\"\n{lines}"),
     );
-    node.file_flag("config", "config");
+    node.set("config", "config");
 }
 
 #[test]
 fn a_failed_reload_is_returned_and_is_an_alarm_until_it_succeeds() {
-    let mut node = Node::new(free_ports(3));
-    node.file_flag("cluster-secret-file", "secret");
+    let mut node = guarded(&[]);
+    node.set("cluster_secret_file", "secret");
     with_auth(&mut node, &[("jwt_secret_file", "jwt")]);
     let good = [
         ("secret", JWT_SECRET),
@@ -71,7 +58,6 @@ fn a_failed_reload_is_returned_and_is_an_alarm_until_it_succeeds() {
     ];
     good.iter().for_each(|(name, text)| node.write(name, text));
     node.start();
-    node.wait_for("listening");
     let all = [
         "audit_log",
         "api_token_file",
@@ -79,16 +65,19 @@ fn a_failed_reload_is_returned_and_is_an_alarm_until_it_succeeds() {
         "auth.jwt_secret_file",
     ];
     let expected = json!({ "reloaded": all, "pending": [], "failed": [], "warnings": [] });
-    assert_eq!(node.expect(TOKEN, "POST /reload", "", 200), expected);
+    assert_eq!(node.http.expect("POST /reload", "", 200), expected);
 
     good.iter().for_each(|(name, _)| node.write(name, ""));
-    let body = node.expect(TOKEN, "POST /reload", "", 409);
+    let body = node.http.expect("POST /reload", "", 409);
     assert_eq!(
         (&body["field"], &body["reloaded"]),
         (&json!("api_token_file"), &json!(["audit_log"]))
     );
-    let results = [output(node.ctl(TOKEN, "reload")), systemctl_reload(&node)];
-    let alarms = node.expect(TOKEN, "GET /alarms", "", 200).to_string();
+    let results = [
+        output(&mut node.command("ctl reload")),
+        systemctl_reload(&node),
+    ];
+    let alarms = node.http.get("/alarms").to_string();
     for setting in &all[1..] {
         assert!(
             alarms.contains(&format!("could not reload {setting}")),
@@ -109,19 +98,19 @@ fn a_failed_reload_is_returned_and_is_an_alarm_until_it_succeeds() {
             "cluster_secret_file"
         ]
     );
-    node.audited(&["node.reload", "is empty"]);
+    audited(&node, &["node.reload", "is empty"]);
 
     // Only the node still knows the token that it accepts.
     good.iter().for_each(|(name, text)| node.write(name, text));
     node.write("token", NEW);
-    let (code, text) = output(node.ctl(NEW, "reload"));
+    let (code, text) = output(node.command("ctl reload").env("MAGPIE_API_TOKEN", NEW));
     assert!(code == 1 && text.contains("--pid"), "{text}");
     assert_eq!(
         systemctl_reload(&node),
         (0, format!("reloaded {}\n", all.join(", ")))
     );
-    node.expect(TOKEN, "GET /status", "", 401);
-    let alarms = node.expect(NEW, "GET /alarms", "", 200).to_string();
+    node.http.expect("GET /status", "", 401);
+    let alarms = node.http.with(NEW).get("/alarms").to_string();
     assert!(
         !alarms.contains("reload") && failed(&node).is_empty(),
         "{alarms}"
@@ -161,15 +150,13 @@ fn project(node: &Node, directory: &str, files: &[(&str, &str)]) {
 
 #[test]
 fn changed_certificates_are_served_without_a_signal_once_they_match_their_key() {
-    let mut node = Node::new(free_ports(5));
-    let (https, mqtts) = (node.port + 3, node.port + 4);
-    node.flag("https-listen", &format!("127.0.0.1:{https}"));
-    node.flag("mqtts-listen", &format!("127.0.0.1:{mqtts}"));
-    for prefix in ["tls", "cluster-tls"] {
-        node.file_flag(&format!("{prefix}-cert"), "tls.crt");
-        node.file_flag(&format!("{prefix}-key"), "tls.key");
+    let mut node = guarded(&[]);
+    let (https, mqtts) = (node.listen("https_listen"), node.listen("mqtts_listen"));
+    for prefix in ["tls", "cluster_tls"] {
+        node.set(&format!("{prefix}_cert"), "tls.crt");
+        node.set(&format!("{prefix}_key"), "tls.key");
     }
-    node.file_flag("cluster-tls-ca", "old.pem");
+    node.set("cluster_tls_ca", "old.pem");
     let ((old_ca, old_key, old), (new_ca, new_key, new)) = (certify(), certify());
     node.write("old.pem", old_ca);
     node.write("new.pem", new_ca);
@@ -179,17 +166,12 @@ fn changed_certificates_are_served_without_a_signal_once_they_match_their_key() 
         &[("tls.crt", &old.concat()), ("tls.key", &old_key)],
     );
     node.start();
-    node.wait_for("listening");
     let is_served = |ca: &str| {
         [
             format!("health --http https://localhost:{https} --cafile {ca}"),
             format!("pub -h localhost -p {mqtts} -t a -n --cafile {ca}"),
         ]
-        .map(|line| {
-            let mut command = magpie(&line.split(' ').collect::<Vec<_>>());
-            command.current_dir(node.path(""));
-            output(command).0 == 0
-        })
+        .map(|line| node.sh(&format!("magpie {line}")).0 == 0)
     };
 
     node.write("token", NEW);
@@ -198,39 +180,40 @@ fn changed_certificates_are_served_without_a_signal_once_they_match_their_key() 
         "..2",
         &[("tls.crt", &new.concat()), ("tls.key", &old_key)],
     );
-    until(|| failed(&node) == ["cluster_tls_key", "tls_key"]);
+    until("the keys are reported", || {
+        failed(&node) == ["cluster_tls_key", "tls_key"]
+    });
     assert_eq!(is_served("old.pem"), [true, true]);
     project(
         &node,
         "..3",
         &[("tls.crt", &new.concat()), ("tls.key", &new_key)],
     );
-    until(|| failed(&node).is_empty());
+    until("the reload succeeds", || failed(&node).is_empty());
     assert_eq!(is_served("new.pem"), [true, true]);
     // Secrets are not watched by default.
-    node.expect(TOKEN, "GET /status", "", 200);
+    node.http.get("/status");
 }
 
 #[test]
 fn changed_secrets_are_loaded_without_a_signal_if_they_are_watched() {
-    let mut node = Node::new(free_ports(3));
-    node.flag("watch-secrets", "true");
+    let mut node = guarded(&[]);
+    node.set("watch_secrets", "true");
     node.start();
-    node.wait_for("listening");
     node.write("token", NEW);
     node.wait_for("reloaded the API token");
-    node.expect(NEW, "GET /status", "", 200);
-    node.expect(TOKEN, "GET /status", "", 401);
+    node.http.with(NEW).get("/status");
+    node.http.expect("GET /status", "", 401);
 }
 
 #[test]
 fn whitespace_around_a_secret_is_named_wherever_it_is_read() {
-    let mut node = Node::new(free_ports(3));
-    node.file_flag("cluster-secret-file", "secret");
+    let mut node = guarded(&[]);
+    node.set("cluster_secret_file", "secret");
     with_auth(&mut node, &[("jwt_secret_file", "jwt")]);
     node.write("secret", format!("{JWT_SECRET} \r\n"));
     node.write("jwt", "short");
-    let (code, error) = node.check_config();
+    let (code, error) = check_config(&node);
     assert!(
         code == 1 && error.contains("config:3: auth.jwt_secret_file"),
         "{error}"
@@ -238,14 +221,16 @@ fn whitespace_around_a_secret_is_named_wherever_it_is_read() {
     node.write("jwt", format!("\t{JWT_SECRET}\n"));
     // An API token has always been trimmed.
     node.write("token", format!(" {TOKEN} \n"));
-    let checked = node.check_config();
+    let checked = check_config(&node);
     node.start();
-    node.wait_for("listening");
-    let logged = node.process.as_ref().unwrap().seen.clone();
+    let logged = node.process().log();
     for (code, text) in [
         checked,
         (0, logged),
-        output(node.ctl(&format!(" {TOKEN} "), "reload")),
+        output(
+            node.command("ctl reload")
+                .env("MAGPIE_API_TOKEN", format!(" {TOKEN} ")),
+        ),
     ] {
         let is_named = text.contains("the secret ends with a space")
             && text.contains("the secret begins with a tab");
@@ -257,19 +242,15 @@ fn whitespace_around_a_secret_is_named_wherever_it_is_read() {
     }
 
     node.write("password", "secret \n");
-    let add = format!(
-        "user add ann --password-file {}",
-        node.path("password").display()
-    );
-    let (code, text) = output(node.ctl(TOKEN, &add));
+    let (code, text) = output(&mut node.command("ctl user add ann --password-file password"));
     assert!(
         code == 0 && text.contains("the password ends with a space"),
         "{text}"
     );
     let log_in = |password| {
-        let mut command = node.client("pub -t a -n -u ann");
+        let mut command = node.command("pub -t a -n -u ann");
         command.args(["-P", password]);
-        output(command)
+        output(&mut command)
     };
     assert_eq!(log_in("secret ").0, 0);
     let (code, text) = log_in(" secret");
@@ -277,5 +258,8 @@ fn whitespace_around_a_secret_is_named_wherever_it_is_read() {
         code == 4 && text.contains("the password begins with a space"),
         "{text}"
     );
-    node.audited(&["ann", "the password begins or ends with whitespace"]);
+    audited(
+        &node,
+        &["ann", "the password begins or ends with whitespace"],
+    );
 }

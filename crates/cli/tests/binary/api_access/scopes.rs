@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};
 
+use magpie_tests::{Response, until};
 use serde_json::{Value, json};
 
-use super::node::{Node, TOKEN, until};
-use crate::common::Process;
+use super::{TOKEN, add_key, audited, guarded};
 
 const SCOPES: [&str; 5] = ["read", "publish", "backend", "backup", "admin"];
 
@@ -134,15 +134,17 @@ fn filled(route: &str, value: &str) -> String {
 
 #[test]
 fn every_route_accepts_exactly_its_scopes() {
-    let node = Node::alone();
-    let keys = SCOPES.map(|scope| node.add_key(&format!("{scope} --scope {scope}")));
+    let node = guarded(&[]).started();
+    let keys = SCOPES.map(|scope| add_key(&node, &format!("{scope} --scope {scope}")));
     let unknown = format!("{}x", keys[3]);
     for (route, expected) in routes() {
         let request = filled(route, "x");
-        node.expect("", &request, "", 401);
-        node.expect(&unknown, &request, "", 401);
+        node.http.with("").expect(&request, "", 401);
+        node.http.with(&unknown).expect(&request, "", 401);
         let is_accepted = |credential: &str| {
-            let (status, body) = node.call(credential, &request, "");
+            let Response {
+                status, text: body, ..
+            } = node.http.with(credential).call(&request, "");
             let is_routed = status != 405 && !body.contains("/ is the dashboard");
             assert!(
                 is_routed && status != 401 && status < 500,
@@ -160,7 +162,7 @@ fn every_route_accepts_exactly_its_scopes() {
     }
 
     // The table is complete, and the document agrees with it.
-    let document = node.expect(TOKEN, "GET /openapi.json", "", 200);
+    let document = node.http.get("/openapi.json");
     let mut documented = BTreeSet::new();
     for (path, operations) in document["paths"].as_object().unwrap() {
         for (method, operation) in operations.as_object().unwrap() {
@@ -185,20 +187,23 @@ fn every_route_accepts_exactly_its_scopes() {
 
 #[test]
 fn a_read_key_sees_no_payloads_and_no_secrets() {
-    let node = Node::alone();
-    let key = node.add_key("grafana --scope read");
-    node.expect(TOKEN, "POST /users/x", r#"{"password": "CANARY"}"#, 201);
-    let trace = node.begin(&key, "GET /trace?client=x", "", 200);
+    let node = guarded(&[]).started();
+    let key = add_key(&node, "grafana --scope read");
+    node.http
+        .expect("POST /users/x", r#"{"password": "CANARY"}"#, 201);
+    let trace = node.http.with(&key).begin("GET /trace?client=x", 200);
     // The user, the client and the topic are all called x. It has a will, a retained message and a queued one.
     let client = "sub -i x -u x -P CANARY -c -x 600 -q 1 -t x --will-topic x --will-payload CANARY";
-    let mut client = Process::start(node.client(client));
-    until(|| {
-        node.call(&key, "GET /receivers?topic=x", "")
-            .1
+    let mut client = node.background(client);
+    until("the client has subscribed", || {
+        node.http
+            .with(&key)
+            .call("GET /receivers?topic=x", "")
+            .text
             .contains(r#""client":"x""#)
     });
     let message = r#"{"topic": "x", "payload": "CANARY", "retain": true}"#;
-    node.expect(TOKEN, "POST /publish", message, 200);
+    node.http.expect("POST /publish", message, 200);
     client.wait_for("CANARY");
     let mut lines = BufReader::new(trace).lines().map(Result::unwrap);
     let mut seen = String::new();
@@ -220,37 +225,46 @@ fn a_read_key_sees_no_payloads_and_no_secrets() {
     let requests = requests.map(|it| it.replace("/bans/x", "/bans/user:x"));
     let requests: Vec<_> = requests.filter(|it| !it.contains("openapi")).collect();
     for request in &requests {
-        seen += &node.expect(&key, request, "", 200).to_string();
+        seen += &node.http.with(&key).expect(request, "", 200).to_string();
     }
     drop(client);
-    until(|| node.call(&key, "GET /clients/x", "").0 == 404);
-    node.expect(TOKEN, "POST /publish", message, 200);
-    until(|| node.expect(&key, "GET /sessions/x", "", 200)["waiting_messages"] != 0);
+    until("the client is offline", || {
+        node.http.with(&key).call("GET /clients/x", "").status == 404
+    });
+    node.http.expect("POST /publish", message, 200);
+    until("a message is queued", || {
+        node.http.with(&key).get("/sessions/x")["waiting_messages"] != 0
+    });
     seen.extend(
         requests
             .iter()
-            .map(|request| node.call(&key, request, "").1),
+            .map(|request| node.http.with(&key).call(request, "").text),
     );
     for secret in ["CANARY", "Q0FOQVJZ", "$argon2", TOKEN, &key] {
         assert!(!seen.contains(secret), "{secret} is in {seen}");
     }
 
-    let refusal = node.expect(&key, "GET /trace?topic=x&payload=true", "", 403);
+    let refusal = node
+        .http
+        .with(&key)
+        .expect("GET /trace?topic=x&payload=true", "", 403);
     assert_eq!(refusal["field"], "payload");
-    let retained = node.expect(TOKEN, "GET /retained/x", "", 200);
+    let retained = node.http.get("/retained/x");
     assert_eq!(retained["payload_base64"], "Q0FOQVJZ");
 }
 
 #[test]
 fn a_publish_key_stays_within_its_topics_and_names_no_sender() {
-    let node = Node::alone();
-    let key = node.add_key("feed --scope publish --topic news/# --topic +/feed --topic $own/a");
-    let everywhere = node.add_key("all --scope publish --topic #");
-    let backend = node.add_key("app --scope backend");
+    let node = guarded(&[]).started();
+    let key = add_key(
+        &node,
+        "feed --scope publish --topic news/# --topic +/feed --topic $own/a",
+    );
+    let everywhere = add_key(&node, "all --scope publish --topic #");
+    let backend = add_key(&node, "app --scope backend");
     let message = |topic: &str| json!({ "topic": topic, "payload": "x", "retain": true });
-    let publish = |key: &str, body: &Value, status| {
-        node.expect(key, "POST /publish", &body.to_string(), status)
-    };
+    let publish =
+        |key: &str, body: &Value, status| node.http.with(key).expect("POST /publish", body, status);
     let outside = [
         "chat/1",
         "newsletter",
@@ -273,8 +287,7 @@ fn a_publish_key_stays_within_its_topics_and_names_no_sender() {
         .collect();
     assert_eq!(statuses, [200, 403, 200, 403, 200]);
     for (topic, status) in topics.into_iter().zip([200, 404, 200, 404, 200]) {
-        node.expect(
-            TOKEN,
+        node.http.expect(
             &format!("GET /retained/{}", topic.replace('/', "%2F")),
             "",
             status,
@@ -283,7 +296,7 @@ fn a_publish_key_stays_within_its_topics_and_names_no_sender() {
     // An empty retained message would delete one.
     publish(&backend, &message("chat/1"), 200);
     publish(&key, &json!({ "topic": "chat/1", "retain": true }), 403);
-    node.expect(TOKEN, "GET /retained/chat%2F1", "", 200);
+    node.http.get("/retained/chat%2F1");
 
     let signed = json!({ "topic": "news/1", "sender": "ann" });
     assert_eq!(publish(&key, &signed, 403)["field"], "sender");
@@ -292,14 +305,14 @@ fn a_publish_key_stays_within_its_topics_and_names_no_sender() {
         403
     );
     publish(&backend, &signed, 200);
-    node.audited(&[r#""user":"feed""#, "outside the topics", "chat/1"]);
+    audited(&node, &[r#""user":"feed""#, "outside the topics", "chat/1"]);
     let caller = json!({ "name": "feed", "scope": "publish", "topics": ["news/#", "+/feed", "$own/a"], "expires_ms": null });
-    assert_eq!(node.expect(&key, "GET /whoami", "", 200), caller);
+    assert_eq!(node.http.with(&key).get("/whoami"), caller);
 }
 
 #[test]
 fn an_invalid_key_is_refused_by_field() {
-    let node = Node::alone();
+    let node = guarded(&[]).started();
     for (field, value) in [
         ("name", json!("a/b")),
         ("scope", json!("root")),
@@ -310,12 +323,9 @@ fn an_invalid_key_is_refused_by_field() {
         let mut key = json!({ "name": "a", "scope": "publish" });
         key[field] = value;
         assert_eq!(
-            node.expect(TOKEN, "POST /api-keys", &key.to_string(), 400)["field"],
+            node.http.expect("POST /api-keys", &key, 400)["field"],
             field
         );
     }
-    assert_eq!(
-        node.expect(TOKEN, "GET /api-keys", "", 200)["keys"],
-        json!([])
-    );
+    assert_eq!(node.http.get("/api-keys")["keys"], json!([]));
 }

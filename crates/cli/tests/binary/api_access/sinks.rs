@@ -4,12 +4,12 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
+use magpie_tests::{Node, free_ports, until};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::history_rules::{json_of, outcome};
-use super::node::{Node, TOKEN, until};
-use crate::common::free_ports;
+use super::history_rules::outcome;
+use super::{audited, guarded};
 
 const OLD: &str = "whsec_b2xkb2xkb2xkb2xkb2xkb2xkb2xk";
 const NEW: &str = "whsec_bmV3bmV3bmV3bmV3bmV3bmV3bmV3";
@@ -50,7 +50,9 @@ impl Webhook {
     }
 
     fn wait_for(&self, text: &str) -> String {
-        until(|| self.request_with(text).is_some());
+        until("the webhook is called", || {
+            self.request_with(text).is_some()
+        });
         self.request_with(text).unwrap()
     }
 }
@@ -76,7 +78,7 @@ fn header<'a>(request: &'a str, name: &str) -> Option<&'a str> {
 
 fn publish(node: &Node, payload: &str) {
     let message = json!({ "topic": "chat/a", "payload": payload }).to_string();
-    node.expect(TOKEN, "POST /publish", &message, 200);
+    node.http.expect("POST /publish", &message, 200);
 }
 
 /// Writes a file, and returns its path.
@@ -86,12 +88,12 @@ fn file(node: &Node, name: &str, content: &str) -> String {
 }
 
 fn first_sink(node: &Node) -> Value {
-    json_of(node, "sink list")["sinks"][0].clone()
+    node.ctl("sink list")["sinks"][0].clone()
 }
 
 #[test]
 fn a_sink_is_probed_paused_rotated_and_removed_without_showing_its_secrets() {
-    let (mut node, webhook) = (Node::alone(), Webhook::start(401));
+    let (mut node, webhook) = (guarded(&[]).started(), Webhook::start(401));
     let add = format!(
         "sink add archive --filter chat/# --url-file {} --secret-file {} --header-file {}",
         file(&node, "url", &format!("{}?token=CANARY\n", webhook.url)),
@@ -106,7 +108,7 @@ fn a_sink_is_probed_paused_rotated_and_removed_without_showing_its_secrets() {
     assert!(code == 1 && seen.contains("401"), "{seen}");
     assert_eq!(first_sink(&node), Value::Null);
     webhook.answer(200);
-    seen += &node.prints(&add);
+    seen += &node.prints(&format!("ctl {add}"));
     let signatures = |payload| {
         let request = webhook.wait_for(payload);
         assert!(request.starts_with("POST /in?token=CANARY "), "{request}");
@@ -120,41 +122,42 @@ fn a_sink_is_probed_paused_rotated_and_removed_without_showing_its_secrets() {
 
     webhook.answer(503);
     publish(&node, "second-message");
-    until(|| {
+    until("the sink retries", || {
         let sink = first_sink(&node);
         sink["state"] == "retrying" && sink["lag_messages"] == 1
     });
-    let table = node.prints("sink list");
+    let table = node.prints("ctl sink list");
     assert!(
         table.contains("retrying") && table.contains("503"),
         "{table}"
     );
     seen += &table;
-    node.prints("sink pause archive");
+    node.prints("ctl sink pause archive");
     let both = file(&node, "secret", &format!("{OLD}\r\n\u{feff}{NEW} \r\n\r\n"));
     let rotate = format!("--json sink set archive --secret-file {both}");
     assert_eq!(outcome(&node, &rotate).0, 1);
     assert_eq!(first_sink(&node)["secret_count"], 1);
-    seen += &node.prints(&format!("{rotate} --no-probe"));
+    seen += &node.prints(&format!("ctl {rotate} --no-probe"));
     assert_eq!(first_sink(&node)["state"], "paused");
     webhook.answer(200);
-    node.prints("sink resume archive");
+    node.prints("ctl sink resume archive");
     assert_eq!(signatures("second-message"), 2);
-    seen += &node.prints("sink set archive --clear secrets --bytes 5GiB");
+    seen += &node.prints("ctl sink set archive --clear secrets --bytes 5GiB");
     publish(&node, "third-message");
     assert_eq!(signatures("third-message"), 0);
     assert_eq!(first_sink(&node)["bytes_max"], 5_u64 << 30);
 
     seen += &first_sink(&node).to_string();
-    node.prints("sink remove archive");
+    node.prints("ctl sink remove archive");
     assert_eq!(first_sink(&node), Value::Null);
-    node.audited(&["sink.add", r#""target":"archive""#, "done", "chat/#"]);
-    node.audited(&["sink.set", r#""credentials_set":["secrets"]"#]);
-    seen += &node.audited(&["sink.remove", "done"]);
-    let mut process = node.process.take().unwrap();
-    process.signal(rustix::process::Signal::TERM);
-    process.end();
-    seen += &process.seen;
+    audited(
+        &node,
+        &["sink.add", r#""target":"archive""#, "done", "chat/#"],
+    );
+    audited(&node, &["sink.set", r#""credentials_set":["secrets"]"#]);
+    seen += &audited(&node, &["sink.remove", "done"]);
+    node.stop();
+    seen += &node.process().log();
     for secret in ["CANARY", &OLD[6..], &NEW[6..]] {
         assert!(!seen.contains(secret), "{secret} is in {seen}");
     }
@@ -162,14 +165,14 @@ fn a_sink_is_probed_paused_rotated_and_removed_without_showing_its_secrets() {
 
 #[test]
 fn a_sink_starts_from_history() {
-    let (node, webhook) = (Node::alone(), Webhook::start(200));
+    let (node, webhook) = (guarded(&[]).started(), Webhook::start(200));
     let add = format!(
         "sink add a --filter chat/# --url {} --batch 10 --from all",
         webhook.url
     );
     let (code, error) = outcome(&node, &add);
     assert!(code == 1 && error.contains("history"), "{error}");
-    node.prints("history set chat/# --for 1d");
+    node.prints("ctl history set chat/# --for 1d");
     publish(&node, "earlier-message");
     let (code, warnings) = outcome(&node, &add);
     assert!(code == 0 && !warnings.contains("may miss"), "{warnings}");
@@ -183,7 +186,7 @@ fn a_sink_starts_from_history() {
 
 #[test]
 fn an_invalid_sink_is_refused_by_field_and_without_quoting_a_secret() {
-    let node = Node::alone();
+    let node = guarded(&[]).started();
     let closed = format!("127.0.0.1:{}", free_ports(1));
     let url = format!("http://{closed}/");
     for (field, value, status) in [
@@ -207,7 +210,7 @@ fn an_invalid_sink_is_refused_by_field_and_without_quoting_a_secret() {
     ] {
         let mut sink = json!({ "filters": ["a"], "url": url });
         sink[field] = value;
-        let error = node.expect(TOKEN, "POST /sinks/a", &sink.to_string(), status);
+        let error = node.http.expect("POST /sinks/a", &sink, status);
         assert!(
             error["field"] == field && !error.to_string().contains("CANARY"),
             "{sink}: {error}"
@@ -250,7 +253,7 @@ fn an_invalid_sink_is_refused_by_field_and_without_quoting_a_secret() {
         );
     }
     let sasl = |line: &str| {
-        let sink = json_of(&node, line);
+        let sink = node.ctl(line);
         json!([sink["tls"], sink["sasl_mechanism"], sink["sasl_username"]])
     };
     let expected = json!([true, "plain", "ann"]);
@@ -268,6 +271,8 @@ fn an_invalid_sink_is_refused_by_field_and_without_quoting_a_secret() {
         sasl("sink set k --no-probe --clear sasl,tls"),
         json!([false, null, null])
     );
-    let refusal = node.expect(TOKEN, "PUT /sinks/k", r#"{"filters": ["b"]}"#, 400);
+    let refusal = node
+        .http
+        .expect("PUT /sinks/k", r#"{"filters": ["b"]}"#, 400);
     assert_eq!(refusal["field"], "filters");
 }

@@ -2,19 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
+use magpie_tests::{Cluster, Node, PATIENCE, Process, until};
 use serde_json::Value;
-use tempfile::TempDir;
-use tokio::sync::SemaphorePermit;
 
-use super::lists::{binary, check, released, root, run, start};
-use crate::common::{Process, free_ports, room_for_a_cluster};
-
-/// Generous, since the machine may be busy with other tests.
-const PATIENCE: Duration = Duration::from_secs(60);
+use super::lists::{check, released, root};
 
 /// What shows something, with an example of each.
 const SHOWN: [&str; 12] = [
@@ -34,82 +27,47 @@ const SHOWN: [&str; 12] = [
 
 #[test]
 fn what_a_cluster_tells_stays() {
-    let mut cluster = Cluster::start();
-    cluster.meet_clients();
-    let awake = cluster.keep_clients();
-    let _receiver = cluster.use_format_4();
+    let mut survey = Survey::start();
+    survey.meet_clients();
+    let awake = survey.keep_clients();
+    let _receiver = survey.use_format_4();
     let mut answers = BTreeSet::new();
     for path in SHOWN {
-        let answer = cluster.http(0, &format!("/api/v1{path}"));
-        collect_fields(
-            &serde_json::from_str(&answer).unwrap(),
-            path,
-            " ",
-            &mut answers,
-        );
+        collect_fields(&survey.node(0).http.get(path), path, " ", &mut answers);
     }
     check("http_answers", &answers);
-    check("metrics", &cluster.metrics());
-    cluster.check_metrics_page();
-    cluster.ctl("kick", &["sleeper"]);
+    check("metrics", &survey.metrics());
+    survey.check_metrics_page();
+    survey.ctl("kick", &["sleeper"]);
     drop(awake);
-    cluster.tidy_up();
-    check("ctl_json", &cluster.told);
+    survey.tidy_up();
+    check("ctl_json", &survey.told);
 }
 
 /// Three nodes, and the fields that `ctl --json` has told of them.
-pub(super) struct Cluster {
-    pub(super) nodes: Vec<Process>,
-    ports: u16,
-    home: TempDir,
+pub(super) struct Survey {
+    pub(super) cluster: Cluster,
     told: BTreeSet<String>,
-    _permit: SemaphorePermit<'static>,
 }
 
-impl Cluster {
+impl Survey {
     pub(super) fn start() -> Self {
-        let permit = room_for_a_cluster();
-        let home = tempfile::tempdir().unwrap();
-        let secret = home.path().join("secret");
-        std::fs::write(&secret, "of a test").unwrap();
-        let ports = free_ports(9);
-        let seeds = [2, 5, 8].map(|offset| format!("127.0.0.1:{}", ports + offset));
-        let flags = ["--seeds", &seeds.join(","), "--allow-anonymous"];
-        let nodes = (0..3).map(|number| {
-            let name = format!("node{}", number + 1);
-            let mut node = start(&home.path().join(&name), ports + 3 * number, &flags);
-            node.arg("--cluster-secret-file").arg(&secret);
-            node.args(["--node-name", &name]);
-            node.env("MAGPIE_CLUSTER__CHATS", "true")
-                .env("MAGPIE_CLUSTER__DELAYED", "true");
-            Process::start(node)
-        });
-        let nodes: Vec<Process> = nodes.collect();
-        let cluster = Self {
-            nodes,
-            ports,
-            home,
+        let settings =
+            ["allow_anonymous", "cluster.chats", "cluster.delayed"].map(|key| (key, "true"));
+        Self {
+            cluster: Cluster::new(&settings).started(),
             told: BTreeSet::new(),
-            _permit: permit,
-        };
-        for number in 0..3 {
-            let http = cluster.http_address(number);
-            until("a node is not ready", || {
-                run(&mut binary(&["health", "--http", &http])).0 == 0
-            });
         }
-        cluster
     }
 
-    pub(super) fn http_address(&self, number: u16) -> String {
-        format!("127.0.0.1:{}", self.ports + 3 * number + 1)
+    pub(super) fn node(&self, number: usize) -> &Node {
+        &self.cluster.nodes[number]
     }
 
-    fn http(&self, number: u16, path: &str) -> String {
-        let url = format!("http://{}{path}", self.http_address(number));
-        let answer = ureq::get(&url).call();
-        let answer = answer.unwrap_or_else(|error| panic!("{url}: {error}"));
-        answer.into_body().read_to_string().unwrap()
+    fn shows(&self, number: usize, path: &str, text: &str) {
+        until(text, || {
+            self.node(number).http.get(path).to_string().contains(text)
+        });
     }
 
     /// Asks the first node, and notes the fields of the answer.
@@ -117,34 +75,18 @@ impl Cluster {
         self.ctl_at(0, command, arguments)
     }
 
-    fn ctl_at(&mut self, number: u16, command: &str, arguments: &[&str]) -> Value {
-        let http = self.http_address(number);
-        let mut asked = binary(&["ctl", "--json", "--http", &http]);
-        asked.args(command.split(' ')).args(arguments);
-        let (code, text) = run(&mut asked);
-        assert_eq!(code, 0, "{command} {arguments:?}: {text}");
-        let answer = serde_json::from_str(&text).unwrap();
+    fn ctl_at(&mut self, number: usize, command: &str, arguments: &[&str]) -> Value {
+        let answer = self
+            .node(number)
+            .ctl(&format!("{command} {}", arguments.join(" ")));
         collect_fields(&answer, command, " ", &mut self.told);
         answer
     }
 
-    /// `magpie pub` or `magpie sub` at a node, with QoS 1.
-    pub(super) fn client(
-        &self,
-        command: &str,
-        number: u16,
-        arguments: &[&str],
-    ) -> std::process::Command {
-        let port = (self.ports + 3 * number).to_string();
-        let mut client = binary(&[command, "-p", &port, "-V", "5", "-q", "1"]);
-        client.args(arguments);
-        client
-    }
-
     /// Users, rules, bans, a session that sleeps while messages come, retained messages, and a client that is refused.
     pub(super) fn meet_clients(&mut self) {
-        let password = self.password();
-        let password = ["ann", "--password-file", password.to_str().unwrap()];
+        self.node(0).write("password", "correct horse");
+        let password = ["ann", "--password-file", "password"];
         self.ctl("user add", &password);
         self.ctl("user passwd", &password);
         self.ctl("user superuser", &["ann", "true"]);
@@ -152,22 +94,15 @@ impl Cluster {
         self.ctl("acl add", &["deny", "subscribe", "secret/#"]);
         let ban = ["client:bad", "--reason", "spam", "--for", "1h"];
         self.ctl("ban add", &ban);
-        let expects = |mut client: std::process::Command, is_good: bool| {
-            let (code, text) = run(&mut client);
-            assert_eq!(code == 0, is_good, "{client:?}: {text}");
-        };
-        let sleeper = ["-i", "sleeper", "-c", "-x", "600", "-E", "-t", "chat/#"];
-        let sleeper = [&sleeper[..], &["-t", "$share/all/jobs"]].concat();
-        expects(self.client("sub", 0, &sleeper), true);
+        let [one, two, three] = &self.cluster.nodes;
+        one.prints("sub -V 5 -q 1 -i sleeper -c -x 600 -E -t chat/# -t $share/all/jobs");
         for topic in ["chat/a", "jobs"] {
-            expects(self.client("pub", 1, &["-t", topic, "-m", "x"]), true);
+            two.prints(&format!("pub -V 5 -q 1 -t {topic} -m x"));
         }
         for topic in ["kept/a", "kept/b"] {
-            let retained = ["-r", "-t", topic, "-m", "x"];
-            expects(self.client("pub", 2, &retained), true);
+            three.prints(&format!("pub -V 5 -q 1 -r -t {topic} -m x"));
         }
-        let banned = ["-i", "bad", "-t", "chat/a", "-n"];
-        expects(self.client("pub", 0, &banned), false);
+        assert_ne!(one.run("pub -V 5 -q 1 -i bad -t chat/a -n").0, 0);
         let lists = [
             "status",
             "nodes",
@@ -186,31 +121,18 @@ impl Cluster {
         }
     }
 
-    fn password(&self) -> PathBuf {
-        let file = self.home.path().join("password");
-        std::fs::write(&file, "correct horse").unwrap();
-        file
-    }
-
     /// The sleeper wakes up, and a client goes from one node to another. They stay while these processes do.
     pub(super) fn keep_clients(&mut self) -> Vec<Process> {
         let mut awake = Vec::new();
         for (number, name) in [(0, "sleeper"), (1, "awake"), (2, "awake")] {
-            let flags = ["-i", name, "-c", "-x", "600", "-t", "chat/#"];
-            awake.push(Process::start(self.client("sub", number, &flags)));
-            until("a client is not connected", || {
-                self.http(number, "/api/v1/clients").contains(name)
-            });
+            let line = format!("sub -V 5 -q 1 -i {name} -c -x 600 -t chat/#");
+            awake.push(self.node(number).background(&line));
+            self.shows(number, "/clients", name);
         }
-        until("nobody tells how far the session has read", || {
-            let session = self.http(0, "/api/v1/sessions/sleeper");
-            session.contains(r#""floor""#)
-        });
+        self.shows(0, "/sessions/sleeper", r#""floor""#);
         self.ctl("clients", &["--all-nodes"]);
         // Of QoS 0: the direct way between nodes has metrics of its own.
-        let port = (self.ports + 3).to_string();
-        let direct = ["pub", "-p", &port, "-t", "chat/a", "-m", "x"];
-        assert_eq!(run(&mut binary(&direct)).0, 0);
+        self.node(1).prints("pub -t chat/a -m x");
         awake
     }
 
@@ -224,8 +146,7 @@ impl Cluster {
         self.ctl("history set", &["chat/#", "--for", "1d"]);
         self.ctl("membership add", &["ann", "chat/a"]);
         self.ctl("api-key add", &["reader", "--scope", "read"]);
-        let publish = ["-t", "chat/a", "-m", "x"];
-        assert_eq!(run(&mut self.client("pub", 1, &publish)).0, 0);
+        self.node(1).prints("pub -V 5 -q 1 -t chat/a -m x");
         self.ctl("history show", &["chat/a"]);
         self.ctl("erasure topic", &["chat/b", "--yes"]);
         self.ctl("membership list", &["--user", "ann"]);
@@ -236,8 +157,7 @@ impl Cluster {
         for list in ["history list", "sink list", "api-key list"] {
             self.ctl(list, &[]);
         }
-        let backup = self.home.path().join("magpie.backup");
-        self.ctl("backup", &[backup.to_str().unwrap()]);
+        self.ctl("backup", &["magpie.backup"]);
         receiver
     }
 
@@ -250,11 +170,8 @@ impl Cluster {
         self.ctl("ban remove", &["client:bad"]);
         self.ctl("user remove", &["ann"]);
         self.ctl_at(2, "drain", &[]);
-        self.nodes[2].signal(Signal::TERM);
-        assert_eq!(self.nodes[2].end(), Some(0));
-        until("the stopped node is not declared down", || {
-            self.http(0, "/api/v1/nodes").contains(r#""down""#)
-        });
+        self.cluster.nodes[2].stop();
+        self.shows(0, "/nodes", r#""down""#);
         self.ctl("remove", &["node3"]);
     }
 
@@ -265,7 +182,9 @@ impl Cluster {
             page.lines()
                 .find(|row| row.starts_with(&format!("| `{name}` |")))
         };
-        let text: String = (0..3).map(|number| self.http(number, "/metrics")).collect();
+        let text: String = (0..3)
+            .map(|number| self.node(number).http.metrics())
+            .collect();
         let (mut exported, mut wrong) = (BTreeSet::new(), BTreeSet::new());
         for line in text.lines() {
             collect_metric(line, &mut exported);
@@ -295,24 +214,16 @@ impl Cluster {
         let started = Instant::now();
         loop {
             for number in 0..3 {
-                for line in self.http(number, "/metrics").lines() {
+                for line in self.node(number).http.metrics().lines() {
                     collect_metric(line, &mut found);
                 }
             }
             let known = released("metrics");
-            if started.elapsed() > PATIENCE / 3 || !known.is_empty() && known.is_subset(&found) {
+            if started.elapsed() > PATIENCE || !known.is_empty() && known.is_subset(&found) {
                 return found;
             }
             std::thread::sleep(Duration::from_millis(200));
         }
-    }
-}
-
-pub(super) fn until(not_yet: &str, mut holds: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < PATIENCE, "{not_yet}");
-        std::thread::sleep(Duration::from_millis(100));
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::lists::{binary, check, released, run};
+use magpie_tests::{magpie, output};
+
+use super::lists::{check, released};
 
 #[test]
 fn commands_and_flags_stay() {
@@ -13,7 +15,7 @@ fn commands_and_flags_stay() {
     for flag in released("flags").difference(&found.clone()) {
         let mut words: Vec<&str> = flag.split(' ').collect();
         words.push("--no-such-flag");
-        if run(&mut binary(&words)).1.contains("'--no-such-flag'") {
+        if output(&mut magpie(&words)).1.contains("'--no-such-flag'") {
             found.insert(flag.clone());
         }
     }
@@ -23,7 +25,7 @@ fn commands_and_flags_stay() {
 /// A command, and the flags of it and its subcommands, as `ctl ban add --reason`.
 fn collect_flags(command: &[&str], found: &mut BTreeSet<String>) {
     let asked = [command, &["--help"]].concat();
-    let (code, help) = run(&mut binary(&asked));
+    let (code, help) = output(&mut magpie(&asked));
     assert_eq!(code, 0, "{asked:?}: {help}");
     if !command.is_empty() {
         found.insert(command.join(" "));
@@ -60,7 +62,7 @@ fn is_flag(word: &str) -> bool {
 
 #[test]
 fn keys_and_variables_stay() {
-    let (code, page) = run(&mut binary(&["config-reference"]));
+    let (code, page) = output(&mut magpie(&["config-reference"]));
     assert_eq!(code, 0, "{page}");
     let mut keys = keys_of(&page);
     assert!(keys.contains("session.receive_maximum"), "{keys:?}");
@@ -75,7 +77,7 @@ fn keys_and_variables_stay() {
     ];
     let asked = keys.iter().map(|key| variable(key));
     let asked: BTreeSet<String> = asked.chain(apart.map(variable)).collect();
-    let told = run(binary(&["check-config"]).envs(asked.iter().map(|name| (name, "?")))).1;
+    let told = output(magpie(&["check-config"]).envs(asked.iter().map(|name| (name, "?")))).1;
     let unknown = told.lines().filter(|line| line.contains("no such key"));
     let unknown = unknown.filter_map(|line| line.split(':').next());
     let unknown: BTreeSet<String> = unknown.map(str::to_owned).collect();

@@ -2,24 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use magpie_tests::Node;
 use serde_json::{Value, json};
 
-use super::lists::{check, start};
+use super::lists::check;
 use super::schema::resolve;
-use crate::common::{Process, free_ports};
 
 #[test]
 fn the_http_api_stays() {
-    let data = tempfile::tempdir().unwrap();
-    let ports = free_ports(3);
-    let mut node = Process::start(start(data.path(), ports, &[]));
-    node.wait_for("listening");
-    let ask = |path: &str| ureq::get(format!("http://127.0.0.1:{}{path}", ports + 1)).call();
-    let described = ask("/api/v1/openapi.json")
-        .unwrap()
-        .body_mut()
-        .read_to_string();
-    let described: Value = serde_json::from_str(&described.unwrap()).unwrap();
+    let node = Node::new(&[]).started();
+    let described = node.http.get("/openapi.json");
     let mut found = BTreeSet::new();
     for (path, methods) in described["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
@@ -40,7 +32,7 @@ fn the_http_api_stays() {
         "/stoppablez",
         "/metrics",
     ] {
-        if matches!(ask(path), Ok(_) | Err(ureq::Error::StatusCode(503))) {
+        if matches!(node.http.fetch(path).unwrap().status, 200 | 503) {
             found.insert(format!("get {path} outside of the API"));
         }
     }

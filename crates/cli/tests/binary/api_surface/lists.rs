@@ -1,47 +1,10 @@
-//! The lists of what was released, and the binary that they are compared with.
+//! The lists of what was released.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-
-use crate::common::magpie;
 
 /// Names the binary of a release. The tests then add what it has to the lists, and compare nothing.
 const RELEASE: &str = "SURFACE_OF";
-
-/// The binary that is tested, or the release.
-pub(super) fn binary(arguments: &[&str]) -> Command {
-    let ours = magpie(arguments);
-    let Some(release) = std::env::var_os(RELEASE) else {
-        return ours;
-    };
-    let mut command = Command::new(release);
-    command.args(arguments);
-    // As in `magpie()`: no settings from the environment of the tests.
-    for (name, _) in ours.get_envs() {
-        command.env_remove(name);
-    }
-    command
-}
-
-/// `magpie start` in this directory, on three ports in a row: MQTT, HTTP, cluster.
-pub(super) fn start(data: &Path, ports: u16, flags: &[&str]) -> Command {
-    let mut command = binary(&["start", "--data-dir"]);
-    command.arg(data);
-    let listeners = ["--mqtt-listen", "--http-listen", "--cluster-listen"];
-    for (listen, port) in listeners.iter().zip(ports..) {
-        command.arg(listen).arg(format!("127.0.0.1:{port}"));
-    }
-    command.args(flags);
-    command
-}
-
-/// Runs to the end; gives the exit code, and standard output and standard error in one text.
-pub(super) fn run(command: &mut Command) -> (i32, String) {
-    let output = command.output().unwrap();
-    let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-    (output.status.code().unwrap(), text.concat())
-}
 
 /// The lines of a list.
 pub(super) fn released(list: &str) -> BTreeSet<String> {

@@ -2,23 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use rustix::process::Signal;
+use magpie_tests::{Cluster, Http, Node, Response, free_ports, until};
 use serde_json::{Value, json};
-use ureq::http::Request;
 
-use super::cluster::{Cluster, until};
-use super::lists::{run, start};
+use super::cluster::Survey;
 use super::schema::{resolve, violations};
-use crate::common::{Process, free_ports};
 
 const NO_BODY: Value = Value::Null;
 
 #[test]
 fn responses_match_the_openapi_document() {
-    let mut cluster = Cluster::start();
-    cluster.meet_clients();
-    let _connected = cluster.keep_clients();
-    let mut api = Api::at(cluster.http_address(0));
+    let mut survey = Survey::start();
+    survey.meet_clients();
+    let _connected = survey.keep_clients();
+    let mut cluster = survey.cluster;
+    let mut api = Api::at(&cluster.nodes[0]);
     users(&mut api, &cluster);
     access_control(&mut api);
     messages(&mut api);
@@ -38,14 +36,8 @@ fn responses_match_the_openapi_document() {
 
 #[test]
 fn an_invalid_message_of_a_batch_fails_alone_and_names_its_field() {
-    let data = tempfile::tempdir().unwrap();
-    let ports = free_ports(3);
-    let _node = Process::start(start(data.path(), ports, &[]));
-    let address = format!("127.0.0.1:{}", ports + 1);
-    until("the node is not ready", || {
-        ureq::get(format!("http://{address}/readyz")).call().is_ok()
-    });
-    let mut api = Api::at(address);
+    let node = Node::new(&[]).started();
+    let mut api = Api::at(&node);
     for (field, value) in [
         ("key", json!(17)),
         ("key", json!("")),
@@ -140,11 +132,7 @@ fn users(api: &mut Api, cluster: &Cluster) {
     }
     api.list("GET /users?limit=1", "users");
     api.call("GET /users/bob", &NO_BODY, 200);
-    let session = [
-        "-u", "bob", "-P", "secret", "-i", "phone", "-c", "-x", "600", "-E", "-t", "news",
-    ];
-    let (code, text) = run(&mut cluster.client("sub", 0, &session));
-    assert_eq!(code, 0, "{text}");
+    cluster.nodes[0].prints("sub -V 5 -q 1 -u bob -P secret -i phone -c -x 600 -E -t news");
     api.list("GET /users/bob/devices", "devices");
     api.call(
         "PUT /users/bob/subscriptions/a%2Fb",
@@ -166,13 +154,10 @@ fn users(api: &mut Api, cluster: &Cluster) {
     api.call("DELETE /users/bob/memberships/g%2F1", &NO_BODY, 200);
     let deny = json!({ "add": [{ "effect": "deny", "action": "all", "who": "everybody", "pattern": "#" }] });
     api.call("POST /acl/preview", &deny, 200);
-    until(
-        "the preview does not have a connected and an offline client",
-        || {
-            let preview = api.call("POST /acl/preview?nodes=all", &deny, 200);
-            preview["clients"][0].is_object() && preview["away"]["clients"][0].is_object()
-        },
-    );
+    until("the preview has a connected and an offline client", || {
+        let preview = api.call("POST /acl/preview?nodes=all", &deny, 200);
+        preview["clients"][0].is_object() && preview["away"]["clients"][0].is_object()
+    });
     api.call("DELETE /users/bob/data", &NO_BODY, 200);
     api.delete("/users/bob", 204);
     api.call("GET /users/bob", &NO_BODY, 404);
@@ -328,8 +313,8 @@ fn sinks(api: &mut Api) {
 }
 
 fn trace(api: &mut Api) {
-    let url = format!("http://{}/api/v1/publish", api.address);
-    until("the trace has no event", || {
+    let http = api.http.clone();
+    until("the trace has an event", || {
         std::thread::scope(|scope| {
             let tracing = scope.spawn(|| {
                 api.call(
@@ -339,9 +324,11 @@ fn trace(api: &mut Api) {
                 )
             });
             while !tracing.is_finished() {
-                ureq::post(&url)
-                    .send_json(json!({ "topic": "chat/a", "payload": "x" }))
-                    .unwrap();
+                http.expect(
+                    "POST /publish",
+                    json!({ "topic": "chat/a", "payload": "x" }),
+                    200,
+                );
             }
             tracing.join().unwrap()[0].is_object()
         })
@@ -417,15 +404,14 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
     api.call("POST /upgrade", &NO_BODY, 409);
     api.call("DELETE /upgrade", &NO_BODY, 409);
     api.call("DELETE /nodes/node3", &NO_BODY, 409);
-    api.address = cluster.http_address(2);
+    api.http = cluster.nodes[2].http.clone();
     api.call("GET /drain", &NO_BODY, 200);
     api.call("DELETE /drain", &NO_BODY, 202);
     api.call("POST /drain?force=true", &NO_BODY, 202);
-    api.address = cluster.http_address(0);
+    api.http = cluster.nodes[0].http.clone();
     api.call("POST /drain", &NO_BODY, 409);
-    cluster.nodes[2].signal(Signal::KILL);
-    cluster.nodes[2].end();
-    until("the node is not declared down", || {
+    cluster.nodes[2].kill();
+    until("the node is declared down", || {
         api.call("GET /clients?nodes=all", &NO_BODY, 200);
         api.call("GET /nodes", &NO_BODY, 200)
             .to_string()
@@ -435,8 +421,7 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
     api.call("GET /status", &NO_BODY, 200);
     api.delete("/nodes/node3", 204);
     // Without a quorum.
-    cluster.nodes[1].signal(Signal::KILL);
-    cluster.nodes[1].end();
+    cluster.nodes[1].kill();
     api.list("GET /topics", "missing");
     api.call("DELETE /clients/nobody?nodes=all", &NO_BODY, 503);
 }
@@ -450,7 +435,7 @@ fn with_parameters(template: &str, value: &str) -> String {
 
 /// A client that validates each exchange.
 struct Api {
-    address: String,
+    http: Http,
     document: Value,
     /// As `GET /clients/{id} 200`.
     seen: BTreeSet<String>,
@@ -458,12 +443,10 @@ struct Api {
 }
 
 impl Api {
-    fn at(address: String) -> Self {
-        let response = ureq::get(format!("http://{address}/api/v1/openapi.json")).call();
-        let document = response.unwrap().body_mut().read_json().unwrap();
+    fn at(node: &Node) -> Self {
         Self {
-            address,
-            document,
+            http: node.http.clone(),
+            document: node.http.get("/openapi.json"),
             seen: BTreeSet::new(),
             violations: BTreeSet::new(),
         }
@@ -496,7 +479,7 @@ impl Api {
 
     /// Gets a list. An empty one would not test the schema of its entries.
     fn list(&mut self, route: &str, name: &str) {
-        until(&format!("{route} has no {name}"), || {
+        until(&format!("{route} has {name}"), || {
             !self.call(route, &NO_BODY, 200)[name][0].is_null()
         });
     }
@@ -515,29 +498,21 @@ impl Api {
     fn send(
         &mut self,
         route: &str,
-        (header, value): (&str, &str),
+        (header, value): (&'static str, &str),
         body: &Value,
         expected: u16,
     ) -> Value {
         let (method, target) = route.split_once(' ').unwrap();
-        let request = Request::builder()
-            .method(method)
-            .uri(format!("http://{}/api/v1{target}", self.address))
-            .header(header, value);
-        let agent: ureq::Agent = ureq::Agent::config_builder()
-            .http_status_as_error(false)
-            .proxy(None)
-            .build()
-            .into();
-        let response = match body {
-            Value::Null => agent.run(request.body(()).unwrap()),
-            body => agent.run(request.body(body.to_string()).unwrap()),
+        let sent = match body {
+            Value::Null => String::new(),
+            body => body.to_string(),
         };
-        let mut response = response.unwrap_or_else(|error| panic!("{route}: {error}"));
-        let media_type = response.body().mime_type().unwrap_or_default().to_owned();
-        let bytes = response.body_mut().read_to_vec().unwrap();
-        let text = String::from_utf8_lossy(&bytes);
-        assert_eq!(response.status(), expected, "{route}: {text}");
+        let Response {
+            status,
+            media_type,
+            text,
+        } = self.http.with_header(header, value).call(route, sent);
+        assert_eq!(status, expected, "{route}: {text}");
         let parse = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| json!(text));
         let is_stream = media_type == "application/x-ndjson";
         let values: Vec<Value> = match is_stream || text.is_empty() {
@@ -566,9 +541,10 @@ impl Api {
             template.matches('/').count() == path.matches('/').count()
                 && segments.all(|(of, it)| of == it || of.starts_with('{'))
         };
-        let mut operations = self.operations().into_iter();
-        let (_, template, operation) = operations
-            .find(|(of, template, _)| of == method && matches(template))
+        let paths = self.document["paths"].as_object().unwrap().iter();
+        let (template, operation) = paths
+            .filter(|(template, _)| matches(template))
+            .find_map(|(template, methods)| Some((template, methods.get(method.to_lowercase())?)))
             .unwrap();
         let place = format!("{method} {template} {status}");
         let mut found = Vec::new();

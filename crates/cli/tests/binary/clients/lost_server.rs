@@ -1,16 +1,12 @@
 //! `bench` loses one of its servers.
 
-use std::time::{Duration, Instant};
-
+use magpie_tests::{Node, PATIENCE, Process, free_ports, magpie, within};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 
-use super::node::Node;
-use crate::common::free_ports;
-
 #[test]
 fn bench_shows_what_it_has_and_ends_its_sessions_elsewhere() {
-    let node = Node::start();
+    let node = Node::anonymous();
     for (load, figure) in [
         (
             "pubsub --durable -q 1 --pairs 4 --cross --warmup 0s --duration 1h",
@@ -18,28 +14,25 @@ fn bench_shows_what_it_has_and_ends_its_sessions_elsewhere() {
         ),
         ("offline --sessions 4 --messages 100000000", "/published"),
     ] {
-        let mut watcher = node.client("sub -d -t load/# -C 20 -F %t");
+        let mut watcher = node.background("sub -d -t load/# -C 20 -F %t");
         watcher.wait_for("subscribed to load/#");
         let (port, second_server) = forward_to(node.port);
         let hosts = format!("127.0.0.1:{port},127.0.0.1:{}", node.port);
-        let mut bench = node.client(&format!(
-            "bench {load} --window 1 --topic-prefix load --hosts {hosts} --json"
-        ));
-        assert_eq!(watcher.end(), Some(0), "{}", watcher.seen);
+        let line = format!("bench {load} --window 1 --topic-prefix load --hosts {hosts} --json");
+        let mut bench = Process::start(magpie(&line.split(' ').collect::<Vec<_>>()));
+        assert_eq!(watcher.end(), Some(0));
         drop(second_server);
-        assert_eq!(bench.end(), Some(1), "{}", bench.seen);
-        let report = bench.seen.lines().find(|line| line.starts_with('{'));
-        let report: serde_json::Value = serde_json::from_str(report.expect(&bench.seen)).unwrap();
+        assert_eq!(bench.end(), Some(1));
+        let report: serde_json::Value = serde_json::from_str(&bench.wait_for("{")).unwrap();
         assert!(report["failure"].is_string(), "{report:#}");
         assert!(
             report.pointer(figure).unwrap().as_u64() > Some(0),
             "{report:#}"
         );
         // The last ones end with connections that the node has yet to see closed.
-        let ended = Instant::now();
-        while node.prints("ctl sessions list").contains("bench-") {
-            assert!(ended.elapsed() < Duration::from_secs(20), "{}", bench.seen);
-        }
+        within(PATIENCE, "the sessions end", || {
+            !node.prints("ctl sessions list").contains("bench-")
+        });
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
-use crate::common::run;
+use magpie_tests::run;
 
 /// What such a server does with a CONNECT of version 5.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

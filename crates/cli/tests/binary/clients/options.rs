@@ -1,14 +1,13 @@
 //! Options that say where, what and how.
 
+use magpie_tests::{Node, run};
 use rustix::process::Signal;
-
-use super::node::Node;
-use crate::common::run;
 
 #[test]
 fn a_url_says_server_and_topic() {
-    let node = Node::start();
-    let (tcp, web) = (node.port, node.port + 3);
+    let mut node = Node::new(&[]);
+    let (tcp, web) = (node.port, node.listen("ws_listen"));
+    node.start();
     let large = "x".repeat(100_000);
     for (url, message) in [
         (format!("mqtt://127.0.0.1:{tcp}/url/1"), "one"),
@@ -39,7 +38,7 @@ fn a_url_says_server_and_topic() {
 
 #[test]
 fn retained_messages_are_chosen_and_cleared() {
-    let node = Node::start();
+    let node = Node::anonymous();
     for topic in ["kept", "a", "b"] {
         node.prints(&format!("pub -q 1 -r -t state/{topic} -m {topic}"));
     }
@@ -47,16 +46,16 @@ fn retained_messages_are_chosen_and_cleared() {
     let mut cleared: Vec<_> = cleared.lines().collect();
     cleared.sort_unstable();
     assert_eq!(cleared, ["state/a1", "state/b1"]);
-    let mut subscriber = node.client("sub -t state/# -v --retained-only");
+    let mut subscriber = node.background("sub -t state/# -v --retained-only");
     subscriber.wait_for("state/kept kept");
     node.prints("pub -q 1 -t state/kept -m live");
     assert_eq!(subscriber.end(), Some(0));
-    assert_eq!(subscriber.seen, "state/kept kept\n");
+    assert_eq!(subscriber.log(), "state/kept kept\n");
 }
 
 #[test]
 fn a_retained_message_that_may_not_be_cleared_is_an_error() {
-    let node = Node::start();
+    let node = Node::anonymous();
     node.prints("pub -q 1 -r -t state -m kept");
     node.prints("ctl acl add allow subscribe state --yes");
     for version in ["", " -V 5"] {
@@ -64,15 +63,15 @@ fn a_retained_message_that_may_not_be_cleared_is_an_error() {
         assert_eq!(code, 1, "{error}");
         assert!(error.contains("cannot clear state"), "{error}");
     }
-    let mut subscriber = node.client("sub -t state --remove-retained");
+    let mut subscriber = node.background("sub -t state --remove-retained");
     subscriber.wait_for("cannot clear state");
     subscriber.signal(Signal::INT);
-    assert_eq!(subscriber.end(), Some(1), "{}", subscriber.seen);
+    assert_eq!(subscriber.end(), Some(1));
 }
 
 #[test]
 fn all_clients_take_a_limit_of_messages_on_their_way() {
-    let node = Node::start();
+    let node = Node::anonymous();
     node.prints("pub -M 5 -q 1 -r -t a -m x");
     assert_eq!(node.prints("sub -M 5 -t a -C 1 --remove-retained"), "x\n");
     assert_eq!(node.prints("rr -M 5 -t b -e b -m y"), "y\n");
@@ -80,11 +79,11 @@ fn all_clients_take_a_limit_of_messages_on_their_way() {
 
 #[test]
 fn a_request_gets_the_response_that_belongs_to_it() {
-    let node = Node::start();
-    let mut service = node.client("sub -d -V 5 -q 1 -t ask -C 1 -F %R,%D,%p");
+    let node = Node::anonymous();
+    let mut service = node.background("sub -d -V 5 -q 1 -t ask -C 1 -F %R,%D,%p");
     service.wait_for("subscribed to ask");
     let mut asking =
-        node.client("rr -q 1 -t ask -e answers/1 -m 6*7 -D publish correlation-data c1 -v");
+        node.background("rr -q 1 -t ask -e answers/1 -m 6*7 -D publish correlation-data c1 -v");
     service.wait_for("answers/1,c1,6*7");
     for (correlation, answer) in [("c2", "41"), ("c1", "42")] {
         node.prints(&format!(
@@ -92,7 +91,7 @@ fn a_request_gets_the_response_that_belongs_to_it() {
         ));
     }
     assert_eq!(asking.end(), Some(0));
-    assert_eq!(asking.seen, "answers/1 42\n");
+    assert_eq!(asking.log(), "answers/1 42\n");
     let (code, out, _) = node.run("rr -t nobody -e answers/2 -n -W 0.2");
     assert_eq!((code, out.as_str()), (27, ""));
 }
@@ -100,7 +99,7 @@ fn a_request_gets_the_response_that_belongs_to_it() {
 /// Version 5 tells of a refusal; an explicit 3.1.1 is obeyed, and cannot.
 #[test]
 fn a_refused_message_is_an_error_with_its_reason() {
-    let node = Node::start();
+    let node = Node::anonymous();
     node.prints("ctl acl add allow all open/# --yes");
     let (code, _, error) = node.run("pub -q 1 -t closed -m x --repeat 2");
     assert_eq!(code, 1);

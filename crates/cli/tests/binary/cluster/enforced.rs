@@ -5,21 +5,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use magpie_client::{Client, Error, Options};
 use magpie_codec::{ProtocolVersion, QoS, ReasonCode, Text};
-use serde_json::Value;
-use tokio::time::{sleep, timeout};
-
-use super::nodes::{Cluster, Node, PATIENCE};
+use magpie_tests::{Cluster, Node, PATIENCE, within};
+use tokio::time::timeout;
 
 /// The aim, on a machine that has nothing else to do; here other tests run beside.
 const REVOKED_WITHIN: Duration = Duration::from_secs(1);
 /// How long it may take on this one.
 const REVOKED_AT_LAST: Duration = Duration::from_secs(10);
-
-fn ctl(node: &Node, arguments: &[&str], input: &str) -> Value {
-    let (succeeded, text) = node.ctl(arguments, input);
-    assert!(succeeded, "{arguments:?}: {text}");
-    serde_json::from_str(&text).unwrap()
-}
 
 fn as_user(node: &Node, version: ProtocolVersion, user: &str, client: &str) -> Options {
     with_password(node, version, user, client, &format!("secret of {user}"))
@@ -72,33 +64,23 @@ async fn ended(client: &mut Client, since: Instant) -> (ReasonCode, Duration) {
 
 /// Three nodes that know `anna`, who may do everything below `a/`, and `root`, who may do everything. Both are set on the first node, the rule
 /// on the second.
-async fn with_users() -> (Cluster, String) {
-    let cluster = Cluster::start_with(&[]).await;
+fn with_users() -> (Cluster, String) {
+    let cluster = Cluster::new(&[]).started();
     let nodes = &cluster.nodes;
-    ctl(&nodes[0], &["user", "add", "anna"], "secret of anna\n");
-    ctl(
-        &nodes[0],
-        &["user", "add", "root", "--superuser"],
-        "secret of root\n",
-    );
-    let rule = ctl(
-        &nodes[1],
-        &["acl", "add", "allow", "all", "a/#", "--user", "anna"],
-        "",
-    );
+    nodes[0].add_user("anna", "secret of anna");
+    nodes[0].add_user("root --superuser", "secret of root");
+    let rule = nodes[1].ctl("acl add allow all a/# --user anna");
     for node in nodes {
-        let started = Instant::now();
-        while ctl(node, &["acl", "list"], "")["rules"] == serde_json::json!([]) {
-            assert!(started.elapsed() < PATIENCE);
-            sleep(Duration::from_millis(20)).await;
-        }
+        within(PATIENCE, "the rule is known", || {
+            node.http.get("/acl")["total"] == 1
+        });
     }
     (cluster, rule["id"].to_string())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_and_rules_of_one_node_hold_on_the_others() {
-    let (cluster, _) = with_users().await;
+    let (cluster, _) = with_users();
     for (node, version) in [
         (&cluster.nodes[1], ProtocolVersion::V5),
         (&cluster.nodes[2], ProtocolVersion::V3_1_1),
@@ -161,10 +143,8 @@ async fn users_and_rules_of_one_node_hold_on_the_others() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_right_that_is_taken_away_on_one_node_ends_subscriptions_on_the_others() {
-    let (cluster, rule) = with_users().await;
-    let [one, two, three] = &cluster.nodes[..] else {
-        panic!("three nodes");
-    };
+    let (cluster, rule) = with_users();
+    let [one, two, three] = &cluster.nodes;
     // A session that waits, with a message in it.
     let mut options = as_user(two, ProtocolVersion::V5, "anna", "waiting");
     options.properties.session_expiry_interval_s = 3600;
@@ -183,7 +163,7 @@ async fn a_right_that_is_taken_away_on_one_node_ends_subscriptions_on_the_others
         .unwrap();
     live.subscribe("a/live", QoS::AtLeastOnce).await.unwrap();
     let asked = Instant::now();
-    ctl(one, &["acl", "remove", &rule], "");
+    one.ctl(&format!("acl remove {rule}"));
     let answered = Instant::now();
     // Without a rule everything would be allowed again, so this removal alone takes nothing away.
     root.publish("a/live", "still", QoS::AtLeastOnce, false, None)
@@ -193,7 +173,7 @@ async fn a_right_that_is_taken_away_on_one_node_ends_subscriptions_on_the_others
     assert_eq!(&got.payload[..], b"still");
     println!("removed in {:?}", answered - asked);
 
-    ctl(one, &["acl", "add", "deny", "subscribe", "a/#"], "");
+    one.ctl("acl add deny subscribe a/#");
     let (reason, within) = ended(&mut live, Instant::now()).await;
     println!("a live subscription ended {within:?} after the answer");
     assert_eq!(reason, ReasonCode::NotAuthorized);
@@ -214,10 +194,8 @@ async fn a_right_that_is_taken_away_on_one_node_ends_subscriptions_on_the_others
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bans_new_passwords_and_removed_users_end_connections_on_every_node() {
-    let (cluster, _) = with_users().await;
-    let [one, two, three] = &cluster.nodes[..] else {
-        panic!("three nodes");
-    };
+    let (cluster, _) = with_users();
+    let [one, two, three] = &cluster.nodes;
     let connect = async |node: &Node, client: &str| {
         Client::connect(as_user(node, ProtocolVersion::V5, "anna", client))
             .await
@@ -227,7 +205,7 @@ async fn bans_new_passwords_and_removed_users_end_connections_on_every_node() {
 
     let mut banned = connect(three, "noisy").await;
     let mut stays = connect(two, "quiet").await;
-    ctl(one, &["ban", "add", "client:noisy", "--for", "1h"], "");
+    one.ctl("ban add client:noisy --for 1h");
     let (reason, within) = ended(&mut banned, Instant::now()).await;
     assert_eq!(reason, ReasonCode::AdministrativeAction);
     delays.push(within);
@@ -237,9 +215,11 @@ async fn bans_new_passwords_and_removed_users_end_connections_on_every_node() {
         .publish("a/x", "x", QoS::AtLeastOnce, false, None)
         .await
         .unwrap();
-    ctl(two, &["ban", "remove", "client:noisy"], "");
+    two.ctl("ban remove client:noisy");
 
-    ctl(three, &["user", "passwd", "anna"], "another secret\n");
+    three
+        .try_ctl("user passwd anna", "another secret\n")
+        .unwrap();
     let (reason, within) = ended(&mut stays, Instant::now()).await;
     assert_eq!(reason, ReasonCode::NotAuthorized);
     delays.push(within);
@@ -248,7 +228,7 @@ async fn bans_new_passwords_and_removed_users_end_connections_on_every_node() {
         |node: &Node| with_password(node, ProtocolVersion::V5, "anna", "quiet", "another secret");
     let mut back = Client::connect(new(two)).await.unwrap();
 
-    ctl(one, &["user", "remove", "anna"], "");
+    one.ctl("user remove anna");
     let (reason, within) = ended(&mut back, Instant::now()).await;
     assert_eq!(reason, ReasonCode::NotAuthorized);
     delays.push(within);
@@ -267,15 +247,10 @@ async fn bans_new_passwords_and_removed_users_end_connections_on_every_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_decided_holds_when_all_nodes_have_been_killed() {
-    let (mut cluster, _) = with_users().await;
-    ctl(&cluster.nodes[0], &["ban", "add", "client:noisy"], "");
-    for node in &mut cluster.nodes {
-        node.kill();
-    }
-    for node in &mut cluster.nodes {
-        node.start();
-    }
-    cluster.wait_ready().await;
+    let (mut cluster, _) = with_users();
+    cluster.nodes[0].ctl("ban add client:noisy");
+    cluster.kill();
+    cluster.start();
     for node in &cluster.nodes {
         // The first that get in are those who may.
         let nobody = refused(node.options(ProtocolVersion::V5)).await;

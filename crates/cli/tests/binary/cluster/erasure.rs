@@ -3,16 +3,15 @@
 use std::num::NonZeroU16;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use magpie_client::{Acknowledge, Client};
 use magpie_codec::{QoS, TopicName, Will};
+use magpie_tests::{Cluster, Node, PATIENCE, within};
 use serde_json::{Value, json};
 
 use super::groups::{api, change, device};
-use super::nodes::{Cluster, Node, PATIENCE};
-use super::rights::{connected, ctl, next_text};
+use super::rights::{connected, next_text};
 
 const QOS1: QoS = QoS::AtLeastOnce;
 /// Every erased payload begins with this.
@@ -24,30 +23,26 @@ fn has(dir: &Path, text: &str) -> bool {
     !found.unwrap().stdout.is_empty()
 }
 
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let started = Instant::now();
-    while !holds().await {
-        assert!(started.elapsed() < 6 * PATIENCE, "{what}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+#[track_caller]
+fn until(what: &str, holds: impl FnMut() -> bool) {
+    within(6 * PATIENCE, what, holds);
 }
 
-async fn get(node: &Node, path: &str) -> Value {
+fn get(node: &Node, path: &str) -> Value {
     let mut body = Value::Null;
-    until(path, async || {
+    until(path, || {
         let status;
-        (status, body) = api(node, "GET", path, &Value::Null).await;
+        (status, body) = api(node, "GET", path, &Value::Null);
         status == 200
-    })
-    .await;
+    });
     body
 }
 
 /// The payloads in the history of `chat/1` to `chat/4`, by topic and then oldest first.
-async fn history(node: &Node) -> Vec<String> {
+fn history(node: &Node) -> Vec<String> {
     let mut payloads = Vec::new();
     for chat in 1..=4 {
-        let page = get(node, &format!("/messages/chat%2F{chat}")).await;
+        let page = get(node, &format!("/messages/chat%2F{chat}"));
         let messages = page["messages"].as_array().unwrap().iter().rev();
         payloads.extend(messages.map(|it| it["payload"].as_str().unwrap().to_owned()));
     }
@@ -79,8 +74,8 @@ async fn with_will(node: &Node, id: &str) -> Client {
 }
 
 async fn add_users(cluster: &Cluster) -> (Client, Client) {
-    ctl(&cluster.nodes[0], &["user", "add", "ann"], "ann\n");
-    ctl(&cluster.nodes[0], &["user", "add", "ben"], "ben\n");
+    cluster.nodes[0].add_user("ann", "ann");
+    cluster.nodes[0].add_user("ben", "ben");
     (
         connected(&cluster.nodes[0], "ann", "ann").await,
         connected(&cluster.nodes[1], "ben", "ben").await,
@@ -90,19 +85,16 @@ async fn add_users(cluster: &Cluster) -> (Client, Client) {
 #[tokio::test(flavor = "multi_thread")]
 async fn erased_messages_reach_no_client_and_leave_every_disk() {
     const KEPT: [&str; 4] = ["kept-1", "kept-2", "kept-3", "kept-4"];
-    let mut cluster = Cluster::start_with(&[
-        ("MAGPIE_PARTITIONS", "3"),
-        ("MAGPIE_CLUSTER__LOG_RETAIN", "2s"),
-        ("MAGPIE_CLUSTER__ERASE_WITHIN", "10000d"),
-        ("MAGPIE_HISTORY__EXPIRE_WITHIN", "10000d"),
+    let mut cluster = Cluster::new(&[
+        ("partitions", "3"),
+        ("cluster.log_retain", "2s"),
+        ("cluster.erase_within", "10000d"),
+        ("history.expire_within", "10000d"),
     ])
-    .await;
+    .started();
     let dirs: Vec<_> = cluster.nodes.iter().map(Node::data_dir).collect();
     let (ann, ben) = add_users(&cluster).await;
-    change(
-        &cluster.nodes[0],
-        &["history", "set", "chat/#", "--for", "1d"],
-    );
+    change(&cluster.nodes[0], "history set chat/# --for 1d");
     for (id, filter) in [
         ("phone", "chat/#"),
         ("tablet", "chat/#"),
@@ -133,14 +125,13 @@ async fn erased_messages_reach_no_client_and_leave_every_disk() {
     {
         // The store has only the retained ones.
         let is_due = |text| text != "kept-1" || !place.ends_with("db");
-        until(&format!("all copies are in {place:?}"), async || {
+        until(&format!("all copies are in {place:?}"), || {
             sent.iter()
                 .all(|(.., text)| !is_due(*text) || has(&place, text))
-        })
-        .await;
+        });
     }
     cluster.nodes[2].kill();
-    let stale = cluster.nodes[2].home().join("stale");
+    let stale = cluster.nodes[2].path("stale");
     let copied = Command::new("cp")
         .arg("-r")
         .args([&dirs[2].join("history"), &stale])
@@ -148,37 +139,32 @@ async fn erased_messages_reach_no_client_and_leave_every_disk() {
     assert!(copied.unwrap().success());
 
     let (one, two) = (&cluster.nodes[0], &cluster.nodes[1]);
-    let page = get(two, "/messages/chat%2F1").await;
+    let page = get(two, "/messages/chat%2F1");
     let erased = change(
         one,
-        &[
-            "erasure",
-            "message",
-            "chat/1",
-            page["messages"][1]["id"].as_str().unwrap(),
-        ],
+        &format!(
+            "erasure message chat/1 {}",
+            page["messages"][1]["id"].as_str().unwrap()
+        ),
     );
     assert_eq!(erased, json!({ "on_disk": true, "within_s": 864_000_000 }));
-    assert_eq!(
-        change(one, &["user", "erase", "ann"])["messages"],
-        Value::Null
-    );
+    assert_eq!(change(one, "user erase ann")["messages"], Value::Null);
     assert!(
-        history(two).await.contains(&"secret-sender".to_owned()),
+        history(two).contains(&"secret-sender".to_owned()),
         "not asked for"
     );
-    change(two, &["user", "erase", "ann", "--messages"]);
+    change(two, "user erase ann --messages");
     ben.publish("chat/2", "secret-in-the-log", QOS1, false, None)
         .await
         .unwrap();
-    change(one, &["erasure", "topic", "chat/2"]);
+    change(one, "erasure topic chat/2");
     for (topic, text) in [("chat/2", "kept-2"), ("chat/3", "kept-3")] {
         ben.publish(topic, text, QOS1, false, None).await.unwrap();
     }
 
     for node in [one, two] {
-        assert_eq!(history(node).await, KEPT);
-        let retained = get(node, "/retained").await["messages"].take();
+        assert_eq!(history(node), KEPT);
+        let retained = get(node, "/retained")["messages"].take();
         assert_eq!(
             (&retained[0]["topic"], &retained[1]),
             (&json!("chat/4"), &Value::Null)
@@ -196,31 +182,29 @@ async fn erased_messages_reach_no_client_and_leave_every_disk() {
         "nothing is forced yet"
     );
 
-    let (is_done, error) = one.ctl(&["erasure", "flush"], "");
-    assert!(!is_done && error.contains("waits for node3:"), "{error}");
+    let error = one.try_ctl("erasure flush", "").unwrap_err();
+    assert!(error.contains("waits for node3:"), "{error}");
     assert_eq!(
         dirs.iter().map(|dir| has(dir, SECRET)).collect::<Vec<_>>(),
         [false, false, true]
     );
-    let status = change(two, &["erasure", "status"]);
+    let status = change(two, "erasure status");
     assert_eq!(
         (&status["waiting_for"], &status["overdue"]),
         (&json!(["node3"]), &json!(false))
     );
     assert!(status["pending"].as_u64().unwrap() >= 5, "{status}");
 
-    cluster.nodes[2].start();
-    cluster.wait_ready().await;
+    cluster.start();
     let three = &cluster.nodes[2];
-    assert_eq!(history(three).await, KEPT);
+    assert_eq!(history(three), KEPT);
     assert_eq!(
         received(&mut connected(three, "tablet", "ben").await, 4).await,
         KEPT
     );
-    until("node3 catches up by itself", async || {
-        get(three, "/erasures").await["partitions"] == json!([])
-    })
-    .await;
+    until("node3 catches up by itself", || {
+        get(three, "/erasures")["partitions"] == json!([])
+    });
     for dir in &dirs {
         assert!(
             !has(dir, SECRET) && KEPT.iter().all(|text| has(dir, text)),
@@ -232,18 +216,16 @@ async fn erased_messages_reach_no_client_and_leave_every_disk() {
     cluster.nodes[2].kill();
     std::fs::remove_dir_all(dirs[2].join("history")).unwrap();
     std::fs::rename(stale, dirs[2].join("history")).unwrap();
-    cluster.nodes[2].start();
-    cluster.wait_ready().await;
-    assert_eq!(history(&cluster.nodes[2]).await, KEPT);
-    until("node3 replaces its history", async || {
+    cluster.start();
+    assert_eq!(history(&cluster.nodes[2]), KEPT);
+    until("node3 replaces its history", || {
         !has(&dirs[2], SECRET) && KEPT.iter().all(|text| has(&dirs[2].join("history"), text))
-    })
-    .await;
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flush_removes_a_copy_that_was_acknowledged_just_before() {
-    let cluster = Cluster::start_with(&[("MAGPIE_PARTITIONS", "1")]).await;
+    let cluster = Cluster::new(&[("partitions", "1")]).started();
     let (ann, mut ben) = add_users(&cluster).await;
     let one = &cluster.nodes[0];
     ben.subscribe("#", QOS1).await.unwrap();
@@ -253,25 +235,21 @@ async fn a_flush_removes_a_copy_that_was_acknowledged_just_before() {
     offline.disconnect().await.unwrap();
     for (topic, text) in [("kept", "first"), ("preview", "secret-preview")] {
         // The node reports acknowledgements a second or two late.
-        until("nothing is queued", async || {
-            get(one, "/users/ben/devices").await["devices"][0]["waiting_messages"] == 0
-        })
-        .await;
+        until("nothing is queued", || {
+            get(one, "/users/ben/devices")["devices"][0]["waiting_messages"] == 0
+        });
         ann.publish(topic, text, QOS1, false, None).await.unwrap();
         assert_eq!(next_text(&mut ben).await, text);
     }
-    change(one, &["erasure", "flush"]);
+    change(one, "erasure flush");
     let mut dirs = cluster.nodes.iter().map(Node::data_dir);
     assert!(dirs.all(|dir| !has(&dir, SECRET)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_history_or_force_the_deadline_holds_or_raises_an_alarm() {
-    let mut cluster = Cluster::start_with(&[
-        ("MAGPIE_PARTITIONS", "3"),
-        ("MAGPIE_CLUSTER__ERASE_WITHIN", "8s"),
-    ])
-    .await;
+    let mut cluster =
+        Cluster::new(&[("partitions", "3"), ("cluster.erase_within", "8s")]).started();
     let dirs: Vec<_> = cluster.nodes.iter().map(Node::data_dir).collect();
     let (_ann, ben) = add_users(&cluster).await;
     let (one, two) = (&cluster.nodes[0], &cluster.nodes[1]);
@@ -292,45 +270,35 @@ async fn without_history_or_force_the_deadline_holds_or_raises_an_alarm() {
         drop(with_will(one, id).await);
         assert_eq!(next_text(&mut witness).await, "secret-will");
     }
-    until("the wills are on all disks", async || {
+    until("the wills are on all disks", || {
         dirs.iter().all(|dir| has(dir, SECRET))
-    })
-    .await;
+    });
 
-    change(two, &["erasure", "topic", "chat/3"]);
+    change(two, "erasure topic chat/3");
     ben.publish("chat/3", "last", QOS1, false, None)
         .await
         .unwrap();
     slow.acknowledge(&first).await.unwrap();
     assert_eq!(next_text(&mut slow).await, "last");
-    until("the erasure completes", async || {
-        get(one, "/erasures").await["partitions"] == json!([])
-    })
-    .await;
+    until("the erasure completes", || {
+        get(one, "/erasures")["partitions"] == json!([])
+    });
     assert!(dirs.iter().all(|dir| !has(dir, SECRET)));
 
     ben.publish("chat/4", "secret-forced", QOS1, true, None)
         .await
         .unwrap();
-    until("it is on all disks", async || {
+    until("it is on all disks", || {
         dirs.iter().all(|dir| has(dir, SECRET))
-    })
-    .await;
-    assert_eq!(
-        change(one, &["erasure", "topic", "chat/4", "--wait"])["on_disk"],
-        false
-    );
+    });
+    assert_eq!(change(one, "erasure topic chat/4 --wait")["on_disk"], false);
     assert!(dirs.iter().all(|dir| !has(dir, SECRET)));
 
     cluster.nodes[2].kill();
     let one = &cluster.nodes[0];
-    change(one, &["erasure", "topic", "chat/1"]);
-    until("the alarm", async || {
-        get(one, "/alarms")
-            .await
-            .to_string()
-            .contains("erase_within")
-    })
-    .await;
-    assert_eq!(get(one, "/erasures").await["overdue"], true);
+    change(one, "erasure topic chat/1");
+    until("the alarm", || {
+        get(one, "/alarms").to_string().contains("erase_within")
+    });
+    assert_eq!(get(one, "/erasures")["overdue"], true);
 }

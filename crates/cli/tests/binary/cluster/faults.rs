@@ -4,27 +4,28 @@ use std::time::Duration;
 
 use magpie_client::Client;
 use magpie_codec::{ProtocolVersion, QoS, Text, TopicName, Will};
+use magpie_tests::{Cluster, Node, PATIENCE, Settings, within};
 use tokio::time::{sleep, timeout};
 
 use super::load::Load;
-use super::nodes::{Cluster, Node, PATIENCE};
 
 /// While one node is gone the other two have only each other: neither is to close its clients when a slow machine holds up the other.
-const PATIENT: &[(&str, &str)] = &[
-    ("MAGPIE_CLUSTER__QUORUM_LOST_AFTER", "6s"),
-    ("MAGPIE_CLUSTER__DOWN_AFTER", "30s"),
+const PATIENT: Settings<'_> = &[
+    ("cluster.quorum_lost_after", "6s"),
+    ("cluster.down_after", "30s"),
 ];
+/// Each node then leads several partitions, which fail over at once.
+const PARTITIONS: (&str, &str) = ("partitions", "8");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_node_is_killed_in_turn_and_returns() {
-    let mut cluster = Cluster::start_with(PATIENT).await;
+    let mut cluster = Cluster::new(&[PATIENT, &[PARTITIONS]].concat()).started();
     for killed in 0..3 {
         let load = Load::start(&cluster, &format!("kill{killed}")).await;
         sleep(Duration::from_secs(1)).await;
         cluster.nodes[killed].kill();
         sleep(Duration::from_secs(3)).await;
-        cluster.nodes[killed].start();
-        cluster.wait_ready().await;
+        cluster.start();
         sleep(Duration::from_secs(1)).await;
         let account = load.end().await;
         account.check();
@@ -44,17 +45,12 @@ async fn each_node_is_killed_in_turn_and_returns() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_are_killed_and_started_again() {
-    let mut cluster = Cluster::start_with(PATIENT).await;
+    let mut cluster = Cluster::new(&[PATIENT, &[PARTITIONS]].concat()).started();
     for round in 0..2 {
         let load = Load::start(&cluster, &format!("round{round}")).await;
         sleep(Duration::from_secs(1)).await;
-        for node in &mut cluster.nodes {
-            node.kill();
-        }
-        for node in &mut cluster.nodes {
-            node.start();
-        }
-        cluster.wait_ready().await;
+        cluster.kill();
+        cluster.start();
         load.end().await.check();
 
         let again = Load::start(&cluster, &format!("again{round}")).await;
@@ -74,7 +70,7 @@ async fn all_are_killed_and_started_again() {
 /// Nobody waits for the lease of a process that is gone: here it lasts longer than the test.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_was_killed_is_followed_at_once() {
-    let mut cluster = Cluster::start_with(&[("MAGPIE_CLUSTER__ELECTION_TIMEOUT", "60s")]).await;
+    let mut cluster = Cluster::new(&[PARTITIONS, ("cluster.election_timeout", "60s")]).started();
     let client = cluster.nodes[0].client(ProtocolVersion::V5).await;
     cluster.nodes[1].kill();
     // Enough topics for every partition, a third of which it led.
@@ -91,7 +87,7 @@ async fn a_leader_that_was_killed_is_followed_at_once() {
 /// P7: a node without quorum refuses, says so, and heals by itself.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_minority_acknowledges_nothing_and_heals() {
-    let mut cluster = Cluster::start_with(&[]).await;
+    let mut cluster = Cluster::new(&[]).started();
     let client = cluster.nodes[0].client(ProtocolVersion::V5).await;
     client
         .publish("minority", "with quorum", QoS::AtLeastOnce, false, None)
@@ -99,17 +95,10 @@ async fn a_minority_acknowledges_nothing_and_heals() {
         .unwrap();
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
-    let unready = async {
-        while cluster.nodes[0].is_ready().await {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(PATIENCE, unready)
-        .await
-        .expect("readiness fails without quorum");
-    timeout(PATIENCE, shows_the_others_as_unreachable(&cluster.nodes[0]))
-        .await
-        .expect("the node reports what it cannot reach");
+    within(PATIENCE, "readiness fails without quorum", || {
+        !cluster.nodes[0].http.is_ready()
+    });
+    shows_the_others_as_unreachable(&cluster.nodes[0]);
     let refused = timeout(
         PATIENCE,
         client.publish("minority", "without quorum", QoS::AtLeastOnce, false, None),
@@ -132,9 +121,7 @@ async fn a_minority_acknowledges_nothing_and_heals() {
         );
     }
 
-    cluster.nodes[1].start();
-    cluster.nodes[2].start();
-    cluster.wait_ready().await;
+    cluster.start();
     let client = cluster.nodes[0].client(ProtocolVersion::V5).await;
     client
         .publish("minority", "healed", QoS::AtLeastOnce, false, None)
@@ -144,31 +131,31 @@ async fn a_minority_acknowledges_nothing_and_heals() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscribe_gives_up_on_a_frozen_node_and_that_is_counted() {
-    let cluster = Cluster::start_with(PATIENT).await;
+    let cluster = Cluster::new(PATIENT).started();
     let node = &cluster.nodes[0];
-    let has_none_failed = async || {
-        let metrics = node.http("GET /metrics", "").await;
-        let mut lines = metrics.lines();
-        let count = lines.find_map(|it| it.strip_prefix("magpie_retained_waits_failed_total "));
-        count.unwrap() == "0"
+    let has_none_failed = || {
+        node.http
+            .metric("magpie_retained_waits_failed_total")
+            .unwrap()
+            == 0
     };
     let mut client = node.client(ProtocolVersion::V5).await;
     let retained = client.publish("state", "on", QoS::AtLeastOnce, true, None);
     retained.await.unwrap();
     client.subscribe("other", QoS::AtMostOnce).await.unwrap();
-    assert!(has_none_failed().await);
+    assert!(has_none_failed());
 
     cluster.nodes[2].freeze();
     client.subscribe("state", QoS::AtMostOnce).await.unwrap();
     let got = timeout(PATIENCE, client.next()).await.unwrap().unwrap();
     assert_eq!((&got.payload[..], got.retain), (&b"on"[..], true));
-    assert!(!has_none_failed().await);
+    assert!(!has_none_failed());
 }
 
 /// The attach commits after the client has stopped waiting for CONNACK: first alone, then right before the client's next attempt.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abandoned_connect_leaves_no_will() {
-    let cluster = Cluster::start_with(PATIENT).await;
+    let cluster = Cluster::new(PATIENT).started();
     let (node, others) = cluster.nodes.split_first().unwrap();
     let mut reader = node.client(ProtocolVersion::V5).await;
     reader.subscribe("status", QoS::AtLeastOnce).await.unwrap();
@@ -188,13 +175,8 @@ async fn an_abandoned_connect_leaves_no_will() {
     let abandoned = timeout(Duration::from_secs(2), Client::connect(with_will.clone())).await;
     assert!(abandoned.is_err());
     others.iter().for_each(Node::thaw);
-    let closing = async {
-        let closed = "magpie_connections_closed_total{cause=\"lost\"} 1";
-        while !node.http("GET /metrics", "").await.contains(closed) {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(PATIENCE, closing).await.unwrap();
+    let closed = "magpie_connections_closed_total{cause=\"lost\"} 1";
+    within(PATIENCE, closed, || node.http.metrics().contains(closed));
 
     // A will would precede this message.
     let phone = Client::connect(options.clone()).await.unwrap();
@@ -221,22 +203,18 @@ async fn an_abandoned_connect_leaves_no_will() {
 }
 
 /// Without a quorum, the recorded state of the dead nodes stays `up`.
-async fn shows_the_others_as_unreachable(node: &Node) {
+fn shows_the_others_as_unreachable(node: &Node) {
     let expected = [
         "magpie_members_unreachable 2",
         "magpie_members{state=\"up\"} 3",
         "magpie_raft_has_quorum{group=\"control\"} 0",
     ];
-    loop {
-        let metrics = node.http("GET /metrics", "").await;
-        if expected.iter().all(|line| metrics.contains(line)) {
-            break;
-        }
-        sleep(Duration::from_millis(50)).await;
-    }
-    let http = format!("127.0.0.1:{}", node.http);
-    let (_, nodes, _) = crate::common::run(&["ctl", "nodes", "--http", &http]);
+    within(PATIENCE, "the node reports what it cannot reach", || {
+        let metrics = node.http.metrics();
+        expected.iter().all(|line| metrics.contains(line))
+    });
+    let nodes = node.prints("ctl nodes");
     assert_eq!(nodes.matches("unreachable").count(), 2, "{nodes}");
-    let (_, status, _) = crate::common::run(&["ctl", "status", "--http", &http]);
+    let status = node.prints("ctl status");
     assert!(status.contains("1 nodes up, 2 unreachable"), "{status}");
 }

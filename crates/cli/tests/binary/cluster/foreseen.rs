@@ -1,10 +1,10 @@
 //! What a change of the rules takes from clients: said before, for all nodes; and a set of rules takes nothing that one of it allows.
 
 use magpie_codec::QoS;
+use magpie_tests::Cluster;
 use serde_json::{Value, json};
 
-use super::nodes::Cluster;
-use super::rights::{connected, ctl, next_text};
+use super::rights::{connected, next_text};
 
 fn losers(foreseen: &Value) -> Vec<(&str, &str)> {
     let clients = foreseen["clients"].as_array().unwrap().iter();
@@ -16,12 +16,10 @@ fn losers(foreseen: &Value) -> Vec<(&str, &str)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_rules_come_with_a_word_before_and_all_at_once() {
-    let cluster = Cluster::start().await;
-    let [one, two, three] = &cluster.nodes[..] else {
-        panic!("three nodes");
-    };
+    let cluster = Cluster::calm();
+    let [one, two, three] = &cluster.nodes;
     for name in ["ann", "bea", "backend"] {
-        ctl(one, &["user", "add", name], &format!("{name}\n"));
+        one.add_user(name, name);
     }
     let mut ann = connected(one, "phone", "ann").await;
     ann.subscribe("a/ann/#", QoS::AtLeastOnce).await.unwrap();
@@ -37,41 +35,40 @@ async fn the_first_rules_come_with_a_word_before_and_all_at_once() {
     send("before").await;
     assert_eq!(next_text(&mut ann).await, "before");
 
-    let add = ["acl", "add", "--dry-run", "allow", "subscribe", "a/%u/#"];
-    let foreseen = ctl(two, &add, "");
+    let add = "acl add --dry-run allow subscribe a/%u/#";
+    let foreseen = two.ctl(add);
     assert_eq!(foreseen["closes"], true);
     assert_eq!(foreseen["connected"], 3);
     let expected = [("backend", "publishing"), ("tablet", "subscription")];
     assert_eq!(losers(&foreseen), expected, "{foreseen}");
-    assert_eq!(ctl(two, &["acl", "list"], "")["rules"], json!([]));
+    assert_eq!(two.ctl("acl list")["rules"], json!([]));
 
     // The first of them alone would end two connections.
     let rules = "allow publish user:backend #\nallow subscribe everybody a/%u/#\nallow subscribe user:bea b\n";
-    let from_input = ["acl", "add", "--file", "-"];
-    let foreseen = ctl(one, &[&from_input[..], &["--dry-run"]].concat(), rules);
+    let foreseen = one.try_ctl("acl add --file - --dry-run", rules).unwrap();
     assert_eq!(foreseen["losing"], 0, "{foreseen}");
-    let added = ctl(one, &from_input, rules);
+    let added = one.try_ctl("acl add --file -", rules).unwrap();
     assert_eq!(added["rules"].as_array().unwrap().len(), 3);
-    assert_eq!(ctl(one, &["acl", "list"], "")["rules"], added["rules"]);
+    assert_eq!(one.ctl("acl list")["rules"], added["rules"]);
     send("after").await;
     assert_eq!(next_text(&mut ann).await, "after");
     let sent = backend.publish("b", "to the group", QoS::AtLeastOnce, false, None);
     sent.await.unwrap();
     assert_eq!(next_text(&mut bea).await, "to the group");
 
-    let explain = |arguments: &[&str]| {
-        let told = ctl(three, &[&["explain"], arguments].concat(), "");
+    let explain = |arguments: &str| {
+        let told = three.ctl(&format!("explain {arguments}"));
         (told["allowed"] == true, told["rules"].clone())
     };
     let rule = |number: usize| json!([added["rules"][number]]);
-    let own = explain(&["subscribe", "ann", "a/ann/#"]);
+    let own = explain("subscribe ann a/ann/#");
     assert_eq!(own, (true, rule(1)));
-    assert_eq!(explain(&["subscribe", "ann", "a/#"]), (false, json!([])));
-    assert_eq!(explain(&["publish", "backend", "b"]), (true, rule(0)));
-    assert_eq!(explain(&["publish", "-", "b"]), (false, json!([])));
+    assert_eq!(explain("subscribe ann a/#"), (false, json!([])));
+    assert_eq!(explain("publish backend b"), (true, rule(0)));
+    assert_eq!(explain("publish - b"), (false, json!([])));
 
     let last = added["rules"][2]["id"].to_string();
-    let foreseen = ctl(three, &["acl", "remove", "--dry-run", &last], "");
+    let foreseen = three.ctl(&format!("acl remove --dry-run {last}"));
     assert_eq!(losers(&foreseen), [("tablet", "subscription")]);
     assert_eq!(foreseen["clients"][0]["filter"], "b");
 }

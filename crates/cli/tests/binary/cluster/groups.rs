@@ -8,43 +8,45 @@ use std::time::Instant;
 use bytes::Bytes;
 use magpie_client::{Client, Error, Options};
 use magpie_codec::{ProtocolVersion, QoS, ReasonCode, Text, TopicFilter, TopicName, Will};
+use magpie_tests::{Cluster, Node, PATIENCE, Response, Settings, within};
 use serde_json::{Value, json};
 
-use super::nodes::{Cluster, Node, PATIENCE};
-use super::rights::{connected, ctl, next_text};
+use super::rights::{connected, next_text};
 
 const QOS1: QoS = QoS::AtLeastOnce;
 const DENIED: ReasonCode = ReasonCode::NotAuthorized;
 
-const SMALL_LIMITS: &[(&str, &str)] = &[
-    ("MAGPIE_CLUSTER__HEARTBEAT", "1s"),
-    ("MAGPIE_PARTITIONS", "4"),
-    ("MAGPIE_CLUSTER__USER_MEMBERSHIPS_MAX", "3"),
-    ("MAGPIE_SESSION__MAX_SUBSCRIPTIONS_PER_CLIENT", "2"),
+const SMALL_LIMITS: Settings<'_> = &[
+    ("cluster.heartbeat", "1s"),
+    ("partitions", "4"),
+    ("cluster.user_memberships_max", "3"),
+    ("session.max_subscriptions_per_client", "2"),
 ];
 
-/// The status and the body of the response.
-pub(super) async fn api(node: &Node, method: &str, path: &str, body: &Value) -> (u16, Value) {
-    let body = if body.is_null() {
-        String::new()
-    } else {
-        body.to_string()
+/// The status and the body of the response. A null `body` is not sent.
+pub(super) fn api(node: &Node, method: &str, path: &str, body: &Value) -> (u16, Value) {
+    let body = match body {
+        Value::Null => String::new(),
+        body => body.to_string(),
     };
-    let answer = node.http(&format!("{method} /api/v1{path}"), &body).await;
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    (
-        head[9..12].parse().unwrap(),
-        serde_json::from_str(body).unwrap_or_default(),
-    )
+    let response = node.http.call(&format!("{method} {path}"), body);
+    (response.status, response.json())
+}
+
+/// Sends a request without a body, while the test's other futures keep running.
+async fn call_concurrently(node: &Node, request: String) -> Response {
+    let http = node.http.clone();
+    let calling = tokio::task::spawn_blocking(move || http.call(&request, ""));
+    calling.await.unwrap()
 }
 
 /// Runs `ctl`, and repeats it while a busy machine leaves the change unconfirmed.
-pub(super) fn change(node: &Node, arguments: &[&str]) -> Value {
+pub(super) fn change(node: &Node, arguments: &str) -> Value {
     let started = Instant::now();
     loop {
-        match node.ctl(arguments, "") {
-            (true, report) => return serde_json::from_str(&report).unwrap(),
-            (false, error) => assert!(
+        match node.try_ctl(arguments, "") {
+            Ok(report) => return report,
+            Err(error) => assert!(
                 error.contains("repeat the request") && started.elapsed() < 2 * PATIENCE,
                 "{arguments:?}: {error}"
             ),
@@ -53,24 +55,18 @@ pub(super) fn change(node: &Node, arguments: &[&str]) -> Value {
 }
 
 /// Adds the user ann and the superuser root, and makes the ACL deny all but `open/#`.
-pub(super) async fn close_cluster(nodes: &[Node]) {
-    ctl(&nodes[0], &["user", "add", "ann"], "ann\n");
-    ctl(&nodes[0], &["user", "add", "root", "--superuser"], "root\n");
-    ctl(&nodes[0], &["acl", "add", "allow", "all", "open/#"], "");
-    until_rules(nodes, 1).await;
+pub(super) fn close_cluster(nodes: &[Node]) {
+    nodes[0].add_user("ann", "ann");
+    nodes[0].add_user("root --superuser", "root");
+    nodes[0].ctl("acl add allow all open/#");
+    until_rules(nodes, 1);
 }
 
-pub(super) async fn until_rules(nodes: &[Node], count: usize) {
-    let started = Instant::now();
+pub(super) fn until_rules(nodes: &[Node], count: usize) {
     for node in nodes {
-        while api(node, "GET", "/acl", &Value::Null).await.1["rules"]
-            .as_array()
-            .unwrap()
-            .len()
-            != count
-        {
-            assert!(started.elapsed() < PATIENCE, "the rules do not arrive");
-        }
+        within(PATIENCE, "the rules arrive", || {
+            node.http.get("/acl")["total"] == count
+        });
     }
 }
 
@@ -103,11 +99,9 @@ fn column<'a>(page: &'a Value, name: &str) -> Vec<&'a str> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_call_adds_all_devices_of_a_user_and_one_removes_them() {
-    let cluster = Cluster::start_with(SMALL_LIMITS).await;
-    let [one, two, three] = &cluster.nodes[..] else {
-        panic!("three nodes");
-    };
-    close_cluster(&cluster.nodes).await;
+    let cluster = Cluster::new(SMALL_LIMITS).started();
+    let [one, two, three] = &cluster.nodes;
+    close_cluster(&cluster.nodes);
     let root = connected(one, "root", "root").await;
     // These two are older than the cluster's first membership.
     let mut phone = connected(two, "phone", "ann").await;
@@ -122,10 +116,10 @@ async fn one_call_adds_all_devices_of_a_user_and_one_removes_them() {
         .await
         .unwrap();
 
-    let join = ["membership", "add", "ann", "g/1/#"];
-    assert_eq!(change(three, &join)["warning"], Value::Null);
+    let join = "membership add ann g/1/#";
+    assert_eq!(change(three, join)["warning"], Value::Null);
     say(&root, "g/1/text", "first").await;
-    assert_eq!(change(one, &join)["unchanged"], 1);
+    assert_eq!(change(one, join)["unchanged"], 1);
     let mut tablet = connected(one, "tablet", "ann").await;
     let mut watch = connected(three, "watch", "ann").await;
     let mut page = device(two, "page");
@@ -160,12 +154,9 @@ async fn one_call_adds_all_devices_of_a_user_and_one_removes_them() {
     assert!(is_denied(
         &phone.publish("g/1/text", "mute", QOS1, false, None).await
     ));
-    assert_eq!(
-        ctl(two, &["explain", "publish", "ann", "g/1/text"], "")["allowed"],
-        false
-    );
-    change(one, &["membership", "add", "ann", "g/1/#", "--publish"]);
-    let why = ctl(two, &["explain", "publish", "ann", "g/1/text"], "");
+    assert_eq!(two.ctl("explain publish ann g/1/text")["allowed"], false);
+    change(one, "membership add ann g/1/# --publish");
+    let why = two.ctl("explain publish ann g/1/text");
     assert_eq!(
         (&why["allowed"], column(&why, "filter")),
         (&json!(true), vec!["g/1/#"])
@@ -182,14 +173,14 @@ async fn one_call_adds_all_devices_of_a_user_and_one_removes_them() {
         assert_eq!(next_text(client).await, "queued");
     }
 
-    change(one, &["membership", "remove", "ann", "g/1/#"]);
+    change(one, "membership remove ann g/1/#");
     say(&root, "g/1/typing", "secret").await;
     assert!(is_denied(
         &phone.publish("g/1/text", "mute", QOS1, false, None).await
     ));
-    let stored = ctl(two, &["sessions", "show", "watch"], "");
+    let stored = two.ctl("sessions show watch");
     assert!(!stored.to_string().contains("g/1"), "{stored}");
-    change(two, &join);
+    change(two, join);
     say(&root, "g/1/typing", "back").await;
     let mut watch = connected(two, "watch", "ann").await;
     for client in [&mut phone, &mut tablet, &mut page] {
@@ -199,25 +190,20 @@ async fn one_call_adds_all_devices_of_a_user_and_one_removes_them() {
     say(&root, "open/marker", "still subscribed").await;
     assert_eq!(next_text(&mut phone).await, "still subscribed");
 
-    ctl(one, &["acl", "add", "deny", "subscribe", "g/2/#"], "");
-    until_rules(&cluster.nodes, 2).await;
-    change(one, &["membership", "add", "ann", "g/2/#"]);
-    assert_eq!(
-        ctl(two, &["explain", "subscribe", "ann", "g/2/a"], "")["allowed"],
-        false
-    );
+    one.ctl("acl add deny subscribe g/2/#");
+    until_rules(&cluster.nodes, 2);
+    change(one, "membership add ann g/2/#");
+    assert_eq!(two.ctl("explain subscribe ann g/2/a")["allowed"], false);
     assert!(is_denied(&tablet.subscribe("g/2/a", QOS1).await));
     say(&root, "g/2/a", "denied").await;
     say(&root, "g/1/text", "allowed").await;
     assert_eq!(next_text(&mut tablet).await, "allowed");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
-    let cluster = Cluster::start_with(SMALL_LIMITS).await;
-    let [one, two, three] = &cluster.nodes[..] else {
-        panic!("three nodes");
-    };
+#[test]
+fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
+    let cluster = Cluster::new(SMALL_LIMITS).started();
+    let [one, two, three] = &cluster.nodes;
     let members = |count| {
         (0..count)
             .map(|it| json!({ "user": format!("u{it:04}"), "filter": "g/+" }))
@@ -228,8 +214,7 @@ async fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
         "POST",
         "/memberships",
         &json!({ "add": members(1000) }),
-    )
-    .await;
+    );
     assert_eq!(
         (status, &report["changed"]),
         (200, &json!(1000)),
@@ -241,13 +226,12 @@ async fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
         "GET",
         "/memberships?filter=g%2F%2B&limit=2&after=u0996",
         &Value::Null,
-    )
-    .await;
+    );
     assert_eq!(
         (column(&page, "user"), &page["next"]),
         (vec!["u0997", "u0998"], &json!("u0998"))
     );
-    let all = ctl(three, &["membership", "list", "--filter", "g/+"], "");
+    let all = three.ctl("membership list --filter g/+");
     assert_eq!(
         (column(&all, "user").len(), &all["next"]),
         (1000, &Value::Null)
@@ -256,7 +240,7 @@ async fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
     let add = ["a", "b", "c", "d"]
         .map(|it| json!({ "user": "u0001", "filter": it, "qos": 2, "history": "all" }));
     let changes = json!({ "add": add, "remove": [{ "user": "u0002", "filter": "g/+" }, { "user": "u0002", "filter": "a" }] });
-    let (_, report) = api(two, "POST", "/memberships", &changes).await;
+    let (_, report) = api(two, "POST", "/memberships", &changes);
     let counts = (
         &report["changed"],
         &report["unchanged"],
@@ -264,12 +248,10 @@ async fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
     );
     assert_eq!(counts, (&json!(3), &json!(1), &json!("d")), "{report}");
     assert_eq!(
-        api(one, "PUT", "/users/u0001/memberships/c", &Value::Null)
-            .await
-            .0,
+        api(one, "PUT", "/users/u0001/memberships/c", &Value::Null).0,
         409
     );
-    let groups = ctl(three, &["membership", "list", "--user", "u0001"], "");
+    let groups = three.ctl("membership list --user u0001");
     assert_eq!(column(&groups, "filter"), ["a", "b", "g/+"]);
     assert_eq!(column(&groups, "history"), ["all", "all", "joined"]);
     let starts = |at: usize| groups["memberships"][at]["since"].as_array().unwrap().len();
@@ -310,7 +292,7 @@ async fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
         ("PUT", "/users/a/memberships/a", json!({ "qos": 3 }), "qos"),
         ("GET", "/memberships", Value::Null, "filter"),
     ] {
-        let (status, error) = api(one, method, path, &body).await;
+        let (status, error) = api(one, method, path, &body);
         assert_eq!(
             (status, &error["field"]),
             (400, &json!(field)),
@@ -318,47 +300,41 @@ async fn memberships_are_changed_in_bulk_listed_limited_and_erased() {
         );
     }
 
-    let (_, erased) = api(one, "DELETE", "/users/u0001/data", &Value::Null).await;
+    let (_, erased) = api(one, "DELETE", "/users/u0001/data", &Value::Null);
     assert_eq!(erased["memberships"], 3, "{erased}");
-    let groups = ctl(two, &["membership", "list", "--user", "u0001"], "");
+    let groups = two.ctl("membership list --user u0001");
     assert!(column(&groups, "filter").is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_memberships_a_denied_user_reads_nothing_and_dropped_messages_are_counted() {
-    let cluster = Cluster::start().await;
-    let [one, two, _] = &cluster.nodes[..] else {
-        panic!("three nodes");
-    };
-    close_cluster(&cluster.nodes).await;
+    let cluster = Cluster::calm();
+    let [one, two, _] = &cluster.nodes;
+    close_cluster(&cluster.nodes);
     let root = connected(one, "root", "root").await;
     let phone = connected(two, "phone", "ann").await;
     phone.subscribe("open/g", QOS1).await.unwrap();
     phone.disconnect().await.unwrap();
     let rule =
         json!({ "effect": "deny", "action": "all", "who": "user:ann", "pattern": "open/g/#" });
-    let (_, deny) = api(one, "POST", "/acl", &rule).await;
-    let started = Instant::now();
-    while ctl(one, &["sessions", "show", "phone"], "")["subscriptions"][0]["resting"] != true {
-        assert!(
-            started.elapsed() < PATIENCE,
-            "the subscription is not suspended"
-        );
-    }
+    let (_, deny) = api(one, "POST", "/acl", &rule);
+    within(PATIENCE, "the subscription is suspended", || {
+        one.ctl("sessions show phone")["subscriptions"][0]["resting"] == true
+    });
     say(&root, "open/g", "secret").await;
-    api(one, "DELETE", &format!("/acl/{}", deny["id"]), &Value::Null).await;
-    until_rules(&cluster.nodes, 1).await;
-    ctl(one, &["user", "subscribe", "ann", "open/g"], "");
+    api(one, "DELETE", &format!("/acl/{}", deny["id"]), &Value::Null);
+    until_rules(&cluster.nodes, 1);
+    one.ctl("user subscribe ann open/g");
     say(&root, "open/g", "back").await;
     let mut phone = connected(two, "phone", "ann").await;
     assert_eq!(next_text(&mut phone).await, "back");
     phone.disconnect().await.unwrap();
 
     // Like an outdated token, a rule that names nobody is checked only when the client connects.
-    ctl(one, &["acl", "add", "deny", "subscribe", "open/g"], "");
-    until_rules(&cluster.nodes, 2).await;
+    one.ctl("acl add deny subscribe open/g");
+    until_rules(&cluster.nodes, 2);
     say(&root, "open/g", "dropped").await;
     let _phone = connected(two, "phone", "ann").await;
-    let lost = &ctl(one, &["sessions", "show", "phone"], "")["lost_messages"];
+    let lost = &one.ctl("sessions show phone")["lost_messages"];
     assert_eq!(lost, 1);
 }

@@ -2,14 +2,14 @@
 
 use magpie_client::Client;
 use magpie_codec::QoS;
+use magpie_tests::{Cluster, Node};
 use serde_json::{Value, json};
 
 use super::groups::{api, change, close_cluster, until_rules};
-use super::nodes::{Cluster, Node};
-use super::rights::{connected, ctl, next_text};
+use super::rights::{connected, next_text};
 
-async fn get(node: &Node, path: &str) -> (u16, Value) {
-    api(node, "GET", &format!("/messages/{path}"), &Value::Null).await
+fn get(node: &Node, path: &str) -> (u16, Value) {
+    api(node, "GET", &format!("/messages/{path}"), &Value::Null)
 }
 
 async fn request(client: &mut Client, topic: &str, request: &'static str) -> Value {
@@ -25,19 +25,19 @@ async fn request(client: &mut Client, topic: &str, request: &'static str) -> Val
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_acknowledged_message_is_in_the_next_page_of_every_node() {
-    let mut cluster = Cluster::start_with(&[("MAGPIE_PARTITIONS", "4")]).await;
+    let mut cluster = Cluster::new(&[("partitions", "4")]).started();
     let nodes = &cluster.nodes;
-    assert_eq!(get(&nodes[0], "chat%2Fa").await.0, 404);
-    ctl(&nodes[0], &["history", "set", "chat/#", "--for", "1h"], "");
-    close_cluster(nodes).await;
-    ctl(&nodes[0], &["acl", "add", "allow", "history", "chat/a"], "");
-    until_rules(nodes, 2).await;
+    assert_eq!(get(&nodes[0], "chat%2Fa").0, 404);
+    nodes[0].ctl("history set chat/# --for 1h");
+    close_cluster(nodes);
+    nodes[0].ctl("acl add allow history chat/a");
+    until_rules(nodes, 2);
     let mut ann = connected(&nodes[2], "phone", "ann").await;
     let mut ids = Vec::new();
     for round in 0..30 {
         let message = json!({"topic": "chat/a", "payload": round.to_string(), "sender": "ben"});
-        let id = api(&nodes[round % 3], "POST", "/publish", &message).await.1["id"].take();
-        let (_, mut page) = get(&nodes[(round + 1) % 3], "chat%2Fa?limit=1").await;
+        let id = api(&nodes[round % 3], "POST", "/publish", &message).1["id"].take();
+        let (_, mut page) = get(&nodes[(round + 1) % 3], "chat%2Fa?limit=1");
         assert_eq!(
             [&page["messages"][0]["id"], &page["messages"][0]["sender"]],
             [&id, &message["sender"]]
@@ -52,16 +52,15 @@ async fn an_acknowledged_message_is_in_the_next_page_of_every_node() {
     }
     for topic in ["$history/chat/a", "$from/gap"] {
         let forged = json!({"topic": topic});
-        assert_eq!(api(&nodes[0], "POST", "/publish", &forged).await.0, 400);
+        assert_eq!(api(&nodes[0], "POST", "/publish", &forged).0, 400);
     }
-    let explained = ctl(&nodes[0], &["explain", "publish", "ann", "$from/gap"], "");
+    let explained = nodes[0].ctl("explain publish ann $from/gap");
     assert!(
         explained["why"].to_string().contains("only nodes"),
         "{explained}"
     );
 
-    let allowed =
-        |topic| ctl(&nodes[1], &["explain", "history", "ann", topic], "")["allowed"].take();
+    let allowed = |topic| nodes[1].ctl(&format!("explain history ann {topic}"))["allowed"].take();
     assert_eq!(
         ["chat/a", "chat/b", "open/a"].map(allowed),
         [true, false, false]
@@ -69,7 +68,7 @@ async fn an_acknowledged_message_is_in_the_next_page_of_every_node() {
     for (history, code) in [("none", json!("not_authorized")), ("all", Value::Null)] {
         change(
             &nodes[0],
-            &["membership", "add", "ann", "chat/b", "--history", history],
+            &format!("membership add ann chat/b --history {history}"),
         );
         assert_eq!(allowed("chat/b"), code.is_null());
         assert_eq!(request(&mut ann, "chat/b", "").await["code"], code);
@@ -83,7 +82,7 @@ async fn an_acknowledged_message_is_in_the_next_page_of_every_node() {
         ("chat%2Fa?from=noon", 400, Some("from")),
         ("chat%2Fa?from=2001-01-01T02:00:00+02:00", 200, None),
     ] {
-        let (found, body) = get(&nodes[1], path).await;
+        let (found, body) = get(&nodes[1], path);
         assert_eq!(
             (found, body["field"].as_str()),
             (status, field),
@@ -91,19 +90,19 @@ async fn an_acknowledged_message_is_in_the_next_page_of_every_node() {
         );
     }
     assert_eq!(
-        get(&nodes[1], &format!("chat%2Fa/{}", ids[7])).await.1["payload"],
+        get(&nodes[1], &format!("chat%2Fa/{}", ids[7])).1["payload"],
         "7"
     );
 
     cluster.nodes[0].kill();
     let path = format!("chat%2Fa?after={}", ids[0]);
-    let mut page = get(&cluster.nodes[1], &path).await;
+    let mut page = get(&cluster.nodes[1], &path);
     for _ in 0..100 {
         if page.0 != 503 {
             break;
         }
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-        page = get(&cluster.nodes[1], &path).await;
+        page = get(&cluster.nodes[1], &path);
     }
     let found = page.1["messages"].as_array().unwrap().iter();
     assert_eq!(

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use magpie_client::{Client, Options};
 use magpie_codec::{ProtocolVersion, QoS};
+use magpie_tests::Cluster;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-
-use super::nodes::Cluster;
 
 /// Without a message for so long, the rest counts as lost.
 const HEARD_WITHIN: Duration = Duration::from_secs(20);

@@ -1,36 +1,20 @@
 //! What the metrics tell of messages that a limit removes.
 
-use std::time::Duration;
-
 use magpie_client::Client;
 use magpie_codec::{ProtocolVersion, QoS, Text};
-use tokio::time::{sleep, timeout};
+use magpie_tests::{Cluster, PATIENCE, Settings, within};
 
-use super::nodes::{Cluster, PATIENCE};
-
-const HASTY: &[(&str, &str)] = &[
-    ("MAGPIE_CLUSTER__LOG_RETAIN", "1500ms"),
-    ("MAGPIE_CLUSTER__MESSAGE_HOLD_AGE", "1s"),
-    ("MAGPIE_CLUSTER__OUTBOX_BYTES_MAX", "64KiB"),
-    ("MAGPIE_CLUSTER__QUORUM_LOST_AFTER", "6s"),
-    ("MAGPIE_CLUSTER__DOWN_AFTER", "30s"),
+const HASTY: Settings<'_> = &[
+    ("cluster.log_retain", "1500ms"),
+    ("cluster.message_hold_age", "1s"),
+    ("cluster.outbox_bytes_max", "64KiB"),
+    ("cluster.quorum_lost_after", "6s"),
+    ("cluster.down_after", "30s"),
 ];
-
-/// A counter, over all nodes and labels.
-pub(super) async fn total(cluster: &Cluster, counter: &str) -> u64 {
-    let mut total = 0;
-    for node in &cluster.nodes {
-        let metrics = node.http("GET /metrics", "").await;
-        let series = metrics.lines().filter(|line| line.starts_with(counter));
-        let values = series.map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap());
-        total += values.sum::<u64>();
-    }
-    total
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_loss_that_the_outbox_has_no_room_for_is_counted_as_untold() {
-    let cluster = Cluster::start_with(HASTY).await;
+    let cluster = Cluster::new(HASTY).started();
     let mut options = cluster.nodes[0].options(ProtocolVersion::V5);
     options.client_id = Text::from_static("phone");
     options.clean_start = false;
@@ -44,17 +28,12 @@ async fn a_loss_that_the_outbox_has_no_room_for_is_counted_as_untold() {
     for (topic, expected) in [("inbox/short", [1, 0]), (long.as_str(), [2, 1])] {
         let published = writer.publish(topic, "", QoS::AtLeastOnce, false, None);
         published.await.unwrap();
-        let mut counted = [0; 2];
-        let as_expected = async {
-            while counted != expected {
-                sleep(Duration::from_millis(200)).await;
-                counted = [
-                    total(&cluster, "magpie_messages_lost_total").await,
-                    total(&cluster, "magpie_messages_lost_untold_total").await,
-                ];
-            }
-        };
-        let outcome = timeout(PATIENCE, as_expected).await;
-        assert!(outcome.is_ok(), "{counted:?} are not {expected:?}");
+        let counters = [
+            "magpie_messages_lost_total",
+            "magpie_messages_lost_untold_total",
+        ];
+        within(PATIENCE, &format!("the counters are {expected:?}"), || {
+            counters.map(|it| cluster.total(it)) == expected
+        });
     }
 }

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use magpie_client::{Client, Incoming};
 use magpie_codec::{ProtocolVersion, QoS};
+use magpie_tests::{Cluster, PATIENCE, Settings};
 use tokio::time::{sleep, timeout};
 
-use super::nodes::{Cluster, PATIENCE};
 use super::probes::{is_probe, next, reached};
 
 const VERSIONS: [ProtocolVersion; 2] = [ProtocolVersion::V3_1_1, ProtocolVersion::V5];
@@ -16,7 +16,7 @@ const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_pair_of_nodes_in_every_way() {
-    let cluster = Cluster::shared().await;
+    let cluster = Cluster::shared();
     let filters = ["pairs/exact", "pairs/plus/+/end", "pairs/hash/#"];
     let topics = ["pairs/exact", "pairs/plus/any/end", "pairs/hash/a/b"];
     let mut subscribers = Vec::new();
@@ -68,7 +68,7 @@ async fn every_pair_of_nodes_in_every_way() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thousand_pipelined_arrive_in_order() {
-    let cluster = Cluster::shared().await;
+    let cluster = Cluster::shared();
     for version in VERSIONS {
         for qos in QOS {
             let mut subscriber = cluster.nodes[2].client(version).await;
@@ -97,7 +97,7 @@ async fn a_thousand_pipelined_arrive_in_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_payloads_arrive_whole() {
-    let cluster = Cluster::shared().await;
+    let cluster = Cluster::shared();
     let payload: Bytes = (0..250_000_u32)
         .map(|number| number.wrapping_mul(2_654_435_761).to_be_bytes()[0])
         .collect();
@@ -132,7 +132,7 @@ async fn large_payloads_arrive_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_share_group_gets_each_message_once() {
     const JOBS: usize = 90;
-    let cluster = Cluster::shared().await;
+    let cluster = Cluster::shared();
     for qos in QOS {
         let mut members = Vec::new();
         for node in &cluster.nodes {
@@ -183,7 +183,7 @@ async fn a_share_group_gets_each_message_once() {
 /// P2: what is published after the SUBACK is delivered, whatever the filter and the nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_missed_that_is_published_right_after_the_suback() {
-    let cluster = Cluster::shared().await;
+    let cluster = Cluster::shared();
     let mut subscribers = Vec::new();
     let mut publishers = Vec::new();
     for node in &cluster.nodes {
@@ -222,14 +222,14 @@ async fn nothing_is_missed_that_is_published_right_after_the_suback() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retained_message_that_somebody_heard_of_is_there_on_every_node() {
     /// No SUBSCRIBE is to give up waiting on a slow machine.
-    const PATIENT: &[(&str, &str)] = &[
-        ("MAGPIE_CLUSTER__HEARTBEAT", "1s"),
-        ("MAGPIE_CLUSTER__QUORUM_LOST_AFTER", "20s"),
-        ("MAGPIE_CLUSTER__DOWN_AFTER", "60s"),
-        ("MAGPIE_PARTITIONS", "4"),
+    const PATIENT: Settings<'_> = &[
+        ("cluster.heartbeat", "1s"),
+        ("cluster.quorum_lost_after", "20s"),
+        ("cluster.down_after", "60s"),
+        ("partitions", "4"),
     ];
     // Not shared: its ballast would hold up the others.
-    let cluster = Cluster::start_with(PATIENT).await;
+    let cluster = Cluster::new(PATIENT).started();
     let (mut writers, mut listeners, mut sinks) = (Vec::new(), Vec::new(), Vec::new());
     for (number, node) in cluster.nodes.iter().enumerate() {
         writers.push(node.client(ProtocolVersion::V5).await);

@@ -4,18 +4,9 @@ use std::time::{Duration, Instant};
 
 use magpie_client::{Client, Options};
 use magpie_codec::{MessageProperties, ProtocolVersion, QoS, Text, TopicName, Will};
+use magpie_tests::{Cluster, Node, PATIENCE, within};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
-
-use super::nodes::{Cluster, Node, PATIENCE, free_ports};
-
-/// A GET that succeeds.
-pub(super) async fn get(node: &Node, path: &str) -> Value {
-    let answer = node.http(&format!("GET /api/v1{path}"), "").await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{path}: {answer}");
-    let (_, body) = answer.split_once("\r\n\r\n").unwrap();
-    serde_json::from_str(body).unwrap()
-}
 
 fn options(node: &Node, id: &str) -> Options {
     let mut options = node.options(ProtocolVersion::V5);
@@ -32,7 +23,7 @@ pub(super) fn column<'a>(answer: &'a Value, list: &str, field: &str) -> Vec<&'a 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_tells_of_the_clients_of_all_and_who_is_missing() {
-    let mut cluster = Cluster::start_with(&[]).await;
+    let mut cluster = Cluster::new(&[]).started();
     let mut clients = Vec::new();
     for number in 0..9 {
         let node = &cluster.nodes[number % 3];
@@ -43,7 +34,9 @@ async fn any_node_tells_of_the_clients_of_all_and_who_is_missing() {
         let mut seen = Vec::new();
         let mut after = String::new();
         loop {
-            let page = get(asked, &format!("/clients?nodes=all&limit=4{after}")).await;
+            let page = asked
+                .http
+                .get(&format!("/clients?nodes=all&limit=4{after}"));
             assert_eq!(page["total"], 9);
             assert_eq!(page["missing"].as_array().unwrap().len(), 0, "{page}");
             let rows = column(&page, "clients", "id").into_iter();
@@ -57,23 +50,15 @@ async fn any_node_tells_of_the_clients_of_all_and_who_is_missing() {
         let expected = (0..9).map(|number| format!("phone{number} node{}", number % 3 + 1));
         assert_eq!(seen, expected.collect::<Vec<_>>());
         // As 0.1.0 answers.
-        let own = get(asked, "/clients").await;
+        let own = asked.http.get("/clients");
         assert_eq!(own["total"], 3);
         assert_eq!(own.get("missing"), None);
         assert_eq!(own["clients"][0].get("node"), None);
     }
     cluster.nodes[2].kill();
-    let page = get(&cluster.nodes[0], "/clients?nodes=all&prefix=phone").await;
+    let page = cluster.nodes[0].http.get("/clients?nodes=all&prefix=phone");
     assert_eq!(column(&page, "missing", "node"), ["node3"], "{page}");
     assert_eq!(page["total"], 6);
-}
-
-/// A POST or DELETE that succeeds.
-async fn send(node: &Node, request: &str, body: &str) -> Value {
-    let answer = node.http(request, body).await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{request}: {answer}");
-    let (_, body) = answer.split_once("\r\n\r\n").unwrap();
-    serde_json::from_str(body).unwrap()
 }
 
 async fn subscribe(client: &Client, filter: &str) {
@@ -83,16 +68,12 @@ async fn subscribe(client: &Client, filter: &str) {
 
 /// Two devices of ann, and ben's; one of ann's is away with its session.
 pub(super) async fn chat(cluster: &Cluster) -> Vec<Client> {
-    let (done, text) = cluster.nodes[0].ctl(&["user", "add", "ann"], "ann's\n");
-    assert!(done, "{text}");
-    let (done, text) = cluster.nodes[0].ctl(&["user", "add", "ben"], "ben's\n");
-    assert!(done, "{text}");
+    cluster.nodes[0].add_user("ann", "ann's");
+    cluster.nodes[0].add_user("ben", "ben's");
     for node in &cluster.nodes {
-        let deadline = Instant::now() + PATIENCE;
-        while get(node, "/users").await["total"] != 2 {
-            assert!(Instant::now() < deadline, "the users are not known");
-            sleep(Duration::from_millis(10)).await;
-        }
+        within(PATIENCE, "the users are known", || {
+            node.http.get("/users")["total"] == 2
+        });
     }
     let connect = async |at: usize, user: &str, id: &str, expiry_s: u32| {
         let mut options = options(&cluster.nodes[at], id);
@@ -125,7 +106,7 @@ pub(super) async fn chat(cluster: &Cluster) -> Vec<Client> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_tells_of_a_user_and_of_a_topic() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::calm();
     let _connected = chat(&cluster).await;
     for asked in &cluster.nodes {
         for (client, filters) in [
@@ -134,11 +115,11 @@ async fn any_node_tells_of_a_user_and_of_a_topic() {
             ("ann-tablet", &["$share/workers/chat/#", "chat/+/inbox"]),
             ("ben-phone", &["chat/ben/#"]),
         ] {
-            let told = get(asked, &format!("/clients/{client}/subscriptions")).await;
+            let told = asked.http.get(&format!("/clients/{client}/subscriptions"));
             assert_eq!(column(&told, "subscriptions", "filter"), filters, "{told}");
             assert_eq!(told["subscriptions"][0]["qos"], 1);
         }
-        let told = get(asked, "/users/ann/devices").await;
+        let told = asked.http.get("/users/ann/devices");
         assert_eq!(
             column(&told, "devices", "client"),
             ["ann-phone", "ann-tablet"]
@@ -156,7 +137,7 @@ async fn any_node_tells_of_a_user_and_of_a_topic() {
         assert!(phone["last_seen_ms"].is_u64() && phone["connected_at_ms"].is_null());
 
         let users = r#"{"users": ["zoe", "ben", "ann", "ben"]}"#;
-        let told = send(asked, "POST /api/v1/online", users).await;
+        let told = asked.http.expect("POST /online", users, 200);
         assert_eq!(told["online"], serde_json::json!(["ben", "ann"]));
 
         let expected = [
@@ -167,7 +148,7 @@ async fn any_node_tells_of_a_user_and_of_a_topic() {
         let mut after = String::new();
         for (at, expected) in expected.iter().enumerate() {
             let path = format!("/receivers?topic=chat/ann/inbox&limit=1{after}");
-            let told = get(asked, &path).await;
+            let told = asked.http.get(&path);
             let row =
                 ["client", "node", "filter"].map(|field| column(&told, "receivers", field)[0]);
             assert_eq!(row.join(" "), *expected);
@@ -180,20 +161,18 @@ async fn any_node_tells_of_a_user_and_of_a_topic() {
             after = format!("&after={next}");
         }
     }
-    let (done, text) = cluster.nodes[0].ctl(&["clients", "show", "ann-tablet"], "");
-    assert!(done, "{text}");
-    let shown: Value = serde_json::from_str(&text).unwrap();
-    assert_eq!(shown["client"]["node"], "node2", "{text}");
+    let shown = cluster.nodes[0].ctl("clients show ann-tablet");
+    assert_eq!(shown["client"]["node"], "node2", "{shown}");
     assert_eq!(
         shown["subscriptions"].as_array().unwrap().len(),
         2,
-        "{text}"
+        "{shown}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_user_has_goes_at_once_and_what_others_have_stays() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::calm();
     let mut connected = chat(&cluster).await;
     let (ann, ben) = (&connected[0], &connected[1]);
     for (client, topic, qos) in [
@@ -208,31 +187,34 @@ async fn what_a_user_has_goes_at_once_and_what_others_have_stays() {
     }
     // What was published at QoS 0 has reached the node.
     subscribe(ann, "any").await;
-    let (done, text) = cluster.nodes[2].ctl(&["user", "erase", "ann"], "");
-    assert!(done, "{text}");
-    let told: Value = serde_json::from_str(&text).unwrap();
+    let told = cluster.nodes[2].ctl("user erase ann");
     let counts = ["sessions", "connections", "retained"].map(|name| told[name].as_u64());
     // The tablet's will is retained when its connection is closed.
-    assert_eq!(counts, [Some(2), Some(1), Some(3)], "{text}");
+    assert_eq!(counts, [Some(2), Some(1), Some(3)], "{told}");
     let ended = async { while connected[0].next().await.is_ok() {} };
     timeout(PATIENCE, ended).await.unwrap();
     for asked in &cluster.nodes {
-        let told = get(asked, "/users/ann/devices").await;
+        let told = asked.http.get("/users/ann/devices");
         assert_eq!(column(&told, "devices", "client"), [""; 0]);
-        let told = get(asked, "/retained").await;
+        let told = asked.http.get("/retained");
         let left = ["of/ben", "of/both"];
         assert_eq!(column(&told, "messages", "topic"), left);
-        let told = get(asked, "/users/ben/devices").await;
+        let told = asked.http.get("/users/ben/devices");
         assert_eq!(column(&told, "devices", "node"), ["node3"]);
     }
-    let again = cluster.nodes[0].ctl(&["user", "erase", "ann"], "");
-    assert!(again.0 && again.1.contains("\"sessions\": 0"), "{again:?}");
+    assert_eq!(cluster.nodes[0].ctl("user erase ann")["sessions"], 0);
 }
 
 /// By default each node's API listens on the loopback of its machine: `ctl` asks one node, which asks the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn ctl_needs_to_reach_one_node_only() {
-    let cluster = Cluster::start_apart().await;
+    let mut cluster = Cluster::new(Cluster::CALM);
+    for node in &mut cluster.nodes {
+        let token = format!("the token of {}", node.port);
+        node.set("api_token", &token);
+        node.use_token(&token);
+    }
+    cluster.start();
     let mut clients = Vec::new();
     for (node, id) in cluster.nodes.iter().zip(["near", "far", "farther"]) {
         let client = Client::connect(options(node, id)).await.unwrap();
@@ -240,13 +222,7 @@ async fn ctl_needs_to_reach_one_node_only() {
         clients.push(client);
     }
     let node = &cluster.nodes[0];
-    let ctl = |arguments: &[&str]| -> Value {
-        let (done, text) = node.ctl(arguments, "");
-        assert!(done, "{arguments:?}: {text}");
-        serde_json::from_str(&text).unwrap()
-    };
-    let add = ["acl", "add", "--dry-run", "deny", "subscribe", "a/#"];
-    let foreseen = ctl(&add);
+    let foreseen = node.ctl("acl add --dry-run deny subscribe a/#");
     assert_eq!(foreseen["connected"], 3, "{foreseen}");
     assert_eq!(foreseen["losing"], 3, "{foreseen}");
     assert_eq!(foreseen["silent"], serde_json::json!([]));
@@ -254,34 +230,18 @@ async fn ctl_needs_to_reach_one_node_only() {
     places.sort_unstable();
     assert_eq!(places, ["node1", "node2", "node3"]);
 
-    let kicked = ctl(&["kick", "farther"]);
+    let kicked = node.ctl("kick farther");
     let expected = serde_json::json!({ "kicked": "farther", "node": "node3" });
     assert_eq!(kicked, expected);
     let ended = async { while clients[2].next().await.is_ok() {} };
     timeout(PATIENCE, ended).await.unwrap();
-    let (done, text) = node.ctl(&["kick", "nobody"], "");
-    assert!(!done && text.contains("no client \"nobody\""), "{text}");
-}
-
-/// A node on its own, with a configuration file.
-async fn alone(home: &std::path::Path, config: &str) -> Node {
-    let file = home.join("magpie.toml");
-    std::fs::write(&file, config).unwrap();
-    let flags = ["--config", file.to_str().unwrap()];
-    let mut node = Node::alone(home, free_ports(3), &flags);
-    node.start();
-    let deadline = Instant::now() + PATIENCE;
-    while !node.is_ready().await {
-        assert!(Instant::now() < deadline, "the node is not ready");
-        sleep(Duration::from_millis(50)).await;
-    }
-    node
+    let text = node.try_ctl("kick nobody", "").unwrap_err();
+    assert!(text.contains("no client \"nobody\""), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_has_expired_makes_room_and_what_has_none_is_an_alarm() {
-    let home = tempfile::TempDir::new().unwrap();
-    let node = alone(home.path(), "partitions = 1\n[cluster]\nretained_max = 1").await;
+    let node = Node::new(&[("partitions", "1"), ("cluster.retained_max", "1")]).started();
     let client = node.client(ProtocolVersion::V5).await;
     let properties = MessageProperties {
         expiry_interval_s: Some(1),
@@ -298,31 +258,28 @@ async fn what_has_expired_makes_room_and_what_has_none_is_an_alarm() {
         assert!(Instant::now() < deadline, "{error}");
         sleep(Duration::from_millis(100)).await;
     }
-    let (done, text) = node.ctl(&["retained", "clear", "short"], "");
-    assert!(!done && text.contains("no retained message"), "{text}");
+    let text = node.try_ctl("retained clear short", "").unwrap_err();
+    assert!(text.contains("no retained message"), "{text}");
 
     retain("one too many", QoS::AtMostOnce, None).await.unwrap();
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let told = get(&node, "/alarms").await;
+    within(PATIENCE, "the alarm", || {
+        let told = node.http.get("/alarms");
         let alarms = column(&told, "alarms", "text");
-        if alarms.iter().any(|it| it.contains("were not retained")) {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{told}");
-        sleep(Duration::from_millis(50)).await;
-    }
+        alarms.iter().any(|it| it.contains("were not retained"))
+    });
 }
 
 /// Counting stops at some 64 MiB.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_too_much_to_count_is_told_as_a_part() {
     const COUNTED_WITHIN: Duration = Duration::from_secs(180);
-    let home = tempfile::TempDir::new().unwrap();
-    let config = "allow_anonymous = true\npartitions = 1\n[session]\nmax_packet_size = \"8MiB\"";
-    let node = alone(home.path(), config).await;
-    let (done, text) = node.ctl(&["user", "add", "ann"], "ann's\n");
-    assert!(done, "{text}");
+    let settings = [
+        ("allow_anonymous", "true"),
+        ("partitions", "1"),
+        ("session.max_packet_size", "8MiB"),
+    ];
+    let node = Node::new(&settings).started();
+    node.add_user("ann", "ann's");
     let mut options = options(&node, "phone");
     options.username = Some(Text::from_static("ann"));
     options.password = Some("ann's".into());
@@ -332,37 +289,28 @@ async fn what_is_too_much_to_count_is_told_as_a_part() {
     phone.disconnect().await.unwrap();
     let backend = node.client(ProtocolVersion::V5).await;
     // A count that takes two seconds is left out, which happens on a busy machine.
-    let waiting = async || loop {
-        let device = get(&node, "/users/ann/devices").await["devices"][0].clone();
-        if !device["waiting_complete"].is_null() {
-            break device;
-        }
+    let waiting = || {
+        let mut device = Value::Null;
+        within(COUNTED_WITHIN, "the queue is counted", || {
+            device = node.http.get("/users/ann/devices")["devices"][0].take();
+            !device["waiting_complete"].is_null()
+        });
+        device
     };
-    let waiting = async || timeout(COUNTED_WITHIN, waiting()).await.unwrap();
     let large = bytes::Bytes::from(vec![b'x'; 7 << 20]);
     for sent in 0..12 {
         if sent == 5 {
-            let device = waiting().await;
+            let device = waiting();
             assert_eq!(device["waiting_messages"], 5);
             assert_eq!(device["waiting_complete"], true);
         }
         let sent = backend.publish("a", large.clone(), QoS::AtLeastOnce, false, None);
         sent.await.unwrap();
     }
-    let device = waiting().await;
+    let device = waiting();
     assert_eq!(device["waiting_complete"], false, "{device}");
     assert!(device["waiting_messages"].as_u64().unwrap() < 12);
-    let address = format!("127.0.0.1:{}", node.http);
-    let started = Instant::now();
-    loop {
-        let shown = std::process::Command::new(env!("CARGO_BIN_EXE_magpie"))
-            .args(["ctl", "user", "devices", "ann", "--http", &address])
-            .output()
-            .unwrap();
-        let shown = String::from_utf8(shown.stdout).unwrap();
-        if shown.contains("at least") {
-            break;
-        }
-        assert!(started.elapsed() < COUNTED_WITHIN, "{shown}");
-    }
+    within(COUNTED_WITHIN, "ctl shows a lower bound", || {
+        node.run("ctl user devices ann").1.contains("at least")
+    });
 }

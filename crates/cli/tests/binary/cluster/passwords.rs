@@ -1,30 +1,15 @@
 //! Verified passwords are shared between nodes, so that a failover costs no slow checks.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use magpie_client::Client;
 use magpie_codec::ProtocolVersion;
+use magpie_tests::{Cluster, Node, PATIENCE, Settings, eventually, within};
 use tokio::time::sleep;
-
-use super::nodes::{Cluster, Node, PATIENCE};
 
 const HASHED: &str = "magpie_auth_password_checks_total{by=\"hash\"}";
 const CACHED: &str = "magpie_auth_password_checks_total{by=\"cache\"}";
 const ENTRIES: &str = "magpie_auth_password_cache_entries";
-
-async fn metric(node: &Node, name: &str) -> u64 {
-    let all = node.http("GET /metrics", "").await;
-    let value = all.lines().find_map(|line| line.strip_prefix(name));
-    value.unwrap().trim().parse().unwrap()
-}
-
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let started = Instant::now();
-    while !holds().await {
-        assert!(started.elapsed() < PATIENCE, "{what}");
-        sleep(Duration::from_millis(20)).await;
-    }
-}
 
 async fn login(node: &Node, password: &'static str) -> Option<Client> {
     let mut options = node.options(ProtocolVersion::V5);
@@ -33,84 +18,76 @@ async fn login(node: &Node, password: &'static str) -> Option<Client> {
     Client::connect(options).await.ok()
 }
 
-async fn with_anna(settings: &'static [(&str, &str)]) -> Cluster {
-    let cluster = Cluster::start_with(settings).await;
-    let (succeeded, text) = cluster.nodes[0].ctl(&["user", "add", "anna"], "secret\n");
-    assert!(succeeded, "{text}");
+fn with_anna(settings: Settings<'_>) -> Cluster {
+    let cluster = Cluster::new(settings).started();
+    cluster.nodes[0].add_user("anna", "secret");
     for node in &cluster.nodes {
-        let has_anna = async || node.http("GET /api/v1/users", "").await.contains("anna");
-        until("the user is known", has_anna).await;
+        let has_anna = || node.http.get("/users").to_string().contains("anna");
+        within(PATIENCE, "the user is known", has_anna);
     }
     cluster
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failover_and_a_restart_hash_no_password_and_a_change_counts_at_once() {
-    let mut cluster = with_anna(&[("MAGPIE_AUTH__PASSWORD_SHARING", "always")]).await;
+    let mut cluster = with_anna(&[("auth.password_sharing", "always")]);
     assert!(login(&cluster.nodes[0], "secret").await.is_some());
-    assert_eq!(metric(&cluster.nodes[0], HASHED).await, 1);
+    assert_eq!(cluster.nodes[0].http.metric(HASHED).unwrap(), 1);
     for node in &cluster.nodes {
-        until("the entry is shared", async || {
-            metric(node, ENTRIES).await == 1
-        })
-        .await;
+        within(PATIENCE, "the entry is shared", || {
+            node.http.metric(ENTRIES).unwrap() == 1
+        });
     }
     cluster.nodes[0].kill();
     let survivor = &cluster.nodes[1];
-    until("a survivor serves", async || {
+    eventually(PATIENCE, "a survivor serves", async || {
         login(survivor, "secret").await.is_some()
     })
     .await;
-    assert_eq!(metric(survivor, HASHED).await, 0);
+    assert_eq!(survivor.http.metric(HASHED).unwrap(), 0);
 
-    cluster.nodes[0].start();
-    cluster.wait_ready().await;
+    cluster.start();
     let restarted = &cluster.nodes[0];
-    until("the cache is fetched", async || {
-        metric(restarted, ENTRIES).await == 1
-    })
-    .await;
-    until("it serves", async || {
+    within(PATIENCE, "the cache is fetched", || {
+        restarted.http.metric(ENTRIES).unwrap() == 1
+    });
+    eventually(PATIENCE, "it serves", async || {
         login(restarted, "secret").await.is_some()
     })
     .await;
-    assert_eq!(metric(restarted, HASHED).await, 0);
-    assert!(metric(restarted, CACHED).await >= 1);
+    assert_eq!(restarted.http.metric(HASHED).unwrap(), 0);
+    assert!(restarted.http.metric(CACHED).unwrap() >= 1);
     assert!(login(restarted, "wrong").await.is_none());
 
-    let (succeeded, text) = restarted.ctl(&["user", "passwd", "anna"], "changed\n");
-    assert!(succeeded, "{text}");
+    restarted.try_ctl("user passwd anna", "changed\n").unwrap();
     assert!(login(restarted, "secret").await.is_none());
     assert!(login(restarted, "changed").await.is_some());
-    let (succeeded, text) = restarted.ctl(&["user", "add", "bert"], "other\n");
-    assert!(succeeded, "{text}");
-    let (succeeded, text) = restarted.ctl(&["user", "remove", "anna", "--yes"], "");
-    assert!(succeeded, "{text}");
+    restarted.add_user("bert", "other");
+    restarted.ctl("user remove anna --yes");
     assert!(login(restarted, "changed").await.is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_tls_nothing_is_shared_and_an_entry_lasts_while_its_client_is_connected() {
-    let cluster = with_anna(&[("MAGPIE_AUTH__PASSWORD_MEMORY", "1s")]).await;
-    let [one, two, _] = &cluster.nodes[..] else {
-        panic!("three nodes");
-    };
+    let cluster = with_anna(&[("auth.password_memory", "1s")]);
+    let [one, two, _] = &cluster.nodes;
     let first = login(one, "secret").await.unwrap();
-    until("the entry is counted", async || {
-        metric(one, ENTRIES).await == 1
-    })
-    .await;
+    within(PATIENCE, "the entry is counted", || {
+        one.http.metric(ENTRIES).unwrap() == 1
+    });
     sleep(Duration::from_secs(3)).await;
     assert!(login(one, "secret").await.is_some());
     assert_eq!(
-        (metric(one, HASHED).await, metric(one, CACHED).await),
+        (
+            one.http.metric(HASHED).unwrap(),
+            one.http.metric(CACHED).unwrap()
+        ),
         (1, 1)
     );
     assert!(login(two, "secret").await.is_some());
-    assert_eq!(metric(two, HASHED).await, 1);
+    assert_eq!(two.http.metric(HASHED).unwrap(), 1);
     drop(first);
-    until("the entry expires", async || {
-        metric(one, ENTRIES).await == 0
-    })
-    .await;
+    within(PATIENCE, "the entry expires", || {
+        one.http.metric(ENTRIES).unwrap() == 0
+    });
 }

@@ -2,10 +2,10 @@
 
 use magpie_client::Client;
 use magpie_codec::QoS;
+use magpie_tests::Cluster;
 use serde_json::Value;
 
-use super::nodes::Cluster;
-use super::rights::{connected, ctl, next_text};
+use super::rights::{connected, next_text};
 
 fn changed(told: &Value) -> Vec<&str> {
     assert_eq!(told["missing"].as_array().map(Vec::len), Some(0), "{told}");
@@ -21,12 +21,10 @@ async fn say(client: &Client, text: &'static str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_request_subscribes_all_devices_of_a_user() {
-    let cluster = Cluster::start().await;
-    let [one, two, three] = &cluster.nodes[..] else {
-        panic!("three nodes");
-    };
+    let cluster = Cluster::calm();
+    let [one, two, three] = &cluster.nodes;
     for name in ["ann", "bob"] {
-        ctl(one, &["user", "add", name], &format!("{name}\n"));
+        one.add_user(name, name);
     }
     let mut phone = connected(one, "phone", "ann").await;
     let tablet = connected(two, "tablet", "ann").await;
@@ -35,33 +33,29 @@ async fn one_request_subscribes_all_devices_of_a_user() {
     for sleeper in [tablet, watch] {
         sleeper.disconnect().await.unwrap();
     }
-    let subscribe = ["user", "subscribe", "ann", "group/42"];
-    let told = ctl(two, &subscribe, "");
+    let subscribe = "user subscribe ann group/42";
+    let told = two.ctl(subscribe);
     assert_eq!(changed(&told), ["phone", "tablet", "watch"]);
     say(&bob, "welcome").await;
-    assert_eq!(
-        changed(&ctl(three, &subscribe, "")),
-        [""; 0],
-        "once is enough"
-    );
+    assert_eq!(changed(&three.ctl(subscribe)), [""; 0], "once is enough");
     let mut tablet = connected(three, "tablet", "ann").await;
     for client in [&mut phone, &mut tablet] {
         assert_eq!(next_text(client).await, "welcome");
     }
 
-    let unsubscribe = ["user", "unsubscribe", "ann", "group/42"];
-    let told = ctl(one, &unsubscribe, "");
+    let unsubscribe = "user unsubscribe ann group/42";
+    let told = one.ctl(unsubscribe);
     assert_eq!(changed(&told), ["phone", "tablet", "watch"]);
     say(&bob, "goodbye").await;
     // Whatever comes after it, came without it.
-    ctl(one, &subscribe, "");
+    one.ctl(subscribe);
     say(&bob, "back").await;
     let mut watch = connected(one, "watch", "ann").await;
     for client in [&mut phone, &mut tablet, &mut watch] {
         assert_eq!(next_text(client).await, "back");
     }
 
-    let put = |filter: &str| format!("PUT /api/v1/users/ann/subscriptions/{filter}");
+    let put = |filter: &str| format!("PUT /users/ann/subscriptions/{filter}");
     for (filter, body, status) in [
         ("a%2F%23", "", 200),
         ("a%2F%23%2Fb", "", 400),
@@ -69,8 +63,6 @@ async fn one_request_subscribes_all_devices_of_a_user() {
         ("a", r#"{"qos": 3}"#, 400),
         ("a", r#"{"quality": 1}"#, 400),
     ] {
-        let answer = two.http(&put(filter), body).await;
-        let expected = format!("HTTP/1.1 {status}");
-        assert!(answer.starts_with(&expected), "{filter} {body}: {answer}");
+        two.http.expect(&put(filter), body, status);
     }
 }

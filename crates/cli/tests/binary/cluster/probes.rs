@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use magpie_client::{Client, Incoming};
 use magpie_codec::{ProtocolVersion, QoS};
+use magpie_tests::{Node, PATIENCE};
 use tokio::time::timeout;
-
-use super::nodes::{Node, PATIENCE};
 
 /// What messages of [`reached`] begin with.
 const PROBE: &str = "probe";

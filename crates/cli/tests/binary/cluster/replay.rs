@@ -12,8 +12,7 @@ use std::time::Instant;
 use client::{Greeting, TestClient, text};
 use magpie_client::Client;
 use magpie_codec::{Ack, Packet, PacketId, ProtocolVersion, QoS, ReasonCode};
-
-use super::nodes::{Cluster, Node, PATIENCE};
+use magpie_tests::{Cluster, Node, PATIENCE};
 
 const TOPICS: [&str; 2] = ["chat/a", "chat/b"];
 
@@ -81,7 +80,7 @@ async fn write(writer: &Client, numbers: Range<usize>) {
 
 /// Retries while the partitions elect new leaders.
 async fn connect(node: &Node) -> TestClient {
-    let address = SocketAddr::from(([127, 0, 0, 1], node.options(ProtocolVersion::V5).port));
+    let address = SocketAddr::from(([127, 0, 0, 1], node.port));
     let started = Instant::now();
     loop {
         let greeting = Greeting {
@@ -98,14 +97,10 @@ async fn connect(node: &Node) -> TestClient {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replay_continues_exactly_after_a_takeover_and_after_its_node_is_killed() {
-    let mut cluster = Cluster::start_with(&[("MAGPIE_PARTITIONS", "2")]).await;
-    let [one, two, three] = &mut cluster.nodes[..] else {
-        panic!("three nodes");
-    };
-    let answer = one
-        .http("PUT /api/v1/history-rules/chat%2F%23", r#"{"for_s": 3600}"#)
-        .await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let mut cluster = Cluster::new(&[("partitions", "2")]).started();
+    let [one, two, three] = &mut cluster.nodes;
+    one.http
+        .expect("PUT /history-rules/chat%2F%23", r#"{"for_s": 3600}"#, 200);
     let writer = one.client(ProtocolVersion::V5).await;
     write(&writer, 0..1200).await;
     let mut reader = Reader::default();

@@ -5,19 +5,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use magpie_client::{Client, Error};
 use magpie_codec::{ProtocolVersion, QoS, ReasonCode, Text};
+use magpie_tests::{Cluster, Node, PATIENCE};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::nodes::{Cluster, Node, PATIENCE};
-
-pub(super) fn ctl(node: &Node, arguments: &[&str], input: &str) -> Value {
-    let (succeeded, text) = node.ctl(arguments, input);
-    assert!(succeeded, "{arguments:?}: {text}");
-    serde_json::from_str(&text).unwrap()
-}
-
 fn is_listed(node: &Node, id: &Value) -> bool {
-    let rules = ctl(node, &["acl", "list"], "");
+    let rules = node.ctl("acl list");
     let rules = rules["rules"].as_array().unwrap();
     rules.iter().any(|it| it["id"] == *id)
 }
@@ -62,14 +55,12 @@ pub(super) async fn next_text(client: &mut Client) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rights_are_heeded_on_every_node_and_taken_back_within_a_second() {
-    let mut cluster = Cluster::start_with(&[]).await;
-    let [one, two, three] = &cluster.nodes[..] else {
-        panic!("three nodes");
-    };
-    ctl(one, &["user", "add", "ann"], "ann\n");
-    ctl(one, &["user", "add", "root", "--superuser"], "root\n");
-    ctl(two, &["acl", "add", "allow", "all", "a/%u/#"], "");
-    let shared = ctl(two, &["acl", "add", "allow", "subscribe", "shared/#"], "");
+    let mut cluster = Cluster::new(&[]).started();
+    let [one, two, three] = &cluster.nodes;
+    one.add_user("ann", "ann");
+    one.add_user("root --superuser", "root");
+    two.ctl("acl add allow all a/%u/#");
+    let shared = two.ctl("acl add allow subscribe shared/#");
 
     // On a node where nothing was set.
     let mut ann = connected(three, "phone", "ann").await;
@@ -96,7 +87,7 @@ async fn rights_are_heeded_on_every_node_and_taken_back_within_a_second() {
     assert_eq!(next_text(&mut ann).await, "first");
 
     // Taken back on another node.
-    ctl(one, &["acl", "remove", &shared["id"].to_string()], "");
+    one.ctl(&format!("acl remove {}", shared["id"]));
     let answered = Instant::now();
     let end = ended_with(&mut ann).await;
     let took = answered.elapsed();
@@ -123,19 +114,19 @@ async fn rights_are_heeded_on_every_node_and_taken_back_within_a_second() {
     sleep(Duration::from_millis(300)).await;
     assert!(ann.try_next().is_none());
     // What it may not read now rests, and will be as it was.
-    let shown = ctl(one, &["clients", "show", "phone"], "");
+    let shown = one.ctl("clients show phone");
     let subscriptions = shown["subscriptions"].as_array().unwrap().iter();
     let subscriptions =
         subscriptions.map(|it| format!("{} {} {}", it["filter"], it["qos"], it["resting"]));
     let expected = ["\"a/ann/x\" 1 false", "\"shared/x\" 1 true"];
     assert_eq!(subscriptions.collect::<Vec<_>>(), expected, "{shown}");
-    let clients = ctl(two, &["clients"], "");
+    let clients = two.ctl("clients");
     let listed = clients["clients"].as_array().unwrap();
     let phone = listed.iter().find(|client| client["id"] == "phone");
     assert_eq!(phone.unwrap()["user"], "ann", "{clients}");
 
     // Committed, and then the node dies.
-    ctl(three, &["acl", "add", "deny", "publish", "a/ann/#"], "");
+    three.ctl("acl add deny publish a/ann/#");
     cluster.nodes[2].kill();
     let started = Instant::now();
     loop {
@@ -159,13 +150,10 @@ async fn rights_are_heeded_on_every_node_and_taken_back_within_a_second() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_has_so_many_sessions_whichever_nodes_they_begin_on() {
-    let cluster = Cluster::start_with(&[("MAGPIE_CLUSTER__USER_SESSIONS_MAX", "4")]).await;
+    let cluster =
+        Cluster::new(&[("cluster.user_sessions_max", "4"), ("partitions", "8")]).started();
     for name in ["ann", "bob"] {
-        ctl(
-            &cluster.nodes[0],
-            &["user", "add", name],
-            &format!("{name}\n"),
-        );
+        cluster.nodes[0].add_user(name, name);
     }
     // Fewer than partitions: then the limit is exact.
     let ids = ["s0", "s1", "s2", "s3", "s4", "s5", "s6"];
@@ -195,6 +183,6 @@ async fn a_user_has_so_many_sessions_whichever_nodes_they_begin_on() {
     connect(on(2), "s0", "ann").await.unwrap();
     connected(on(2), "s7", "bob").await;
     // A place that is given back can be taken.
-    ctl(on(0), &["sessions", "delete", "s3"], "");
+    on(0).ctl("sessions delete s3");
     connected(on(0), "s4", "ann").await;
 }

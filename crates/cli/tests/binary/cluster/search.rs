@@ -2,14 +2,13 @@
 
 use magpie_client::Client;
 use magpie_codec::{ProtocolVersion, Text};
-use serde_json::Value;
+use magpie_tests::Cluster;
 
-use super::nodes::Cluster;
-use super::operators::{chat, column, get};
+use super::operators::{chat, column};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_are_found_by_substring_node_and_address() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::calm();
     let _connected = chat(&cluster).await;
     let mut options = cluster.nodes[1].options(ProtocolVersion::V5);
     options.client_id = Text::try_from("iPhone").unwrap();
@@ -36,36 +35,28 @@ async fn clients_are_found_by_substring_node_and_address() {
             path += &format!("&{name}={value}");
             flags.push(format!("--{name}={value}"));
         }
-        let page = get(asked, &path).await;
+        let page = asked.http.get(&path);
         assert_eq!(column(&page, "clients", "id"), expected, "{path}");
         assert_eq!(page["total"], expected.len(), "{path}");
-        let mut arguments = vec!["clients", "--all-nodes"];
-        arguments.extend(flags.iter().map(String::as_str));
-        let (_, text) = asked.ctl(&arguments, "");
-        let listed: Value = serde_json::from_str(&text).expect(&text);
+        let listed = asked.ctl(&format!("clients --all-nodes {}", flags.join(" ")));
         assert_eq!(column(&listed, "clients", "id"), expected, "{flags:?}");
     }
-    let page = get(asked, "/clients?node=node3").await;
+    let page = asked.http.get("/clients?node=node3");
     assert_eq!(column(&page, "clients", "node"), ["node3"]);
     for (field, value) in [("node", "node9"), ("address", "127.0.0")] {
-        let request = format!("GET /api/v1/clients?nodes=all&{field}={value}");
-        let answer = asked.http(&request, "").await;
-        assert!(answer.starts_with("HTTP/1.1 400"), "{answer}");
-        assert!(
-            answer.contains(&format!(r#""field":"{field}""#)),
-            "{answer}"
-        );
+        let request = format!("GET /clients?nodes=all&{field}={value}");
+        assert_eq!(asked.http.expect(&request, "", 400)["field"], field);
     }
-    let page = get(asked, "/topics?search=BEN").await;
+    let page = asked.http.get("/topics?search=BEN");
     assert_eq!(column(&page, "topics", "filter"), ["chat/ben/#"]);
 
     // Without a quorum, the dead nodes are missing and this one still responds.
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     let asked = &cluster.nodes[0];
-    let (done, text) = asked.ctl(&["clients", "--node", "node2"], "");
-    assert!(!done && text.contains("node2 does not answer"), "{text}");
-    let usage = get(asked, "/resources").await;
+    let text = asked.try_ctl("clients --node node2", "").unwrap_err();
+    assert!(text.contains("node2 does not answer"), "{text}");
+    let usage = asked.http.get("/resources");
     assert_eq!(column(&usage, "nodes", "name"), ["node1"]);
     assert_eq!(column(&usage, "missing", "node").len(), 2, "{usage}");
     for field in ["cpu_cores", "memory_bytes", "disk_free_bytes"] {

@@ -11,17 +11,16 @@ use magpie_codec::{
     Ack, Connect, Packet, PacketId, ProtocolVersion, Publish, QoS, ReasonCode, Text, TopicFilter,
     TopicName, Will,
 };
+use magpie_tests::{Cluster, Node, PATIENCE, Settings, eventually};
 use tokio::time::{sleep, timeout};
 
-use super::losses::total;
-use super::nodes::{Cluster, Node, PATIENCE};
 use super::probes::{next, reached};
 
 /// Every node lacks a replica of some partitions.
-pub(super) const ONE_REPLICA: &[(&str, &str)] = &[
-    ("MAGPIE_CLUSTER__HEARTBEAT", "1s"),
-    ("MAGPIE_PARTITIONS", "3"),
-    ("MAGPIE_REPLICATION_FACTOR", "1"),
+pub(super) const ONE_REPLICA: Settings<'_> = &[
+    ("cluster.heartbeat", "1s"),
+    ("partitions", "3"),
+    ("replication_factor", "1"),
 ];
 
 /// After so long, a CONNACK waits no more for the other nodes to know of the session's subscriptions.
@@ -29,7 +28,7 @@ const ROUTES_WITHIN: Duration = Duration::from_millis(200);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newer_connection_takes_over_from_any_node() {
-    let cluster = Cluster::shared().await;
+    let cluster = Cluster::shared();
     for before in &cluster.nodes {
         for after in &cluster.nodes {
             let connect = async |node: &Node| {
@@ -81,7 +80,7 @@ fn device(node: &Node, id: &str, will_qos: QoS) -> Options {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_device_that_comes_back_is_online_whatever_its_old_connection_says() {
-    let cluster = Cluster::shared().await;
+    let cluster = Cluster::shared();
     let mut watchers = Vec::new();
     for node in &cluster.nodes {
         let watcher = node.client(ProtocolVersion::V3_1_1).await;
@@ -117,7 +116,7 @@ async fn a_device_that_comes_back_is_online_whatever_its_old_connection_says() {
 /// With several devices, some need no partition that the stalled node leads.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_stalls_briefly_delivers_the_will_before_a_qos0_message() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::calm();
     let (node, stalled) = (&cluster.nodes[0], &cluster.nodes[2]);
     let mut watcher = stalled.client(ProtocolVersion::V3_1_1).await;
     let subscribed = watcher.subscribe("devices/+", QoS::AtLeastOnce).await;
@@ -156,11 +155,11 @@ async fn a_node_that_stalls_briefly_delivers_the_will_before_a_qos0_message() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_will_that_a_stalled_node_does_not_confirm_is_counted_and_logged() {
     let settings = &[
-        ("MAGPIE_CLUSTER__HEARTBEAT", "1s"),
-        ("MAGPIE_PARTITIONS", "4"),
-        ("MAGPIE_CLUSTER__WILL_WAIT", "100ms"),
+        ("cluster.heartbeat", "1s"),
+        ("partitions", "4"),
+        ("cluster.will_wait", "100ms"),
     ];
-    let cluster = Cluster::start_with(settings).await;
+    let cluster = Cluster::new(settings).started();
     let (node, stalled) = (&cluster.nodes[0], &cluster.nodes[2]);
     let ids: Vec<_> = (0..12).map(|number| format!("device-{number}")).collect();
     let connect = async |id: &String| {
@@ -170,27 +169,22 @@ async fn a_will_that_a_stalled_node_does_not_confirm_is_counted_and_logged() {
     let _half_dead = join_all(ids.iter().map(connect)).await;
 
     stalled.freeze();
-    let warnings = || {
-        let logs = ["node1.log", "node2.log"].map(|it| node.home().join(it));
-        let logs = logs.map(|it| std::fs::read_to_string(it).unwrap());
-        logs.map(|it| it.matches("did not confirm a will").count())
-    };
+    let warns = |node: &Node| node.process().log().contains("did not confirm a will");
     let thawing = async {
-        let started = Instant::now();
-        while warnings() == [0, 0] {
-            assert!(started.elapsed() < PATIENCE, "no node warns");
-            sleep(Duration::from_millis(50)).await;
-        }
+        eventually(PATIENCE, "a node warns", async || {
+            cluster.nodes[..2].iter().any(warns)
+        })
+        .await;
         stalled.thaw();
     };
     let _back = tokio::join!(join_all(ids.iter().map(connect)), thawing);
-    assert!(total(&cluster, "magpie_will_waits_failed_total").await > 0);
+    assert!(cluster.total("magpie_will_waits_failed_total") > 0);
 }
 
 /// Publishes at QoS 2 under packet id 1 on a new connection of one session, as a client that has lost its state does.
 async fn publish_after_crash(node: &Node, topic: &str, payload: &'static str, completes: bool) {
     let version = ProtocolVersion::V3_1_1;
-    let address = ("127.0.0.1", node.options(version).port);
+    let address = ("127.0.0.1", node.port);
     let mut connection = Connection::open(address, version).await.unwrap();
     let mut exchange = async |packet| {
         connection.send(&packet).await.unwrap();
@@ -237,7 +231,7 @@ async fn publish_after_crash(node: &Node, topic: &str, payload: &'static str, co
 /// [MQTT-4.3.3-12]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reused_packet_id_is_released_in_partitions_without_a_local_replica() {
-    let cluster = Cluster::start_with(ONE_REPLICA).await;
+    let cluster = Cluster::new(ONE_REPLICA).started();
     let node = &cluster.nodes[0];
     let mut reader = node.client(ProtocolVersion::V5).await;
     reader
@@ -259,7 +253,7 @@ async fn a_reused_packet_id_is_released_in_partitions_without_a_local_replica() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_share_group_sees_wills_of_every_qos_once() {
-    let cluster = Cluster::shared().await;
+    let cluster = Cluster::shared();
     let mut workers = Vec::new();
     for node in &cluster.nodes[..2] {
         let worker = node.client(ProtocolVersion::V5).await;
@@ -294,8 +288,7 @@ async fn a_share_group_sees_wills_of_every_qos_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_the_api_has_removed_is_gone_for_the_next_request_on_every_node() {
-    let cluster = Cluster::shared().await;
-    let is = |answer: &str, status: u16| answer.starts_with(&format!("HTTP/1.1 {status}"));
+    let cluster = Cluster::shared();
     for round in 0..9 {
         let (deletes, asks) = (&cluster.nodes[round % 3], &cluster.nodes[round / 3]);
         let id = format!("phone-{round}");
@@ -307,31 +300,21 @@ async fn what_the_api_has_removed_is_gone_for_the_next_request_on_every_node() {
         let retained = phone.publish(id.as_str(), "x", QoS::AtLeastOnce, true, None);
         retained.await.unwrap();
 
-        let client = format!("/api/v1/clients/{id}");
-        assert!(is(&deletes.http(&format!("GET {client}"), "").await, 200));
-        let kicked = deletes.http(&format!("DELETE {client}"), "").await;
-        assert!(is(&kicked, 204), "{kicked}");
-        let shown = deletes.http(&format!("GET {client}"), "").await;
-        assert!(is(&shown, 404), "{shown}");
-        for path in [
-            format!("/api/v1/sessions/{id}"),
-            format!("/api/v1/retained/{id}"),
-        ] {
-            let shown = asks.http(&format!("GET {path}"), "").await;
-            assert!(is(&shown, 200), "{shown}");
-            let deleted = deletes.http(&format!("DELETE {path}"), "").await;
-            assert!(is(&deleted, 204), "{deleted}");
-            let shown = asks.http(&format!("GET {path}"), "").await;
-            assert!(is(&shown, 404), "{shown}");
+        for (list, asked) in [("clients", deletes), ("sessions", asks), ("retained", asks)] {
+            asked.http.get(&format!("/{list}/{id}"));
+            deletes
+                .http
+                .expect(&format!("DELETE /{list}/{id}"), "", 204);
+            asked.http.expect(&format!("GET /{list}/{id}"), "", 404);
         }
-        let listed = asks.http("GET /api/v1/sessions", "").await;
-        assert!(is(&listed, 200) && !listed.contains(&id), "{listed}");
+        let listed = asks.http.get("/sessions").to_string();
+        assert!(!listed.contains(&id), "{listed}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_goes_on_is_whole_on_every_node_when_its_client_is_told() {
-    let cluster = Cluster::shared().await;
+    let cluster = Cluster::shared();
     let connect = async |node: &Node, name: &str| {
         let mut options = node.options(ProtocolVersion::V5);
         options.client_id = Text::try_from(name).unwrap();

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use futures::future::select_all;
 use magpie_client::{Acknowledge, Client, Incoming};
 use magpie_codec::{ProtocolVersion, QoS, Text};
+use magpie_tests::{Cluster, Node, PATIENCE, within};
 use tokio::time::{sleep, timeout};
 
-use super::nodes::{Cluster, Node, PATIENCE};
 use super::probes::{next, reached};
 
 /// CONNACK waits this long at most for the other nodes to apply a session's routes.
@@ -64,7 +64,7 @@ async fn receive_all(members: &mut [Client], count: usize) {
 async fn a_stalled_member_of_an_ordered_group_keeps_only_the_topic_that_it_has_begun() {
     const FILTER: &str = "$share/g;magpie-order=topic/stalled-ordered/+";
     const BEGUN: &str = "stalled-ordered/begun";
-    let (cluster, qos) = (Cluster::shared().await, QoS::AtLeastOnce);
+    let (cluster, qos) = (Cluster::shared(), QoS::AtLeastOnce);
     let writer = cluster.nodes[0].client(ProtocolVersion::V5).await;
     let mut stalled = manual_member(&cluster.nodes[0], "ordered", FILTER, qos).await;
     for number in 1000..1005 {
@@ -98,7 +98,7 @@ async fn a_stalled_member_of_an_ordered_group_keeps_only_the_topic_that_it_has_b
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_member_is_skipped_at_every_qos_until_it_acknowledges() {
     const FILTER: &str = "$share/g/stalled/+";
-    let (cluster, qos) = (Cluster::shared().await, QoS::ExactlyOnce);
+    let (cluster, qos) = (Cluster::shared(), QoS::ExactlyOnce);
     let writer = cluster.nodes[0].client(ProtocolVersion::V5).await;
     let mut stalled = manual_member(&cluster.nodes[0], "unordered", FILTER, qos).await;
     publish(&writer, "stalled/first", 1000, QoS::AtLeastOnce).await;
@@ -137,39 +137,30 @@ async fn a_stalled_member_is_skipped_at_every_qos_until_it_acknowledges() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_acknowledges_nothing_raises_an_alarm() {
     const NAMED: &str = "mute-worker";
-    let (cluster, qos) = (Cluster::start().await, QoS::AtLeastOnce);
+    let (cluster, qos) = (Cluster::calm(), QoS::AtLeastOnce);
     let (node, asked) = (&cluster.nodes[1], &cluster.nodes[2]);
     let mut mute = manual_member(node, NAMED, "$share/g/mute", qos).await;
     let _healthy = members(slice::from_ref(node), "$share/h/mute", qos).await;
     publish(&mute, "mute", 0, qos).await;
     let message = receive(slice::from_mut(&mut mute)).await;
-    let expect = async |count: usize| {
-        let shown = async {
-            while asked
-                .http("GET /api/v1/alarms", "")
-                .await
-                .matches(NAMED)
-                .count()
-                != count
-            {
-                sleep(Duration::from_millis(500)).await;
-            }
-        };
-        timeout(3 * PATIENCE, shown).await.unwrap();
-        let (is_ok, listed) = asked.ctl(&["alarms"], "");
-        assert!(is_ok && listed.matches(NAMED).count() == count, "{listed}");
-        let metrics = node.http("GET /metrics", "").await;
+    let expect = |count: usize| {
+        within(3 * PATIENCE, "the alarms change", || {
+            asked.http.get("/alarms").to_string().matches(NAMED).count() == count
+        });
+        let listed = asked.ctl("alarms").to_string();
+        assert_eq!(listed.matches(NAMED).count(), count, "{listed}");
+        let metrics = node.http.metrics();
         assert!(metrics.contains(&format!("\nmagpie_share_stalled_members {count}\n")));
     };
-    expect(0).await;
-    expect(1).await;
+    expect(0);
+    expect(1);
     mute.acknowledge(&message).await.unwrap();
-    expect(0).await;
+    expect(0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_moves_to_another_node_receives_qos_0_right_after_connack() {
-    let cluster = Cluster::shared().await;
+    let cluster = Cluster::shared();
     let connect = async |node: &Node| {
         let mut options = node.options(ProtocolVersion::V5);
         options.client_id = Text::try_from("moving-member").unwrap();
@@ -203,7 +194,7 @@ async fn a_member_that_moves_to_another_node_receives_qos_0_right_after_connack(
 /// The cluster is not shared, because any subscription on the writer's node would clear its cache.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_publisher_that_has_cached_its_routes_reaches_new_subscribers_on_other_nodes() {
-    let (cluster, qos) = (Cluster::start().await, QoS::AtMostOnce);
+    let (cluster, qos) = (Cluster::calm(), QoS::AtMostOnce);
     let writer = cluster.nodes[0].client(ProtocolVersion::V5).await;
     let mut local = members(&cluster.nodes[..1], "$share/g/cached", qos).await;
     for filter in ["cached", "$share/g/cached"] {

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use magpie_codec::{ProtocolVersion, QoS};
+use magpie_tests::{Cluster, PATIENCE};
 use tokio::time::timeout;
-
-use super::nodes::{Cluster, PATIENCE};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_tells_of_all_nodes() {
-    let cluster = Cluster::start_with(&[("MAGPIE_SYS_TOPICS__INTERVAL", "1s")]).await;
+    let cluster = Cluster::new(&[("sys_topics.interval", "1s")]).started();
     let mut clients = Vec::new();
     for node in &cluster.nodes {
         clients.push(node.client(ProtocolVersion::V5).await);

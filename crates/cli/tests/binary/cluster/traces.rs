@@ -1,13 +1,13 @@
 //! `ctl trace` and its route: what happens on three nodes, in one answer.
 
+use std::io::Read as _;
+use std::net::TcpStream;
+
 use magpie_client::{Client, Options};
 use magpie_codec::{ProtocolVersion, QoS, Text};
+use magpie_tests::{Cluster, Node, PATIENCE};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use super::nodes::{Cluster, Node, PATIENCE};
 
 /// A trace that has begun on all nodes.
 struct Tracing {
@@ -16,36 +16,27 @@ struct Tracing {
 }
 
 impl Tracing {
-    async fn begin(node: &Node, query: &str) -> Self {
-        let mut stream = TcpStream::connect(("127.0.0.1", node.http)).await.unwrap();
-        let request = format!(
-            "GET /api/v1/trace?{query} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
-        );
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut tracing = Self {
+    fn begin(node: &Node, query: &str) -> Self {
+        let stream = node.http.begin(&format!("GET /trace?{query}"), 200);
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        Self {
             stream,
             text: String::new(),
-        };
-        while !tracing.text.contains("\r\n\r\n") {
-            tracing.read().await;
         }
-        assert!(tracing.text.starts_with("HTTP/1.1 200"), "{}", tracing.text);
-        tracing
     }
 
-    async fn read(&mut self) {
+    fn read(&mut self) {
         let mut buffer = [0; 4096];
-        let read = timeout(PATIENCE, self.stream.read(&mut buffer)).await;
-        let read = read.expect("told in time").unwrap();
+        let read = self.stream.read(&mut buffer).unwrap();
         assert!(read > 0, "ended: {}", self.text);
         self.text
             .push_str(&String::from_utf8_lossy(&buffer[..read]));
     }
 
     /// Reads until this was told.
-    async fn until(&mut self, event: &str) {
+    fn until(&mut self, event: &str) {
         while !self.events().iter().any(|it| it == event) {
-            self.read().await;
+            self.read();
         }
     }
 
@@ -73,12 +64,10 @@ fn options(node: &Node, id: &str) -> Options {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_is_followed_from_node_to_node() {
-    let cluster = Cluster::start().await;
-    let [first, second, third] = &cluster.nodes[..] else {
-        panic!("three nodes")
-    };
-    let mut by_topic = Tracing::begin(third, "topic=chat/%2B&seconds=60").await;
-    let mut by_client = Tracing::begin(second, "client=ann&payload=true&seconds=60").await;
+    let cluster = Cluster::calm();
+    let [first, second, third] = &cluster.nodes;
+    let mut by_topic = Tracing::begin(third, "topic=chat/%2B&seconds=60");
+    let mut by_client = Tracing::begin(second, "client=ann&payload=true&seconds=60");
     let mut reader = Client::connect(options(first, "ben")).await.unwrap();
     let filters = reader.subscribe("chat/#", QoS::AtLeastOnce).await;
     filters.unwrap();
@@ -90,7 +79,7 @@ async fn a_message_is_followed_from_node_to_node() {
     // It acknowledges what it takes.
     let taken = timeout(PATIENCE, reader.next()).await;
     taken.expect("delivered in time").unwrap();
-    by_topic.until("node1 ben received PUBACK").await;
+    by_topic.until("node1 ben received PUBACK");
     let mut events = by_topic.events();
     events.sort();
     assert_eq!(
@@ -106,14 +95,16 @@ async fn a_message_is_followed_from_node_to_node() {
     );
     assert!(!by_topic.text.contains("secret"), "nobody asked for it");
     drop(writer);
-    by_client.until("node2 ann closed").await;
+    by_client.until("node2 ann closed");
     assert!(by_client.text.contains("secret words"));
     let events = by_client.events();
     assert_eq!(events[0], "node2 ann received CONNECT");
     assert!(events.contains(&String::from("node2 ann received PUBLISH other/1")));
     assert!(events.iter().all(|event| event.starts_with("node2 ann")));
-    let (succeeded, told) = third.ctl(&["trace", "--client", "nobody", "--for", "1s"], "");
-    assert!(succeeded && told.is_empty(), "{told}");
-    let (succeeded, told) = third.ctl(&["trace", "--topic", "a/#/b"], "");
-    assert!(!succeeded && told.contains("last level"), "{told}");
+    assert_eq!(
+        third.prints("ctl --json trace --client nobody --for 1s"),
+        ""
+    );
+    let told = third.try_ctl("trace --topic a/#/b", "").unwrap_err();
+    assert!(told.contains("last level"), "{told}");
 }

@@ -2,66 +2,60 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::{Ids, Node, TOPICS, files_with, offline, wait_flushed};
-use crate::backup::sh;
+use magpie_tests::{Node, scratch_dir, sh, within};
 
-impl Node<'_> {
-    /// The payloads of a page, and then `gap` if it reports one.
-    fn page(&self, topic: usize, query: &str) -> String {
-        let page = self.get(&format!("/messages/chat%2F{topic}?{query}"));
-        let messages = page["messages"].as_array().unwrap().iter();
-        let words = messages.map(|it| it["payload"].as_str().unwrap());
-        Vec::from_iter(words.chain((page["gap"] == true).then_some("gap"))).join(" ")
-    }
+use super::{Ids, TOPICS, add, files_with, offline, start, wait_flushed};
 
-    /// The topic of the first message of a replay.
-    fn replay_begins(&self, start: &str, filter: &str) -> String {
-        let line = format!(
-            "magpie sub -p {} -t '$from/{start}/{filter}' -q 1 -v -C 1 -W 60",
-            self.mqtt_port
-        );
-        let (code, text) = sh(self.home, "", &line);
-        assert_eq!(code, 0, "{text}");
-        text.split(' ').next().unwrap().to_owned()
-    }
+/// The payloads of a page, and then `gap` if it reports one.
+fn page(node: &Node, topic: usize, query: &str) -> String {
+    let page = node.http.get(&format!("/messages/chat%2F{topic}?{query}"));
+    let messages = page["messages"].as_array().unwrap().iter();
+    let words = messages.map(|it| it["payload"].as_str().unwrap());
+    Vec::from_iter(words.chain((page["gap"] == true).then_some("gap"))).join(" ")
 }
 
-fn restore<'a>(home: &'a Path, arguments: &str, name: &str) -> Node<'a> {
+/// The topic of the first message of a replay.
+fn replay_begins(node: &Node, start: &str, filter: &str) -> String {
+    let text = node.prints(&format!("sub -t $from/{start}/{filter} -q 1 -v -C 1 -W 60"));
+    text.split(' ').next().unwrap().to_owned()
+}
+
+fn restore(home: &Path, arguments: &str, name: &str) -> Node {
     offline(
         home,
         &format!("restore {arguments} --data-dir {name} --yes"),
         0,
     );
-    Node::start(home, name, false)
+    start(home, name, false)
 }
 
 #[test]
 fn pages_and_replays_report_the_messages_that_restores_have_lost() {
-    let home = tempfile::tempdir().unwrap();
+    let home = scratch_dir();
     let (home, mut ids) = (home.path(), Ids::new());
-    let node = Node::start(home, "old", false);
-    node.ctl("history set 'chat/#' --for 1d");
-    node.add("m0", &mut ids);
-    node.add("m1", &mut ids);
-    node.ctl("backup first.backup");
-    node.add("m2", &mut ids);
+    let node = start(home, "old", false);
+    node.prints("ctl history set chat/# --for 1d");
+    add(&node, "m0", &mut ids);
+    add(&node, "m1", &mut ids);
+    node.prints("ctl backup first.backup");
+    add(&node, "m2", &mut ids);
     drop(node);
 
     let node = restore(home, "first.backup", "second");
-    node.add("m3", &mut ids);
-    node.ctl("backup second.backup");
+    add(&node, "m3", &mut ids);
+    node.prints("ctl backup second.backup");
     drop(node);
     let node = restore(
         home,
         "second.backup --partitions 6 --resume-sessions",
         "third",
     );
-    node.add("m4", &mut ids);
-    let complete_from_ms = &node.get("/history-rules")["rules"][0]["complete_from_ms"];
+    add(&node, "m4", &mut ids);
+    let complete_from_ms = &node.http.get("/history-rules")["rules"][0]["complete_from_ms"];
     for (topic, ids) in &ids {
-        let newest = node.get(&format!("/messages/chat%2F{topic}"));
+        let newest = node.http.get(&format!("/messages/chat%2F{topic}"));
         let from_ms = newest["complete_from_ms"].as_u64().unwrap();
         assert_eq!(*complete_from_ms, from_ms);
         for (query, expected) in [
@@ -76,7 +70,7 @@ fn pages_and_replays_report_the_messages_that_restores_have_lost() {
             (format!("from={}", from_ms - 1), "m3 m4 gap"),
             (format!("from={from_ms}"), "m3 m4"),
         ] {
-            assert_eq!(node.page(*topic, &query), expected, "{topic} {query}");
+            assert_eq!(page(&node, *topic, &query), expected, "{topic} {query}");
         }
     }
     for (start, filter, expected) in [
@@ -85,33 +79,33 @@ fn pages_and_replays_report_the_messages_that_restores_have_lost() {
         (&ids[&5][2], "chat/5", "$from/gap"),
         (&ids[&5][3], "chat/5", "chat/5"),
     ] {
-        assert_eq!(node.replay_begins(start, filter), expected, "{start}");
+        assert_eq!(replay_begins(&node, start, filter), expected, "{start}");
     }
 }
 
 /// Restores from a directory whose files with the first messages are lost, and from sources that are older than an erasure. Returns the output.
 fn restore_with_older_sources(home: &Path, keeps_record: bool) -> String {
     let mut ids = Ids::new();
-    let node = Node::start(home, "old", true);
-    node.ctl("history set 'chat/#' --for 1d");
-    node.add("first", &mut ids);
+    let node = start(home, "old", true);
+    node.prints("ctl history set chat/# --for 1d");
+    add(&node, "first", &mut ids);
     wait_flushed(&home.join("old"), "first", TOPICS);
-    node.ctl("backup old.backup");
+    node.prints("ctl backup old.backup");
     drop(node);
-    assert_eq!(sh(home, "", "cp -a old copy").0, 0);
+    assert_eq!(sh(home, "cp -a old copy").0, 0);
     let age = (
-        "MAGPIE_CLUSTER__ERASURE_RECORD_AGE",
+        "cluster.erasure_record_age",
         if keeps_record { "1d" } else { "0s" },
     );
-    let node = Node::start_with(home, "old", &[("MAGPIE_CLUSTER__LOG_RETAIN", "300ms"), age]);
-    node.ctl(&format!("erasure message chat/0 {} --wait", ids[&0][0]));
-    node.add("second", &mut ids);
-    node.ctl("erasure flush");
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while node.ctl("erasure export").contains(r#""message""#) != keeps_record {
-        assert!(Instant::now() < deadline, "the record is not as configured");
-        std::thread::sleep(Duration::from_millis(500));
-    }
+    let node = Node::at(home, "old", &[("cluster.log_retain", "300ms"), age]).started();
+    node.prints(&format!("ctl erasure message chat/0 {} --wait", ids[&0][0]));
+    add(&node, "second", &mut ids);
+    node.prints("ctl erasure flush");
+    within(
+        Duration::from_secs(120),
+        "the record is as configured",
+        || node.prints("ctl erasure export").contains(r#""message""#) == keeps_record,
+    );
     drop(node);
     for (number, path) in files_with(&home.join("old"), "first")
         .into_iter()
@@ -129,25 +123,25 @@ fn restore_with_older_sources(home: &Path, keeps_record: bool) -> String {
 
 #[test]
 fn an_older_source_replaces_history_files_without_what_was_erased_since() {
-    let home = tempfile::tempdir().unwrap();
+    let home = scratch_dir();
     let output = restore_with_older_sources(home.path(), true);
     assert!(!output.contains("warning"), "{output}");
-    let node = Node::start(home.path(), "new", false);
-    assert_eq!(node.page(0, ""), "second");
+    let node = start(home.path(), "new", false);
+    assert_eq!(page(&node, 0, ""), "second");
     for topic in 1..TOPICS {
-        assert_eq!(node.page(topic, ""), "second first");
+        assert_eq!(page(&node, topic, ""), "second first");
     }
 }
 
 #[test]
 fn an_older_source_is_not_used_if_the_record_lacks_a_later_erasure() {
-    let home = tempfile::tempdir().unwrap();
+    let home = scratch_dir();
     let (home, output) = (home.path(), restore_with_older_sources(home.path(), false));
     assert!(output.contains("erased later"), "{output}");
-    let node = Node::start(home, "new", false);
-    assert_eq!(node.page(0, ""), "second gap");
+    let node = start(home, "new", false);
+    assert_eq!(page(&node, 0, ""), "second gap");
     // The other partition has only taken part in the flushes.
-    let pages: Vec<_> = (1..TOPICS).map(|topic| node.page(topic, "")).collect();
+    let pages: Vec<_> = (1..TOPICS).map(|topic| page(&node, topic, "")).collect();
     assert!(pages.iter().any(|it| it == "second first"), "{pages:?}");
     assert!(
         pages

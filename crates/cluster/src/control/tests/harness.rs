@@ -10,6 +10,7 @@ use magpie_rpc::{Channels, Directory, Guard, Identity, Secret};
 use magpie_state::control::{ControlState, MemberState};
 use magpie_state::{NodeId, PartitionId, Version};
 use magpie_storage::{DataDir, Log, Options, PayloadDir, RealDisk, SledStore};
+use magpie_tests::{free_ports, scratch_dir};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
@@ -21,7 +22,6 @@ use crate::control::{ControlParts, ControlPlane};
 use crate::interface::status::fatal_switch::FatalSwitch;
 use crate::partitions::groups::Groups;
 use crate::partitions::leaders::Leaders;
-use crate::ports::free_ports;
 use crate::{Config, Event, Fatal, Readiness, StartError};
 
 /// Nothing here takes longer, even on a busy machine.
@@ -140,9 +140,7 @@ impl Nodes {
 
     pub(super) fn dir(&mut self, number: u64) -> PathBuf {
         let dir = self.dirs.entry(number);
-        dir.or_insert_with(|| tempfile::tempdir().unwrap())
-            .path()
-            .to_owned()
+        dir.or_insert_with(scratch_dir).path().to_owned()
     }
 
     fn config(&mut self, number: u64) -> Config {
@@ -158,7 +156,7 @@ impl Nodes {
             upgrade_after: self.upgrade_after,
             partitions: PARTITIONS,
             replication_factor: self.replication_factor,
-            heartbeat: Duration::from_millis(50),
+            heartbeat: Duration::from_millis(100),
             // A busy machine's pauses are shorter than these.
             election_timeout: Duration::from_secs(1),
             quorum_lost_after: Duration::from_millis(1200),
@@ -270,7 +268,7 @@ impl Nodes {
 
     /// A copy of a stopped node's directory as it is now.
     pub(super) fn back_up(&mut self, number: u64) -> tempfile::TempDir {
-        let copy = tempfile::tempdir().unwrap();
+        let copy = scratch_dir();
         copy_dir(&self.dir(number), copy.path());
         copy
     }

@@ -10,10 +10,9 @@ use magpie_cluster::{
 };
 use magpie_codec::{Message, QoS, Text, TopicFilter, TopicName};
 use magpie_state::{ClientId, EncodedRecords, Epoch, PartitionId, PublishHead};
+use magpie_tests::{eventually, free_ports, scratch_dir};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
-
-use crate::ports::free_ports;
 
 pub(crate) mod receiver;
 pub(crate) mod sessions;
@@ -34,7 +33,8 @@ pub(crate) struct Node {
     pub(crate) superseded: mpsc::Receiver<(ClientId, Epoch, oneshot::Sender<Option<Handover>>)>,
     /// The answer to whether a client has a newer connection here. Holding it delays the answer, as a closing connection does.
     pub(crate) has_newer: Arc<tokio::sync::Mutex<bool>>,
-    _dir: tempfile::TempDir,
+    dir: Arc<tempfile::TempDir>,
+    takes_tails: bool,
     /// Its own, so that a restart leaves nothing of the old life behind.
     pub(crate) runtime: Option<tokio::runtime::Runtime>,
 }
@@ -95,6 +95,15 @@ pub(crate) async fn nodes(count: usize, direct_filters: &[&str]) -> Vec<Node> {
 
 /// Nodes with other settings than the tests' usual ones.
 pub(crate) async fn nodes_with(count: usize, change: impl Fn(&mut Config)) -> Vec<Node> {
+    form(count, change, true).await
+}
+
+/// Nodes whose broker reads no tail, so that any number of messages can be published.
+pub(crate) async fn nodes_without_tails(count: usize, change: impl Fn(&mut Config)) -> Vec<Node> {
+    form(count, change, false).await
+}
+
+async fn form(count: usize, change: impl Fn(&mut Config), takes_tails: bool) -> Vec<Node> {
     let _ = tracing_subscriber::fmt()
         .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
         .with_test_writer()
@@ -103,7 +112,7 @@ pub(crate) async fn nodes_with(count: usize, change: impl Fn(&mut Config)) -> Ve
         .map(|_| format!("127.0.0.1:{}", free_ports(1)))
         .collect();
     let started = addresses.iter().enumerate().map(|(number, address)| {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = scratch_dir();
         let mut config = Config {
             data_dir: dir.path().to_owned(),
             node_name: format!("node-{number}"),
@@ -120,22 +129,13 @@ pub(crate) async fn nodes_with(count: usize, change: impl Fn(&mut Config)) -> Ve
             ..Config::default()
         };
         change(&mut config);
-        start(dir, config)
+        start(Arc::new(dir), config, takes_tails)
     });
-    let nodes = futures::future::join_all(started).await;
-    for node in &nodes {
-        let mut readiness = node.cluster.readiness();
-        let ready = readiness.wait_for(|readiness| *readiness == Readiness::Ready);
-        timeout(PATIENCE, ready)
-            .await
-            .expect("ready in time")
-            .unwrap();
-    }
-    nodes
+    futures::future::join_all(started).await
 }
 
-/// Starts a node on a runtime of its own.
-async fn start(dir: tempfile::TempDir, config: Config) -> Node {
+/// Starts a node on a runtime of its own, and waits until it is ready.
+async fn start(dir: Arc<tempfile::TempDir>, config: Config, takes_tails: bool) -> Node {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -143,25 +143,33 @@ async fn start(dir: tempfile::TempDir, config: Config) -> Node {
         .unwrap();
     let node = runtime.spawn(async move {
         let (cluster, events) = Cluster::start(config.clone()).await.unwrap();
-        run_broker(cluster, events, dir, config).await
+        run_broker(cluster, events, dir, config, takes_tails).await
     });
     let mut node = node.await.unwrap();
     node.runtime = Some(runtime);
+    let mut readiness = node.cluster.readiness();
+    let ready = readiness.wait_for(|readiness| *readiness == Readiness::Ready);
+    timeout(PATIENCE, ready)
+        .await
+        .expect("ready in time")
+        .unwrap();
     node
 }
 
 async fn run_broker(
     cluster: Cluster,
     mut events: magpie_cluster::Events,
-    dir: tempfile::TempDir,
+    dir: Arc<tempfile::TempDir>,
     config: Config,
+    takes_tails: bool,
 ) -> Node {
     timeout(PATIENCE, cluster.formed())
         .await
         .expect("formed in time");
     let (deliver, delivered) = mpsc::channel(100_000);
     let tails = Arc::new(tokio::sync::Mutex::new(()));
-    for partition in 0..cluster.partitions() {
+    let partitions = if takes_tails { cluster.partitions() } else { 0 };
+    for partition in 0..partitions {
         let (mut tail, deliver) = (cluster.take_tail(PartitionId(partition)), deliver.clone());
         let tails = Arc::clone(&tails);
         tokio::spawn(async move {
@@ -183,7 +191,7 @@ async fn run_broker(
         });
     }
     let (assignment, assigned) = mpsc::channel(100_000);
-    for partition in (0..cluster.partitions()).map(PartitionId) {
+    for partition in (0..partitions).map(PartitionId) {
         let (mut tail, assignment) = (cluster.assignments(partition), assignment.clone());
         tokio::spawn(async move {
             while let Some(messages) = tail.next().await {
@@ -231,7 +239,8 @@ async fn run_broker(
         direct,
         superseded,
         has_newer,
-        _dir: dir,
+        dir,
+        takes_tails,
         config,
         runtime: None,
     }
@@ -318,19 +327,13 @@ pub(crate) async fn subscribe(node: &Node, filter: &str) {
 pub(crate) async fn restart(mut node: Node) -> Node {
     node.cluster.stop().await;
     let runtime = node.runtime.take().unwrap();
-    let (config, dir) = (
-        node.config.clone(),
-        std::mem::replace(&mut node._dir, tempfile::tempdir().unwrap()),
-    );
+    let starting = start(Arc::clone(&node.dir), node.config.clone(), node.takes_tails);
     drop(node);
     let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(PATIENCE));
     ended.await.unwrap();
-    let node = start(dir, config).await;
-    let mut readiness = node.cluster.readiness();
-    let ready = readiness.wait_for(|readiness| *readiness == Readiness::Ready);
-    timeout(PATIENCE, ready)
-        .await
-        .expect("ready in time")
-        .unwrap();
-    node
+    starting.await
+}
+
+pub(crate) async fn until(what: &str, holds: impl AsyncFnMut() -> bool) {
+    eventually(PATIENCE, what, holds).await;
 }

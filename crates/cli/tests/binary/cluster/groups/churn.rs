@@ -6,13 +6,12 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use magpie_client::{Acknowledge, Client, Options};
-use serde_json::Value;
+use magpie_tests::{Cluster, Node, Response};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::super::nodes::{Cluster, Node};
-use super::{QOS1, api, close_cluster, device};
+use super::{QOS1, api, call_concurrently, close_cluster, device};
 
 const ROUNDS: usize = 10;
 /// Longer than it takes to declare a node down.
@@ -24,23 +23,24 @@ type Received = HashSet<String>;
 async fn change(node: &Node, method: &str) {
     let started = Instant::now();
     loop {
-        match api(node, method, "/users/ann/memberships/g%2F%23", &Value::Null).await {
-            (200, _) => return,
-            (status, body) => assert!(
-                status == 503 && started.elapsed() < PATIENCE,
-                "{status} {body}"
+        let request = format!("{method} /users/ann/memberships/g%2F%23");
+        match call_concurrently(node, request).await {
+            Response { status: 200, .. } => return,
+            other => assert!(
+                other.status == 503 && started.elapsed() < PATIENCE,
+                "{other:?}"
             ),
         }
     }
 }
 
 /// Returns the payload of the attempt that was acknowledged. Nothing is known about the others.
-async fn publish(node: &Node, text: &str) -> String {
+fn publish(node: &Node, text: &str) -> String {
     let started = Instant::now();
     loop {
         let payload = format!("{text} {:?}", started.elapsed());
         let message = serde_json::json!({ "topic": "g/text", "payload": payload, "qos": 1 });
-        match api(node, "POST", "/publish", &message).await {
+        match api(node, "POST", "/publish", &message) {
             (200..300, _) => return payload,
             (status, body) => assert!(started.elapsed() < PATIENCE, "{status} {body}"),
         }
@@ -99,12 +99,9 @@ async fn resume(node: &Node, id: &str, last: &str) -> Received {
 #[tokio::test(flavor = "multi_thread")]
 async fn joins_and_leaves_hold_while_devices_race_with_them_and_a_node_is_killed() {
     // With the default heartbeat, two nodes on a busy machine keep losing their leaders.
-    let settings = &[
-        ("MAGPIE_CLUSTER__HEARTBEAT", "500ms"),
-        ("MAGPIE_PARTITIONS", "4"),
-    ];
-    let mut cluster = Cluster::start_with(settings).await;
-    close_cluster(&cluster.nodes).await;
+    let settings = &[("cluster.heartbeat", "500ms"), ("partitions", "4")];
+    let mut cluster = Cluster::new(settings).started();
+    close_cluster(&cluster.nodes);
     let (mut roaming, mut devices) = (JoinSet::new(), Vec::new());
     // The last one stays on the node that is killed.
     for (id, stay_ms) in [("fast", 20), ("slow", 150), ("fixed", 100_000)] {
@@ -124,7 +121,7 @@ async fn joins_and_leaves_hold_while_devices_race_with_them_and_a_node_is_killed
     for round in 0..ROUNDS {
         match round {
             4 => cluster.nodes[2].kill(),
-            7 => cluster.nodes[2].start(),
+            7 => _ = cluster.nodes[2].spawn(),
             _ => {}
         }
         let (here, there) = (&cluster.nodes[round % 2], &cluster.nodes[(round + 1) % 2]);
@@ -135,7 +132,7 @@ async fn joins_and_leaves_hold_while_devices_race_with_them_and_a_node_is_killed
         };
         let raced_with_join = format!("join-{round}");
         tokio::join!(change(here, "PUT"), race(&raced_with_join));
-        let owed = publish(there, &format!("in {round}")).await;
+        let owed = publish(there, &format!("in {round}"));
         for id in raced_with_leave.iter().chain([&raced_with_join]) {
             others.extend(resume(here, id, &owed).await);
         }
@@ -145,7 +142,7 @@ async fn joins_and_leaves_hold_while_devices_race_with_them_and_a_node_is_killed
         }
         let id = raced_with_leave.insert(format!("leave-{round}"));
         tokio::join!(change(here, "DELETE"), race(id));
-        forbidden.insert(publish(there, &format!("out {round}")).await);
+        forbidden.insert(publish(there, &format!("out {round}")));
     }
     for (id, received) in devices {
         let leaked: Vec<_> = received

@@ -5,13 +5,12 @@ use std::collections::HashSet;
 
 use futures::future::join_all;
 use magpie_client::{Acknowledge, Client};
-use serde_json::Value;
+use magpie_tests::{Cluster, PATIENCE};
 use tokio::time::timeout;
 
-use super::super::nodes::{Cluster, PATIENCE};
 use super::super::rights::connected;
 use super::super::sessions::ONE_REPLICA;
-use super::{QOS1, api, close_cluster, device};
+use super::{QOS1, call_concurrently, close_cluster, device};
 
 /// Enough topics to cover every partition.
 const TOPICS: usize = 12;
@@ -41,9 +40,9 @@ async fn receive_until(client: &mut Client, last: &str) -> HashSet<(String, Stri
 /// Unacknowledged older messages hold the session's floors below the joins, as a node's death before its next report does.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resumed_session_delivers_nothing_that_a_filtered_tail_skipped_at_the_join() {
-    let cluster = Cluster::start_with(ONE_REPLICA).await;
+    let cluster = Cluster::new(ONE_REPLICA).started();
     let (here, there) = (&cluster.nodes[0], &cluster.nodes[1]);
-    close_cluster(&cluster.nodes).await;
+    close_cluster(&cluster.nodes);
     let root = connected(there, "root", "root").await;
     let publish_all = async |prefix: &str, text: &str| {
         let topics: Vec<_> = (0..TOPICS).map(|it| format!("{prefix}/{it}")).collect();
@@ -63,8 +62,8 @@ async fn a_resumed_session_delivers_nothing_that_a_filtered_tail_skipped_at_the_
     for group in (0..JOINS).map(|it| format!("g{it}")) {
         let is_joined = Cell::new(false);
         let joining = async {
-            let path = format!("/users/ann/memberships/{group}%2F%23");
-            while api(here, "PUT", &path, &Value::Null).await.0 == 503 {}
+            let request = format!("PUT /users/ann/memberships/{group}%2F%23");
+            while call_concurrently(here, request.clone()).await.status == 503 {}
             is_joined.set(true);
         };
         let publishing = (0..4).map(async |writer| {

@@ -1,7 +1,5 @@
 //! The online rewrite of the store: it frees the disk, and loses nothing to concurrent changes or to crashes.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -242,7 +240,7 @@ fn kill_9_during_rewrites_loses_nothing_that_was_flushed() {
     let home = tempfile::tempdir().unwrap();
     let mut rewrites_cut = 0;
     for round in 0..10 {
-        let name = "kill_9_during_rewrites_loses_nothing_that_was_flushed";
+        let name = "rewrite::kill_9_during_rewrites_loses_nothing_that_was_flushed";
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", name, "--nocapture"])
             .env(HOME, home.path())

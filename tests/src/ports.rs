@@ -1,4 +1,4 @@
-//! Ports for nodes of tests, in whichever crate.
+//! Free ports for the nodes of tests.
 
 use std::net::TcpListener;
 use std::sync::LazyLock;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The first of so many free ports in a row, below those that the system gives to outgoing connections: while a node is down, or not yet up,
 /// nobody else may get its port.
-pub(crate) fn free_ports(count: u16) -> u16 {
+pub fn free_ports(count: u16) -> u16 {
     /// Tests run at once: each port goes to one of them. Processes begin at different places.
     static NEXT: LazyLock<AtomicU32> =
         LazyLock::new(|| AtomicU32::new(std::process::id() % 12_000 * 61));
