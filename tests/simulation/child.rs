@@ -36,10 +36,11 @@ pub(crate) fn run(plan: &Plan, log: &str) -> anyhow::Result<Outcome> {
     let mut command = Command::new("/proc/self/exe");
     command
         .env_clear()
-        .env("TMPDIR", dir.path())
+        .current_dir(dir.path())
+        .env("TMPDIR", os::HOME)
+        .env("SSL_CERT_FILE", world::CA_FILE)
         .envs(std::env::var(PLANTED).map(|it| (PLANTED, it)))
-        .args(["--log", log, "--child"])
-        .arg(dir.path());
+        .args(["--log", log, "--child"]);
     os::fix_addresses(&mut command);
     let (mut child, began) = (command.stdin(Stdio::null()).spawn()?, Instant::now());
     let status = loop {
@@ -56,7 +57,14 @@ pub(crate) fn run(plan: &Plan, log: &str) -> anyhow::Result<Outcome> {
             ..Outcome::default()
         });
     };
-    serde_json::from_slice(&outcome).context("the outcome of a run")
+    let mut outcome: Outcome = serde_json::from_slice(&outcome).context("the outcome of a run")?;
+    if let Some(line) = outcome.story.lines().find(|it| it.contains(PREFIX)) {
+        let detail = format_args!("the random name of its directory is in: {line}");
+        outcome
+            .violations
+            .push(Violation::new("a run repeats exactly", detail));
+    }
+    Ok(outcome)
 }
 
 /// Shared memory, unless it is too small for the nodes' preallocated files, as in many containers.
@@ -81,24 +89,21 @@ pub(crate) fn clean_up() {
 }
 
 /// The child's side of [`run`].
-pub(crate) fn serve(dir: &Path, log: &str) -> anyhow::Result<()> {
-    let plan: Plan = serde_json::from_slice(&fs::read(dir.join("plan"))?)?;
+pub(crate) fn serve(log: &str) -> anyhow::Result<()> {
+    let plan: Plan = serde_json::from_slice(&fs::read("plan")?)?;
     story::collect_logs(log);
     // The metrics recorder's clock calibrates itself against real time when it is first read.
     quanta::Instant::now();
-    let (dir, on_panic) = (dir.canonicalize()?, dir.to_owned());
-    std::panic::set_hook(Box::new(move |panic| {
-        finish(&on_panic, vec![Violation::new("nothing panics", panic)]);
+    std::panic::set_hook(Box::new(|panic| {
+        finish(vec![Violation::new("nothing panics", panic)]);
     }));
     // The main thread's stack address depends on the length of its arguments.
     let driver = thread::Builder::new().stack_size(16 << 20);
-    let _ = driver
-        .spawn(move || finish(&dir, world::run(plan, &dir)))?
-        .join();
+    let _ = driver.spawn(move || finish(world::run(plan)))?.join();
     Ok(())
 }
 
-fn finish(dir: &Path, violations: Vec<Violation>) -> ! {
+fn finish(violations: Vec<Violation>) -> ! {
     // Its own disk may be full.
     os::threads::leave();
     let outcome = Outcome {
@@ -108,6 +113,6 @@ fn finish(dir: &Path, violations: Vec<Violation>) -> ! {
         counts: story::counts(),
         story: story::text(),
     };
-    let written = serde_json::to_vec(&outcome).map(|it| fs::write(dir.join("outcome"), it));
+    let written = serde_json::to_vec(&outcome).map(|it| fs::write("outcome", it));
     std::process::exit(i32::from(!matches!(written, Ok(Ok(())))))
 }

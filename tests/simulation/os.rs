@@ -7,6 +7,7 @@ pub(crate) mod disk;
 mod interpose;
 pub(crate) mod threads;
 
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,6 +17,8 @@ pub(crate) use interpose::{children_cpu_time, fix_addresses, pin_to_core};
 
 /// The wall clock at the start: 2027-01-01.
 pub(crate) const EPOCH_MS: u64 = 1_798_761_600_000;
+/// The directory of a run, under a name that all runs share. Its real name is random, and the nodes put paths into their responses.
+pub(crate) const HOME: &str = "/proc/self/cwd";
 /// The simulated time since the start, in nanoseconds. It does not advance while any thread can run.
 static NOW_NS: AtomicU64 = AtomicU64::new(0);
 static RANDOM: Mutex<fastrand::Rng> = Mutex::new(fastrand::Rng::with_seed(0));
@@ -42,6 +45,12 @@ impl Process {
             skew_ms: 0.into(),
         })
     }
+}
+
+/// The same file below [`HOME`]; `None` if it is outside the run's directory.
+fn below_home(real: &Path) -> Option<PathBuf> {
+    let inside = real.strip_prefix(std::env::current_dir().ok()?).ok()?;
+    Some(Path::new(HOME).iter().chain(inside).collect())
 }
 
 pub(crate) fn now() -> Duration {

@@ -54,7 +54,7 @@ struct Args {
     #[arg(long, default_value = "info,openraft=error,turmoil=off")]
     log: String,
     #[arg(long, hide = true)]
-    child: Option<PathBuf>,
+    child: bool,
 }
 
 #[derive(Default)]
@@ -78,8 +78,8 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
         }
         Err(error) => error.exit(),
     };
-    if let Some(dir) = &args.child {
-        return child::serve(dir, &args.log).map(|()| ExitCode::FAILURE);
+    if args.child {
+        return child::serve(&args.log).map(|()| ExitCode::FAILURE);
     }
     child::clean_up();
     let (began, totals) = (Instant::now(), Mutex::new(Totals::default()));

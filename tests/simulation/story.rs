@@ -55,7 +55,7 @@ pub(crate) fn digest() -> u64 {
     *lock(&DIGEST) ^ threads::trace()
 }
 
-/// Sends the nodes' logs to the story, and counts them by message. They name files, whose paths differ between runs, so they are not part of the trace.
+/// Sends the nodes' logs to the story, and counts them by message. They are not part of the trace.
 pub(crate) fn collect_logs(filter: &str) {
     struct Log;
     impl io::Write for Log {

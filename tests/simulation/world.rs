@@ -21,6 +21,8 @@ use crate::{check, hooks, scenario};
 
 /// The host of all devices, backends and the sink's receiver.
 pub(crate) const CLIENTS: &str = "clients";
+/// Replaces the CA certificates of the real machine, which each node would read when it starts.
+pub(crate) const CA_FILE: &str = "ca.pem";
 /// The step of simulated time.
 const TICK: Duration = Duration::from_millis(5);
 /// How long the cluster may take for anything.
@@ -50,9 +52,12 @@ pub(crate) struct World {
 }
 
 /// Runs a plan on the calling thread, which becomes the simulation's driver. A process can do this once.
-pub(crate) fn run(plan: Plan, dir: &Path) -> Vec<Violation> {
+pub(crate) fn run(plan: Plan) -> Vec<Violation> {
+    let dir = Path::new(os::HOME);
     std::fs::write(dir.join("secret"), SECRET).expect("a writable directory");
     threads::run(plan.seed);
+    let ca = rcgen::generate_simple_self_signed([]).expect("a certificate");
+    std::fs::write(CA_FILE, ca.cert.pem()).expect("a writable directory");
     let metrics = Metrics::install().expect("the only recorder");
     magpie_dial::simulated::install(&Stacks);
     hooks::install(plan.tiny.clone());

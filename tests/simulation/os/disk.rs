@@ -8,13 +8,13 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Seek as _};
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::{interpose, lock, now, random, threads};
+use super::{below_home, interpose, lock, now, random, threads};
 use crate::plan::Plan;
 use crate::story::count;
 
@@ -144,8 +144,8 @@ impl Disk {
             let entry = entry?;
             let descriptor = entry.file_name().to_string_lossy().parse();
             let descriptor = descriptor.map_err(io::Error::other)?;
-            let is_here = fs::read_link(entry.path())
-                .is_ok_and(|it| it.starts_with(&self.root) || it.starts_with(self.unmounted()));
+            let is_here = path_of(descriptor)
+                .is_some_and(|it| it.starts_with(&self.root) || it.starts_with(self.unmounted()));
             if is_here && !ours.contains(&descriptor) {
                 interpose::revoke(descriptor, &null);
             }
@@ -237,7 +237,7 @@ impl Disk {
 
     /// The file's path, unless it is deleted or sled's.
     fn modelled_path(&self, file: &File) -> Option<PathBuf> {
-        let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()?;
+        let path = path_of(file.as_raw_fd())?;
         (self.is_modelled(&path) && path.exists()).then_some(path)
     }
 
@@ -257,6 +257,11 @@ impl Disk {
         found.sort();
         Ok(found)
     }
+}
+
+/// The path of an open file, if it is in the run's directory.
+fn path_of(descriptor: RawFd) -> Option<PathBuf> {
+    below_home(&fs::read_link(format!("/proc/self/fd/{descriptor}")).ok()?)
 }
 
 /// The state that a running sync will make durable.

@@ -1,10 +1,11 @@
 //! The libc functions that the simulation replaces. The linker prefers these definitions to libc's.
 #![expect(unsafe_code, reason = "defines and calls functions of the C library")]
 
-use std::ffi::{CStr, c_char, c_int, c_long, c_uint, c_void};
+use std::ffi::{CStr, CString, OsStr, c_char, c_int, c_long, c_uint, c_void};
 use std::fs::File;
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, RawFd};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering::Relaxed};
@@ -13,7 +14,7 @@ use std::time::Duration;
 use libc::{clockid_t, off64_t, pthread_t, timespec};
 
 use super::threads::{self, Thread, is_simulated};
-use super::{EPOCH_MS, now, random};
+use super::{EPOCH_MS, below_home, now, random};
 
 /// The monotonic clock at the start. Code that subtracts from the current instant needs a past.
 const BOOTED: Duration = Duration::from_secs(1_000_000);
@@ -265,6 +266,50 @@ unsafe extern "C" fn pthread_setname_np(handle: pthread_t, name: *const c_char) 
     }
 }
 
+/// Hides the real machine's memory and CPU usage, which nodes report to each other. The real function is variadic, as [`syscall`] is.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: c_uint) -> c_int {
+    const HIDDEN: [&CStr; 3] = [c"/proc/meminfo", c"/proc/self/cgroup", c"/proc/self/stat"];
+    unsafe {
+        if is_simulated() && HIDDEN.contains(&CStr::from_ptr(path)) {
+            return fail(libc::ENOENT) as c_int;
+        }
+        real!(c"open64" as unsafe extern "C" fn(*const c_char, c_int, ...) -> c_int)(
+            path, flags, mode,
+        )
+    }
+}
+
+/// Keeps the real name of the run's directory hidden. The standard library passes no buffer.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn realpath(path: *const c_char, buffer: *mut c_char) -> *mut c_char {
+    type Real = unsafe extern "C" fn(*const c_char, *mut c_char) -> *mut c_char;
+    unsafe {
+        let real = real!(c"realpath" as Real)(path, buffer);
+        if is_simulated()
+            && buffer.is_null()
+            && !real.is_null()
+            && let Some(path) =
+                below_home(OsStr::from_bytes(CStr::from_ptr(real).to_bytes()).as_ref())
+        {
+            libc::free(real.cast());
+            let path = CString::new(path.into_os_string().into_vec()).expect("a path");
+            return libc::strdup(path.as_ptr());
+        }
+        real
+    }
+}
+
+/// A node writes its process id into its lock file.
+#[unsafe(no_mangle)]
+extern "C" fn getpid() -> libc::pid_t {
+    match is_simulated() {
+        true => 1000,
+        // SAFETY: the call has no arguments.
+        false => unsafe { real_syscall(libc::SYS_getpid, [0; 6]) as libc::pid_t },
+    }
+}
+
 unsafe fn borrow(descriptor: c_int) -> ManuallyDrop<File> {
     ManuallyDrop::new(unsafe { File::from_raw_fd(descriptor) })
 }
@@ -340,6 +385,7 @@ unsafe extern "C" fn statvfs64(path: *const c_char, found: *mut libc::statvfs64)
         let code = real!(c"statvfs64" as Real)(path, found);
         if let Some(process) = threads::process().filter(|_| code == 0) {
             (*found).f_bavail = process.disk.free_bytes() / (*found).f_frsize;
+            (*found).f_bfree = (*found).f_bavail;
             (*found).f_blocks = super::disk::BYTES / (*found).f_frsize;
         }
         code
