@@ -193,8 +193,8 @@ async fn not_ready(nodes: &[NodePlan]) -> Vec<(String, String)> {
 }
 
 async fn readiness(node: &NodePlan) -> Result<(), String> {
-    let http = NodeHttp::new(&node.http, None, Duration::from_secs(1));
-    let asked = tokio::task::spawn_blocking(move || http.health("/readyz")).await;
+    let http = NodeHttp::open(&node.http, None, None, Duration::from_secs(1));
+    let asked = tokio::task::spawn_blocking(move || http?.health("/readyz")).await;
     match asked {
         Ok(Ok((true, _))) => Ok(()),
         Ok(Ok((false, why))) => Err(why),

@@ -1,29 +1,34 @@
 //! A blocking client for the HTTP API of a node.
 
 mod https;
+mod transport;
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
 use clap::Args;
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, USER_AGENT};
+use hyper::{Request, Uri};
 use magpie_admin::api::ErrorBody;
 use magpie_admin::api::reload::Reloaded;
+use rustls::RootCertStore;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use ureq::http::Response;
-use ureq::http::header::LOCATION;
-use ureq::tls::TlsConfig;
-use ureq::typestate::WithoutBody;
-use ureq::{Agent, RequestBuilder};
+use tokio::time::Instant;
+use url::Url;
 
-/// The method of a request with a body.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Method {
-    Post,
-    Put,
-}
+pub(crate) use hyper::Method;
+use transport::Transport;
+
+/// The largest response that is read into memory.
+const RESPONSE_BYTES_MAX: u64 = 10 << 20;
+const REDIRECTS_MAX: usize = 10;
+
+type Response = hyper::Response<transport::Body>;
 
 /// The address of the node, and the API token.
 #[derive(Args, Debug, Clone)]
@@ -55,9 +60,8 @@ pub(crate) struct HttpArgs {
 pub(crate) struct NodeHttp {
     address: String,
     token: Option<String>,
-    /// `None`: plain HTTP.
-    tls: Option<TlsConfig>,
-    agent: Agent,
+    is_https: bool,
+    transport: Transport,
     /// How long it waits for an answer.
     timeout: Duration,
 }
@@ -100,47 +104,32 @@ impl NodeHttp {
         token: Option<String>,
         timeout: Duration,
     ) -> anyhow::Result<Self> {
-        let tls = https::config(address, cafile)?;
-        Ok(Self::with_tls(address, tls, token, timeout))
-    }
-
-    /// A client for plain HTTP.
-    pub(crate) fn new(address: &str, token: Option<String>, timeout: Duration) -> Self {
-        Self::with_tls(address, None, token, timeout)
-    }
-
-    fn with_tls(
-        address: &str,
-        tls: Option<TlsConfig>,
-        token: Option<String>,
-        timeout: Duration,
-    ) -> Self {
-        let config = Agent::config_builder()
-            .tls_config(tls.clone().unwrap_or_else(|| https::trusting(&[])))
-            // A redirect would turn a change into a GET, whose success would pass for that of the change.
-            .max_redirects(0)
-            .timeout_global(Some(timeout))
-            .http_status_as_error(false)
-            // Nodes are near; a proxy of the environment is for the web.
-            .proxy(None)
-            .build();
-        Self {
-            address: reachable(address, if tls.is_some() { 9443 } else { 9883 }),
+        let roots = https::roots(address, cafile)?;
+        let node = Self {
+            address: String::new(),
             token,
-            tls,
-            agent: config.into(),
+            is_https: roots.is_some(),
+            transport: Transport::new(roots.unwrap_or_else(RootCertStore::empty))?,
             timeout,
-        }
+        };
+        Ok(node.at(address))
     }
 
     /// The same node with more time to answer.
     pub(crate) fn within(&self, timeout: Duration) -> Self {
-        Self::with_tls(&self.address, self.tls.clone(), self.token.clone(), timeout)
+        Self {
+            timeout,
+            ..self.clone()
+        }
     }
 
     /// The same credentials for another node.
     pub(crate) fn at(&self, address: &str) -> Self {
-        Self::with_tls(address, self.tls.clone(), self.token.clone(), self.timeout)
+        let address = reachable(address, if self.is_https { 9443 } else { 9883 });
+        Self {
+            address,
+            ..self.clone()
+        }
     }
 
     /// Whether a health check, such as `/readyz`, answers 200, and what it says.
@@ -148,12 +137,12 @@ impl NodeHttp {
     /// # Errors
     /// If nothing answers.
     pub(crate) fn health(&self, path: &str) -> anyhow::Result<(bool, String)> {
-        let mut response = self
-            .reading(path)
-            .call()
-            .map_err(|error| self.unreachable(&error))?;
-        let text = response.body_mut().read_to_string().unwrap_or_default();
-        Ok((response.status() == 200, text.trim().to_owned()))
+        let response = self.fetch(path, None)?;
+        let is_good = response.status() == 200;
+        Ok((
+            is_good,
+            text(response).unwrap_or_default().trim().to_owned(),
+        ))
     }
 
     /// A resource of the API.
@@ -161,8 +150,8 @@ impl NodeHttp {
     /// # Errors
     /// If nothing answers, or with the API's own sentence.
     pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        let request = self.reading(&format!("/api/v1{path}"));
-        self.parse(self.accepted(self.authorized(request).call())?)
+        let response = self.fetch(&format!("/api/v1{path}"), self.token.as_deref())?;
+        self.parse(self.accepted(response)?)
     }
 
     /// A streamed response, to be read as it arrives.
@@ -171,10 +160,8 @@ impl NodeHttp {
     /// As [`get`](Self::get).
     pub(crate) fn lines(&self, path: &str, within: Duration) -> anyhow::Result<impl BufRead> {
         let patient = self.within(within);
-        let request = patient.reading(&format!("/api/v1{path}"));
-        let response = self.accepted(self.authorized(request).call())?;
-        let body = response.into_body().into_with_config();
-        Ok(BufReader::new(body.limit(u64::MAX).reader()))
+        let response = patient.fetch(&format!("/api/v1{path}"), self.token.as_deref())?;
+        Ok(BufReader::new(self.accepted(response)?.into_body()))
     }
 
     /// Sends a `POST`, and returns the response as it arrives.
@@ -182,10 +169,8 @@ impl NodeHttp {
     /// # Errors
     /// As [`get`](Self::get).
     pub(crate) fn download(&self, path: &str, body: &impl Serialize) -> anyhow::Result<impl Read> {
-        Ok(self
-            .accepted(self.post_if_supported(path, Some(body))?)?
-            .into_body()
-            .into_reader())
+        let response = self.post_if_supported(path, serde_json::to_vec(body)?)?;
+        Ok(self.accepted(response)?.into_body())
     }
 
     /// Has the node reload its files. The result may list failures.
@@ -193,9 +178,9 @@ impl NodeHttp {
     /// # Errors
     /// As [`get`](Self::get).
     pub(crate) fn reload(&self) -> anyhow::Result<Reloaded> {
-        let response = match self.post_if_supported("/reload", None::<&()>)? {
-            Ok(response) if response.status() == 409 => response,
-            Ok(response) if response.status() == 401 && self.token.is_some() && !self.has_key() => {
+        let response = match self.post_if_supported("/reload", Vec::new())? {
+            response if response.status() == 409 => response,
+            response if response.status() == 401 && self.token.is_some() && !self.has_key() => {
                 bail!(
                     "{}: the API token is wrong. The node accepts a new token only after the reload: use the previous one, an API key, or --pid",
                     self.address
@@ -206,9 +191,8 @@ impl NodeHttp {
         self.parse(response)
     }
 
-    fn parse<T: DeserializeOwned>(&self, mut response: Response<ureq::Body>) -> anyhow::Result<T> {
-        let result = response.body_mut().read_json();
-        result.with_context(|| {
+    fn parse<T: DeserializeOwned>(&self, response: Response) -> anyhow::Result<T> {
+        json(response).with_context(|| {
             format!(
                 "{} sent a response of an incompatible version",
                 self.address
@@ -217,17 +201,9 @@ impl NodeHttp {
     }
 
     /// Sends a `POST` to a route that older releases lack.
-    fn post_if_supported(
-        &self,
-        path: &str,
-        body: Option<&impl Serialize>,
-    ) -> anyhow::Result<Result<Response<ureq::Body>, ureq::Error>> {
-        let request = self.agent.post(self.url(&format!("/api/v1{path}")));
-        let answer = match body {
-            Some(body) => self.authorized(request).send_json(body),
-            None => self.authorized(request).send_empty(),
-        };
-        if matches!(&answer, Ok(response) if response.status() == 404) {
+    fn post_if_supported(&self, path: &str, body: Vec<u8>) -> anyhow::Result<Response> {
+        let answer = self.change(Method::POST, path, body)?;
+        if answer.status() == 404 {
             bail!(
                 "{} runs a release without this feature; upgrade it, or use another node",
                 self.address
@@ -252,13 +228,11 @@ impl NodeHttp {
         &self,
         path: &str,
     ) -> anyhow::Result<Option<serde_json::Value>> {
-        let request = self.agent.delete(self.url(&format!("/api/v1{path}")));
-        let answer = self.authorized(request).call();
-        if matches!(&answer, Ok(response) if response.status() == 404) {
+        let response = self.change(Method::DELETE, path, Vec::new())?;
+        if response.status() == 404 {
             return Ok(None);
         }
-        let mut response = self.accepted(answer)?;
-        Ok(Some(response.body_mut().read_json().unwrap_or_default()))
+        Ok(Some(json(self.accepted(response)?).unwrap_or_default()))
     }
 
     /// Sends a `POST` without a body.
@@ -266,8 +240,7 @@ impl NodeHttp {
     /// # Errors
     /// As [`get`](Self::get).
     pub(crate) fn post(&self, path: &str) -> anyhow::Result<()> {
-        let request = self.agent.post(self.url(&format!("/api/v1{path}")));
-        self.accepted(self.authorized(request).send_empty())
+        self.accepted(self.change(Method::POST, path, Vec::new())?)
             .map(drop)
     }
 
@@ -281,26 +254,63 @@ impl NodeHttp {
         path: &str,
         body: &impl Serialize,
     ) -> anyhow::Result<serde_json::Value> {
+        let response = self.change(method, path, serde_json::to_vec(body)?)?;
+        Ok(json(self.accepted(response)?).unwrap_or_default())
+    }
+
+    /// Follows no redirect: that would turn the change into a `GET`, whose success would pass for that of the change.
+    fn change(&self, method: Method, path: &str, json: Vec<u8>) -> anyhow::Result<Response> {
         let url = self.url(&format!("/api/v1{path}"));
-        let request = match method {
-            Method::Post => self.agent.post(url),
-            Method::Put => self.agent.put(url),
-        };
-        let mut response = self.accepted(self.authorized(request).send_json(body))?;
-        Ok(response.body_mut().read_json().unwrap_or_default())
+        self.call(
+            request(method, &url, self.token.as_deref(), json),
+            Instant::now(),
+        )
     }
 
     /// A `GET` that follows the redirects of a proxy, without the credential. HTTPS follows none, so that it never ends in plain text.
-    fn reading(&self, path: &str) -> RequestBuilder<WithoutBody> {
-        let request = self.agent.get(self.url(path));
-        match self.tls {
-            Some(_) => request,
-            None => request.config().max_redirects(10).build(),
+    fn fetch(&self, path: &str, mut token: Option<&str>) -> anyhow::Result<Response> {
+        let (mut url, began) = (self.url(path), Instant::now());
+        for _ in 0..=REDIRECTS_MAX {
+            let response =
+                self.call(request(Method::GET, &url, token.take(), Vec::new()), began)?;
+            let location = redirect(&response).filter(|_| !self.is_https);
+            let Some(next) = location.and_then(|it| Url::parse(&url).ok()?.join(it).ok()) else {
+                return Ok(response);
+            };
+            if next.scheme() == "https" {
+                bail!(
+                    "{} redirects to HTTPS: use --http https://HOST:PORT",
+                    self.address
+                );
+            }
+            url = next.into();
         }
+        bail!(
+            "{} redirects more than {REDIRECTS_MAX} times: give a node's address with --http",
+            self.address
+        )
+    }
+
+    fn call(
+        &self,
+        request: hyper::http::Result<Request<Bytes>>,
+        began: Instant,
+    ) -> anyhow::Result<Response> {
+        let request = request.with_context(|| {
+            format!(
+                "cannot make a request to {}; check --http and the arguments",
+                self.url("")
+            )
+        })?;
+        let deadline = began
+            .checked_add(self.timeout)
+            .context("the duration is too long")?;
+        let response = self.transport.send(request, deadline);
+        response.map_err(|error| self.unreachable(error))
     }
 
     fn url(&self, path: &str) -> String {
-        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        let scheme = if self.is_https { "https" } else { "http" };
         format!("{scheme}://{}{path}", self.address)
     }
 
@@ -309,30 +319,18 @@ impl NodeHttp {
         magpie_access::ApiKey::is_secret(token.as_bytes())
     }
 
-    fn authorized<B>(&self, request: RequestBuilder<B>) -> RequestBuilder<B> {
-        match &self.token {
-            Some(token) => request.header("Authorization", format!("Bearer {token}")),
-            None => request,
-        }
-    }
-
-    fn accepted(
-        &self,
-        answer: Result<Response<ureq::Body>, ureq::Error>,
-    ) -> anyhow::Result<Response<ureq::Body>> {
-        let mut response = answer.map_err(|error| self.unreachable(&error))?;
+    fn accepted(&self, response: Response) -> anyhow::Result<Response> {
         if response.status().is_success() {
             return Ok(response);
         }
         let status = response.status();
-        let location = response.headers().get(LOCATION);
-        if let Some(location) = location.filter(|_| status.is_redirection()) {
+        if let Some(location) = redirect(&response) {
             bail!(
                 "{} redirects to {location:?}, and the request was not carried out: give that server with --http",
                 self.address
             );
         }
-        let body = response.body_mut().read_json::<ErrorBody>();
+        let body = json::<ErrorBody>(response);
         let sentence = body.map_or_else(|_| format!("answered {status}"), |body| body.error);
         match status.as_u16() {
             401 if !self.has_key() => bail!(
@@ -343,30 +341,20 @@ impl NodeHttp {
         }
     }
 
-    fn unreachable(&self, error: &ureq::Error) -> anyhow::Error {
-        if matches!(error, ureq::Error::Timeout(_)) {
+    fn unreachable(&self, error: transport::Error) -> anyhow::Error {
+        let transport::Error::Failed(error) = error else {
             return anyhow::anyhow!(
                 "{} has not answered within {} s: the request may still be running, or no node listens there",
                 self.url(""),
                 self.timeout.as_secs()
             );
-        }
-        if let Some(why) = self.tls.as_ref().and_then(|_| https::explain(error)) {
+        };
+        if let Some(why) = magpie_tls::explain(&error, "--cafile", None) {
             return anyhow::anyhow!("TLS with {} failed: {why}", self.address);
         }
-        if self.tls.is_some() && https::is_failure(error) {
-            return anyhow::anyhow!(
-                "TLS with {} failed ({error}); is this the node's https_listen, under a name in its certificate, and is its CA trusted (--cafile)?",
-                self.address
-            );
-        }
-        if self.tls.is_none() && https::is_failure(error) {
-            return anyhow::anyhow!(
-                "{} redirects to HTTPS: use --http https://HOST:PORT",
-                self.address
-            );
-        }
-        if self.tls.is_none() && matches!(error, ureq::Error::Protocol(_)) {
+        let error = anyhow::Error::new(error);
+        let error = error.root_cause();
+        if !self.is_https && error.downcast_ref().is_some_and(hyper::Error::is_parse) {
             return anyhow::anyhow!(
                 "{0} does not speak plain HTTP ({error}); if it is the node's https_listen, use --http https://{0}",
                 self.address
@@ -377,6 +365,50 @@ impl NodeHttp {
             self.url("")
         )
     }
+}
+
+/// Without a token, a `user:password@` in the URL is sent for a proxy's basic authentication.
+fn request(
+    method: Method,
+    url: &str,
+    token: Option<&str>,
+    json: Vec<u8>,
+) -> hyper::http::Result<Request<Bytes>> {
+    let url: Uri = url.parse()?;
+    let mut request =
+        Request::builder().header(USER_AGENT, concat!("magpie/", env!("CARGO_PKG_VERSION")));
+    if let Some(token) = token {
+        request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+    } else if let Some((login, _)) = url.authority().and_then(|it| it.as_str().rsplit_once('@')) {
+        let (user, password) = login.split_once(':').unwrap_or((login, ""));
+        let login = BASE64_STANDARD.encode(format!("{user}:{password}"));
+        request = request.header(AUTHORIZATION, format!("Basic {login}"));
+    }
+    if !json.is_empty() {
+        request = request.header(CONTENT_TYPE, "application/json");
+    } else if method == Method::POST {
+        // Some load balancers refuse a POST without a length.
+        request = request.header(CONTENT_LENGTH, 0);
+    }
+    request.method(method).uri(url).body(json.into())
+}
+
+fn redirect(response: &Response) -> Option<&str> {
+    let location = response.headers().get(LOCATION)?.to_str().ok()?;
+    response.status().is_redirection().then_some(location)
+}
+
+fn text(response: Response) -> anyhow::Result<String> {
+    let mut body = response.into_body().take(RESPONSE_BYTES_MAX + 1);
+    let text = io::read_to_string(&mut body);
+    if body.limit() == 0 {
+        bail!("the response has more than {RESPONSE_BYTES_MAX} bytes");
+    }
+    Ok(text?)
+}
+
+fn json<T: DeserializeOwned>(response: Response) -> anyhow::Result<T> {
+    Ok(serde_json::from_str(&text(response)?)?)
 }
 
 /// As a path segment of a URL.

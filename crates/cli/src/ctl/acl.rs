@@ -142,7 +142,7 @@ impl AclArgs {
                 if !care.agrees(node, &json!({ "add": [rule] }), json)? {
                     return Ok(());
                 }
-                let added = node.send(Method::Post, "/acl", &rule)?;
+                let added = node.send(Method::POST, "/acl", &rule)?;
                 match json {
                     true => println!("{added:#}"),
                     false => println!("rule {} is active", added["id"]),
@@ -155,7 +155,7 @@ impl AclArgs {
                 if !care.agrees(node, &json!({ "add": rules }), json)? {
                     return Ok(());
                 }
-                let added = node.send(Method::Post, "/acl", &rules)?;
+                let added = node.send(Method::POST, "/acl", &rules)?;
                 match json {
                     true => println!("{added:#}"),
                     false => println!("{} rules are active", rules.len()),

@@ -77,7 +77,7 @@ impl ApiKeyArgs {
                 let for_s = period.map(|period| period.as_secs().max(1));
                 let body =
                     json!({ "name": name, "scope": scope, "topics": topics, "for_s": for_s });
-                let added = node.send(Method::Post, "/api-keys", &body)?;
+                let added = node.send(Method::POST, "/api-keys", &body)?;
                 let secret = added["key"].as_str().with_context(|| {
                     format!("the response was cut off: remove the key \"{name}\" and add it again")
                 })?;

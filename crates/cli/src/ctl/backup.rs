@@ -214,7 +214,7 @@ impl Job<'_> {
         let started_ms = Some(header.started_ms);
         if let Err(error) =
             self.node
-                .send(Method::Put, "/backup/last", &StoredBackup { started_ms })
+                .send(Method::PUT, "/backup/last", &StoredBackup { started_ms })
         {
             eprintln!(
                 "magpie: warning: the backup is complete, but monitoring will not show it: {error:#}"

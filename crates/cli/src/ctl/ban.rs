@@ -75,7 +75,7 @@ impl BanArgs {
                 let for_s = period.map(|period| period.as_secs().max(1));
                 let body = json!({ "reason": reason, "for_s": for_s });
                 let path = format!("/bans/{}", segment(target));
-                let added = node.send(Method::Put, &path, &body)?;
+                let added = node.send(Method::PUT, &path, &body)?;
                 match json {
                     true => println!("{added:#}"),
                     false => println!("{target} is banned"),

@@ -80,7 +80,7 @@ impl ErasureArgs {
             Command::Status => node.get("/erasures")?,
             Command::Flush => {
                 node.within(ERASE_WITHIN)
-                    .send(Method::Post, "/erasures/flush", &json!({}))?
+                    .send(Method::POST, "/erasures/flush", &json!({}))?
             }
         };
         match &self.command {

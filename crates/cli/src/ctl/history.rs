@@ -103,7 +103,7 @@ fn confirm_lower_limits(
 }
 
 fn set(node: &NodeHttp, filter: &str, body: &Value, json: bool) -> anyhow::Result<()> {
-    let response = node.send(Method::Put, &path(filter)?, body)?;
+    let response = node.send(Method::PUT, &path(filter)?, body)?;
     let rule: HistoryRule = serde_json::from_value(response.clone())?;
     warn(&rule.filter, &rule.warnings);
     match json {

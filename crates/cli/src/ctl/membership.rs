@@ -94,7 +94,7 @@ impl MembershipArgs {
                 if *receipts {
                     body["receipts"] = json!(true);
                 }
-                let response = node.send(Method::Put, &path(user, filter), &body)?;
+                let response = node.send(Method::PUT, &path(user, filter), &body)?;
                 print(
                     response,
                     json,

@@ -96,7 +96,7 @@ impl SinkArgs {
                 body["filters"] = json!(filters);
                 body["from"] = json!(from);
                 body["dead_letter_topic"] = json!(dead_letter_topic);
-                return print(node.send(Method::Post, &path(name), &body)?, json);
+                return print(node.send(Method::POST, &path(name), &body)?, json);
             }
             Command::Set {
                 name,
@@ -104,7 +104,7 @@ impl SinkArgs {
                 clear,
             } => {
                 let body = options.body(clear)?;
-                return print(node.send(Method::Put, &path(name), &body)?, json);
+                return print(node.send(Method::PUT, &path(name), &body)?, json);
             }
             Command::List => return list(node, json),
             Command::Pause { name } => {

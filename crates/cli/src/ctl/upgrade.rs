@@ -20,7 +20,7 @@ impl UpgradeArgs {
         let answer = if self.cancel {
             node.delete_with_response("/upgrade")?.unwrap_or_default()
         } else {
-            node.send(Method::Post, "/upgrade", &Value::Null)?
+            node.send(Method::POST, "/upgrade", &Value::Null)?
         };
         if json {
             println!("{answer:#}");

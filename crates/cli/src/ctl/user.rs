@@ -159,7 +159,7 @@ impl UserArgs {
                 }
                 let password = password::read(password.password_file.as_deref())?;
                 let body = json!({ "password": password, "superuser": superuser, "scram": scram });
-                node.send(Method::Post, &path(name), &body)?;
+                node.send(Method::POST, &path(name), &body)?;
                 print(
                     json,
                     json!({ "added": name }),
@@ -175,14 +175,14 @@ impl UserArgs {
             } => {
                 let password = password::read(password.password_file.as_deref())?;
                 let body = json!({ "password": password, "scram": scram });
-                node.send(Method::Put, &format!("{}/password", path(name)), &body)?;
+                node.send(Method::PUT, &format!("{}/password", path(name)), &body)?;
                 let text = format!("the password of {name} is set; its connections are closed");
                 print(json, json!({ "changed": name }), &text);
                 Ok(())
             }
             Command::Superuser { name, superuser } => {
                 let body = json!({ "superuser": superuser });
-                node.send(Method::Put, &format!("{}/superuser", path(name)), &body)?;
+                node.send(Method::PUT, &format!("{}/superuser", path(name)), &body)?;
                 let not = if *superuser { " do not" } else { "" };
                 let text = format!("ACL rules{not} apply to {name}; its connections are closed");
                 print(json, json!({ "changed": name }), &text);

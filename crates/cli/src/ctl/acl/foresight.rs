@@ -68,7 +68,7 @@ impl Care {
 impl Foresight {
     /// The node queries the others, whose APIs may not be reachable from here.
     fn ask(node: &NodeHttp, change: &Value) -> anyhow::Result<Self> {
-        Self::new(node.send(Method::Post, "/acl/preview?nodes=all", change)?)
+        Self::new(node.send(Method::POST, "/acl/preview?nodes=all", change)?)
     }
 
     fn new(response: Value) -> anyhow::Result<Self> {

@@ -108,7 +108,7 @@ impl ImportArgs {
         if !self.care.agrees(node, &change, json)? {
             return Ok(());
         }
-        node.send(Method::Post, "/acl", &rules)?;
+        node.send(Method::POST, "/acl", &rules)?;
         match json {
             true => println!("{report:#}"),
             false => println!("imported {} rules", rules.len()),

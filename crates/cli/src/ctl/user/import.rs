@@ -221,7 +221,7 @@ fn add(node: &NodeHttp, entries: &mut [Entry]) {
                 Ok(Secret::Hash(hash)) => body["password_hash"] = json!(hash),
                 Err(_) => continue,
             }
-            if let Err(error) = node.send(Method::Post, &path(&entry.name), &body) {
+            if let Err(error) = node.send(Method::POST, &path(&entry.name), &body) {
                 failed.lock().push((at, format!("{error:#}")));
             }
         }

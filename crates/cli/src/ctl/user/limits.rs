@@ -97,7 +97,7 @@ pub(super) fn run(
         return Ok(());
     }
     let limits = args.over(user.limits);
-    node.send(Method::Put, &format!("{}/limits", path(name)), &limits)?;
+    node.send(Method::PUT, &format!("{}/limits", path(name)), &limits)?;
     let text = format!(
         "the limits of {name} are set: {}; its connections are closed",
         text(limits)

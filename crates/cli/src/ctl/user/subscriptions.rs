@@ -41,7 +41,7 @@ pub(super) fn subscribe(
     if let Some(retain_as_published) = options.retain_as_published {
         body["retain_as_published"] = json!(retain_as_published);
     }
-    let response = node.send(Method::Put, &subscription_path(name, filter), &body)?;
+    let response = node.send(Method::PUT, &subscription_path(name, filter), &body)?;
     print(&response, json, |changed, unchanged| {
         format!("{changed} sessions of {name} are subscribed to {filter}; {unchanged} were before")
     })
