@@ -18,7 +18,7 @@ from report import Failure, say
 
 ROOT = Path(__file__).parents[2]
 CACHE = Path(os.environ.get("CI_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "magpie-ci"))
-NAME, COMMIT = "0.3.0", "fde9f98ab24daea09f872e60fc0bf66c0cbce946"
+NAME, COMMIT = "0.4.0", "42aecb3bda5b7de6660151e7cf2770d33903c4b2"
 BINARY = CACHE / "released" / f"{NAME}-{COMMIT[:10]}" / "magpie"
 
 

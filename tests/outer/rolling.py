@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Upgrades a cluster under load, node by node: from the last release to this version, back, and on to the next one. Nothing acknowledged is missing,
-doubled or out of order. History, memberships and a sink are in use throughout.
+doubled or out of order. History, chats, edits, scheduled messages, a sink and a bridge are in use throughout.
 
     tests/outer/released.py                                       # builds the release, once
     tests/outer/rolling.py --magpie target/debug/magpie [--seed N]
@@ -26,6 +26,7 @@ from nodes import Cluster
 from report import Suite, check, wait_until
 from rolling_backlog import Backlog
 from rolling_features import Chat
+from stored_features import SETTINGS
 
 # The exit code of a node that finds data of a newer format.
 NEWER_DATA = 72
@@ -34,9 +35,9 @@ NEWER_DATA = 72
 class Version:
     """What nodes can run."""
 
-    def __init__(self, name, magpie, formats_ahead=0, **variables):
+    def __init__(self, name, magpie, formats_ahead=0):
         self.name, self.magpie = name, Path(magpie).resolve()
-        self.environment = {"FORMATS_AHEAD": str(formats_ahead), **variables}
+        self.environment = {"FORMATS_AHEAD": str(formats_ahead), **SETTINGS}
 
     def __str__(self):
         return self.name
@@ -108,7 +109,7 @@ def finish(others, before, this, backlog):
     def fault(rig):
         began = time.monotonic()
         exchange(rig.cluster, others, this)
-        backlog.add(is_in_files=False)
+        backlog.add()
         back = rig.random.choice(rig.cluster.nodes)
         exchange(rig.cluster, [back], before)
         backlog.drain(back, "early")
@@ -124,7 +125,7 @@ def switch_on(formats, backlog):
         written, = formats.written()
         if formats.newest() > written:
             formats.raise_to(formats.newest())
-        backlog.add(is_in_files=True)
+        backlog.add()
         figures = kill_one(rig)
         return {**figures, "told": f"format {formats.newest()}, {figures['told']} killed"}
 
@@ -171,14 +172,16 @@ def main():
     suite = Suite("rolling", arguments.seed)
     if suite.step(f"{released.NAME} is built", check, released.BINARY.exists(), f"{released.BINARY} is missing: run tests/outer/released.py"):
         before = Version(released.NAME, released.BINARY)
-        this = Version("this version", arguments.magpie, MAGPIE_CLUSTER__CHATS="true")
-        following = Version("the next version", arguments.magpie, formats_ahead=1, MAGPIE_CLUSTER__CHATS="true")
+        this = Version("this version", arguments.magpie)
+        following = Version("the next version", arguments.magpie, formats_ahead=1)
         scenario(suite, before, this, following)
     return suite.end()
 
 
 def scenario(suite, before, this, following):
     cluster = Cluster(before.magpie)
+    for node in cluster.nodes:
+        node.environment = before.environment
     if not suite.step(f"three nodes of {before} start", lambda: cluster.__enter__() and None):
         return
     rig = Rig(cluster, None, suite.random, suite.seed)
@@ -194,11 +197,10 @@ def scenario(suite, before, this, following):
         f"all go to {following}, and write its data format": go_on([before, this], following, formats),
     }
     try:
-        setup = {"a chat gets history, a member and a sink": chat.start, "sessions get a backlog": backlog.start, "clients start and subscribe": rig.start}
+        setup = {"a chat gets history, a member, a sink and a bridge": chat.start, "sessions get a backlog": backlog.start, "clients start and subscribe": rig.start}
         if all(suite.step(*it) for it in setup.items()):
             for name, fault in steps.items():
                 suite.step(name, step, rig, chat, name, fault, rows)
-            suite.step("the membership of the release becomes a chat", chat.verify_marker)
             suite.step("the backlog of all versions arrives", backlog.drain, first, "late")
     finally:
         rig.stop()

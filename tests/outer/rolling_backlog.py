@@ -1,4 +1,4 @@
-"""Queued messages that leave the log at each stage of an upgrade: for the store before data format 5, and for payload files from then on."""
+"""Queued messages that leave the log for payload files at each stage of an upgrade."""
 
 import packets
 from mqtt_kit.blocking import Client
@@ -22,9 +22,9 @@ class Backlog:
             raw = self.connect(self.cluster.nodes[0], phone)
             raw.subscribe(TOPIC, qos=1)
             raw.close()
-        self.add(is_in_files=False)
+        self.add()
 
-    def add(self, is_in_files: bool) -> None:
+    def add(self) -> None:
         node = self.cluster.nodes[0]
         raw = Client(node.mqtt, "backlog-backend", 4)
         for _ in range(5):
@@ -35,7 +35,7 @@ class Backlog:
         wait_until("the logs are trimmed", 60, lambda: http(node.http, "/api/v1/erasures/flush", "POST", token=node.token, seconds=60)[0] == 200)
         for it in self.cluster.nodes:
             filed = b"".join(file.read_bytes() for file in it.directory.glob("payloads/*"))
-            check((self.sent[-1] in filed) == is_in_files, f"the payload files of {it.name} have {len(filed)} bytes")
+            check(self.sent[-1] in filed, f"the payload files of {it.name} have {len(filed)} bytes")
 
     def drain(self, node: Node, phone: str) -> None:
         raw = self.connect(node, phone)

@@ -1,8 +1,8 @@
-"""A chat that goes on during a rolling upgrade. Each acknowledged message must reach its history, a replay, a member's devices and a sink, in order."""
+"""A chat that goes on during a rolling upgrade. Each acknowledged message must reach its history, a replay, a member's devices, a sink and a
+bridge, in order. Meanwhile the member's read marker moves, and the messages of a second topic are edited, deleted and scheduled."""
 
 import contextlib
 import itertools
-import json
 import re
 import threading
 import time
@@ -13,19 +13,12 @@ from http.client import HTTPException
 import webhook
 from mqtt_kit.background import Recorder
 from report import Failure, check, wait_until
-from stored_features import BEN, ctl
+from stored_features import BEN, api, ctl, history, other_broker
 
 TOPIC = "chat/42"
 QUOTED = urllib.parse.quote(TOPIC, safe="")
+AMENDED = "chat/amended"
 WITHIN_S = 60
-
-
-def api(node, method, path, body=None):
-    data = None if body is None else json.dumps(body).encode()
-    headers = {"Content-Type": "application/json", "Authorization": f"Bearer {node.token}"}
-    request = urllib.request.Request(f"http://{node.host}:{node.http}/api/v1{path}", data, headers, method=method)
-    with urllib.request.urlopen(request, timeout=15) as response:
-        return json.loads(response.read() or "null")
 
 
 def texts_of(messages):
@@ -38,7 +31,8 @@ class Chat:
     def __init__(self, cluster, magpie):
         self.nodes, self.magpie = cluster.nodes, magpie
         self.ids, self.texts, self.at_sink = [], [], []
-        self.at_offline_device = []
+        self.at_offline_device, self.amended, self.scheduled = [], [], []
+        self.read = 0
         self.ends = contextlib.ExitStack()
 
     def start(self):
@@ -46,8 +40,10 @@ class Chat:
         url = self.ends.enter_context(webhook.receiving(self._take))
         # The rule and the sink cover the other clients' load too.
         for topics in ("chat/#", "t/#"):
-            ctl(self.magpie, node, "history", "set", topics, "--for", "1d")
+            ctl(self.magpie, node, "history", "set", topics, "--for", "1d", "--edit-within", "1h")
         ctl(self.magpie, node, "sink", "add", "archive", "--filter", "chat/#", "--filter", "t/#", "--url", url)
+        url, self.beyond_bridge = self.ends.enter_context(other_broker(self.magpie))
+        ctl(self.magpie, node, "sink", "add", "bridge", "--filter", TOPIC, "--url", url)
         ctl(self.magpie, node, "user", "add", "ben", stdin=BEN[3])
         ctl(self.magpie, node, "membership", "add", "ben", TOPIC)
         self.stays = self.ends.enter_context(self._device("online", 0))
@@ -60,7 +56,7 @@ class Chat:
 
     @contextlib.contextmanager
     def going_on(self):
-        """Publishes, and lets another user join and leave, until the block ends."""
+        """Publishes, marks, amends, and lets another user join and leave, until the block ends."""
         done, failures = threading.Event(), []
 
         def repeat(action, pause_s):
@@ -70,7 +66,8 @@ class Chat:
             except Failure as failure:
                 failures.append(failure)
 
-        threads = [threading.Thread(target=repeat, args=one) for one in ((self._publish, 0.05), (self._join_and_leave, 1))]
+        actions = (self._publish, 0.05), (self._join_and_leave, 1), (self._mark, 1), (self._amend, 1)
+        threads = [threading.Thread(target=repeat, args=one) for one in actions]
         for thread in threads:
             thread.start()
         try:
@@ -84,25 +81,33 @@ class Chat:
     def verify(self):
         for node in self.nodes:
             check(self._history(node) == self.ids[1:], f"the history on {node.name} differs from the {len(self.ids)} acknowledged messages")
+            self._verify_marker(node)
+            self._verify_amendments(node)
         self._check_arrival("the online device", lambda: texts_of(self.stays.got), self.texts)
         with self._device("offline", 1) as device:
             self._check_arrival("the offline device", lambda: texts_of(self.at_offline_device + device.got), self.texts)
         self.at_offline_device += device.got
         self._check_arrival("the sink", self.at_sink.copy, self.texts)
+        self._check_arrival("the bridge", lambda: texts_of(self.beyond_bridge), self.texts)
         with self._device("replay", 2, is_persistent=False) as device:
             device.subscribe([f"$from/{self.ids[0]}/{TOPIC}"])
             self._check_arrival("the replay", lambda: texts_of(device.got), self.texts[1:])
         members = api(self.nodes[0], "GET", f"/memberships?filter={QUOTED}")["memberships"]
         check([member["user"] for member in members] == ["ben"], f"the members are {members}")
-        return f"{len(self.ids)} messages in history, a replay, two devices of a member and a sink"
+        return f"{len(self.ids)} messages in history, a replay, two devices of a member, a sink and a bridge; {len(self.scheduled)} edited, deleted and scheduled"
 
-    def verify_marker(self):
-        """The oldest history files have no filter of their topics."""
-        for marked in (0, 1, len(self.ids) - 1):
-            if marked:
-                self._request("PUT", f"/users/ben/chats/{QUOTED}", {"read": self.ids[marked - 1]})
-            [row] = self._request("GET", "/users/ben/chats?count_max=1000")["chats"]
-            check((row["unread"], row["newest"]["id"]) == (min(len(self.ids) - marked, 1000), self.ids[-1]), f"{marked} of {len(self.ids)} are read: {row}")
+    def _verify_marker(self, node):
+        [row] = api(node, "GET", "/users/ben/chats?count_max=1000")["chats"]
+        expected = self.ids[self.read - 1], min(len(self.ids) - self.read, 1000), self.ids[-1]
+        check((row["read"], row["unread"], row["newest"]["id"]) == expected, f"{self.read} of {len(self.ids)} are read, but {node.name} has {row}")
+
+    def _verify_amendments(self, node):
+        wait_until("the scheduled messages are published", WITHIN_S, lambda: not api(node, "GET", "/delayed")["messages"], every=0.2)
+        messages = history(node, node.token, AMENDED)
+        due = [it["payload"] for it in messages if it["payload"] in self.scheduled]
+        check(sorted(due) == sorted(self.scheduled), f"{node.name} has {due} of {len(self.scheduled)} scheduled messages")
+        found = [(it["id"], it.get("edits"), it.get("deletes")) for it in messages if it["payload"] not in self.scheduled]
+        check(found == self.amended, f"the edits and deletes on {node.name} differ in {set(found) ^ set(self.amended) or 'order'}")
 
     def _device(self, name, number, is_persistent=True):
         """A device of the member. A persistent session gets the chat through the membership alone."""
@@ -122,10 +127,26 @@ class Chat:
                 check(time.monotonic() < deadline, f"{method} {path} keeps failing: {error}")
                 time.sleep(0.1)
 
+    def _send(self, topic, text, **fields):
+        return self._request("POST", "/publish", {"topic": topic, "payload": text, "qos": 1, "key": text, **fields})["id"]
+
     def _publish(self):
         text = f"chat message {len(self.ids)}"
-        self.ids.append(self._request("POST", "/publish", {"topic": TOPIC, "payload": text, "qos": 1, "key": text})["id"])
+        self.ids.append(self._send(TOPIC, text))
         self.texts.append(text)
+
+    def _mark(self):
+        """Leaves half of the messages unread, so that the count covers those of earlier steps."""
+        self.read = len(self.ids) // 2 + 1
+        self._request("PUT", f"/users/ben/chats/{QUOTED}", {"read": self.ids[self.read - 1]})
+
+    def _amend(self):
+        number = len(self.scheduled)
+        kept, deleted = self._send(AMENDED, f"kept {number}"), self._send(AMENDED, f"deleted {number}")
+        edit, delete = self._send(AMENDED, f"edit {number}", edits=kept), self._send(AMENDED, f"delete {number}", deletes=deleted)
+        self.amended += [(kept, None, None), (edit, kept, None), (delete, None, deleted)]
+        self.scheduled.append(f"scheduled {number}")
+        self._send(AMENDED, self.scheduled[-1], delay_s=2)
 
     def _join_and_leave(self):
         self._request("POST", "/memberships", {"add": [{"user": "cem", "filter": TOPIC}]})

@@ -1,30 +1,37 @@
 #!/usr/bin/env python3
 """Opens what released versions have stored, and finds and delivers everything.
 
-`stored/VERSION.tar.xz` has the data directories of three nodes, and from format 4 on a backup. They were made by `stored.py --make VERSION --magpie BINARY`, with the binary of that
-release, and are never made again: what a release wrote is what it wrote.
+`stored/VERSION.tar.xz` has the data directories of three nodes, and from format 4 on backups. They were made by
+`stored.py --make VERSION --magpie BINARY`, with the binary of that release, and are never made again: what a release wrote is what it wrote.
+
+Each sample waits for a delayed will, and all have the same ports. With root, they overlap in network namespaces; otherwise they take turns.
 """
 
 import argparse
 import contextlib
+import ctypes
 import json
+import shutil
 import signal
 import subprocess
+import sys
 import tarfile
 import tempfile
+import threading
 import time
-import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import packets
 import stored_features
 from mqtt_kit.blocking import Client
 from nodes import Node, free_ports
-from report import Failure, Suite, check, wait_until
+from report import Suite, check, wait_until
 
 STORED = Path(__file__).with_name("stored")
 # The nodes know each other by these, so they are fixed; below the ports of the other suites, and of outgoing connections.
 CLUSTER_PORTS = (19881, 19882, 19883)
+CLONE_NEWNET = 0x4000_0000
 WILL_DELAY_S = 30
 UNRELEASED_ID = 7
 CHAT = [f"message {number}" for number in range(20)]
@@ -47,7 +54,7 @@ class Three:
 
     def __enter__(self):
         for node in self.nodes:
-            node.environment = {"MAGPIE_CLUSTER__EVENTS": "true"}
+            node.environment = {"MAGPIE_CLUSTER__EVENTS": "true", **stored_features.SETTINGS}
             node.start()
         try:
             wait_until("all nodes ready", 120, lambda: all(node.is_ready() for node in self.nodes))
@@ -57,30 +64,22 @@ class Three:
         return self
 
     def __exit__(self, *_):
-        for node in self.nodes:
-            if node.process.poll() is None:
-                node.process.terminate()
-        for node in self.nodes:
+        started = [node for node in self.nodes if node.process]
+        for node in started:
+            node.process.terminate()
+        for node in started:
             try:
                 node.process.wait(40)
             except subprocess.TimeoutExpired:
                 node.kill()
 
     def ctl(self, *arguments, told=None):
-        node = self.nodes[0]
-        command = [str(self.magpie), "ctl", "--http", f"127.0.0.1:{node.http}", "--token-file", str(node.directory.parent / "token"), *arguments]
-        done = subprocess.run(command, input=told, capture_output=True, text=True, timeout=60, check=False)
-        check(done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}")
-        return done.stdout
+        return stored_features.ctl(self.magpie, self.nodes[0], *arguments, stdin=told)
 
 
 def publish_once(node):
-    """The id of a message whose key a repeat is known by."""
-    told = json.dumps({"topic": "keyed", "payload": "once", "key": "17"}).encode()
-    headers = {"Content-Type": "application/json", "Authorization": f"Bearer {node.token}"}
-    request = urllib.request.Request(f"http://127.0.0.1:{node.http}/api/v1/publish", told, headers)
-    with urllib.request.urlopen(request, timeout=30) as answer:
-        return json.loads(answer.read())["id"]
+    """Publishes with an idempotency key, and returns the message id."""
+    return stored_features.api(node, "POST", "/publish", {"topic": "keyed", "payload": "once", "key": "17"})["id"]
 
 
 def tool(name, node, *arguments, seconds=90):
@@ -145,7 +144,9 @@ def make(magpie, version):
             receiver = persistent(two, "receiver", False)
             receiver.subscribe("half", qos=2)
             tool("mosquitto_pub", one, "-q", "2", "-t", "half", "-m", "x")
-            packet_id = receiver.receive(packets.PUBLISH).packet_id
+            delivery = receiver.receive(packets.PUBLISH)
+            check(delivery.qos == 2, f"{delivery} is not of QoS 2")
+            packet_id = delivery.packet_id
             receiver.send(packets.acknowledge(packets.PUBREC, packet_id))
             expect(receiver, packets.PUBREL, packet_id)
             (home / "packet_id").write_text(f"{packet_id:04x}")
@@ -157,20 +158,30 @@ def make(magpie, version):
             wisher.wait()
             time.sleep(2)
             three.ctl("backup", str(home / "magpie.backup"))
+            three.ctl("backup", str(home / "chain"), "--incremental")
         with tarfile.open(STORED / f"{version}.tar.xz", "w:xz", preset=9) as archive:
-            for name in ("node1", "node2", "node3", "packet_id", "id", "calls", "api_key", "magpie.backup"):
+            for name in ("node1", "node2", "node3", "packet_id", "id", "calls", "api_key", "magpie.backup", "chain", stored_features.FORMAT_5):
                 # Without what only keeps room on the disk.
                 archive.add(home / name, name, filter=lambda entry: None if entry.name.endswith("/reserve") else entry)
 
 
-def opened(magpie, archive):
-    """Everything is there, and comes to whom it is for."""
+def isolate_thread():
+    """Gives this thread and its children a network namespace, if the system permits that."""
+    is_isolated = sys.platform == "linux" and shutil.which("ip") and ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0
+    if is_isolated:
+        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    return is_isolated
+
+
+def opened(magpie, archive, next_may_start, on_exit):
+    """Checks that the sample is complete, and that its messages are delivered."""
+    is_isolated = isolate_thread()
     with tempfile.TemporaryDirectory(prefix="magpie-stored-") as home:
         home = Path(home)
         with tarfile.open(archive) as stored:
             # Without a filter: the Python of Debian 12 has none, and the archive is ours.
             stored.extractall(home)
-        with Three(magpie, home) as three, contextlib.ExitStack() as ends:
+        with on_exit.push(Three(magpie, home)) as three, contextlib.ExitStack() as ends:
             one, two, three_ = three.nodes
             wills = subprocess.Popen(["mosquitto_sub", "-p", str(two.mqtt), "-q", "1", "-t", "gone/#", "-C", "1", "-W", "90"],
                                      stdout=subprocess.PIPE, text=True)
@@ -201,12 +212,14 @@ def opened(magpie, archive):
             rules = three.ctl("acl", "list")
             check("secret/#" in rules and "deny" in rules, f"the rules are {rules}")
             check("client:bad" in three.ctl("ban", "list"), "the ban is gone")
+            if is_isolated:
+                next_may_start.set()
             told = wills.communicate(timeout=100)[0].split()
             check(told == ["bye"], f"the will is {told}")
             if (home / "api_key").exists():
-                stored_features.check_stored(two, home)
+                stored_features.check_stored(magpie, two, home)
                 check_upgrade(three, home)
-                stored_features.check_delivered(magpie, two)
+                stored_features.check_delivered(magpie, two, home)
 
 
 def check_upgrade(three, home):
@@ -218,7 +231,8 @@ def check_upgrade(three, home):
     node.stop()
     node.start()
     wait_until("the node is ready again", 120, node.is_ready)
-    stored_features.check_stored(node, home)
+    stored_features.check_stored(three.magpie, node, home)
+    stored_features.check_marker(node)
 
 
 def check_people(three, home):
@@ -241,11 +255,17 @@ def main():
     if arguments.make:
         return make(arguments.magpie.resolve(), arguments.make)
     suite = Suite("stored", arguments.seed)
-    archives = sorted(STORED.glob("*.tar.xz"))
-    for archive in archives:
-        suite.step(f"what {archive.name.removesuffix('.tar.xz')} stored is found and delivered", opened, arguments.magpie.resolve(), archive)
-    if not archives:
-        raise Failure(f"{STORED} is empty")
+    # The newest samples have the most to check after their will.
+    archives = sorted(STORED.glob("*.tar.xz"), reverse=True)
+    check(archives, f"{STORED} is empty")
+    # An interrupt stops the nodes first, which ends the threads.
+    with ThreadPoolExecutor(len(archives)) as pool, contextlib.ExitStack() as on_exit:
+        for archive in archives:
+            name, next_may_start = f"what {archive.name.removesuffix('.tar.xz')} stored is found and delivered", threading.Event()
+            step = pool.submit(suite.step, name, opened, arguments.magpie.resolve(), archive, next_may_start, on_exit)
+            step.add_done_callback(lambda _, event=next_may_start: event.set())
+            next_may_start.wait()
+        pool.shutdown()
     return suite.end()
 
 

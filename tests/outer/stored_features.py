@@ -1,13 +1,26 @@
-"""The part of a stored sample that came with data format 4: history, an erasure, a membership, a sink's backlog, an API key and a very long topic."""
+"""The newer parts of a stored sample.
 
+Data format 4: history, an erasure, a membership, a sink's backlog, an API key and a very long topic.
+Data format 5: a chat with a marker, a mute and receipts; an edit and a delete; expiring and scheduled messages; payload files; ACL rules for prefixes; the
+record of erasures; a bridge's backlog; client ids in a sink's backlog; and an incremental backup with its API key.
+"""
+
+import contextlib
 import json
 import subprocess
+import time
 import urllib.parse
+import urllib.request
 
+import packets
 import webhook
-from nodes import http
+from mqtt_kit.background import Recorder
+from mqtt_kit.blocking import Client
+from nodes import Cluster, http
 from report import check, wait_until
 
+DECADE_S = 3650 * 86_400
+SETTINGS = {"MAGPIE_CLUSTER__CHATS": "true", "MAGPIE_CLUSTER__DELAYED": "true", "MAGPIE_CLUSTER__ERASURE_RECORD_AGE": f"{DECADE_S}s"}
 TOPIC = "groups/42"
 # The first ones are in history files, and the last ones only in the log.
 FLUSHED = [f"flushed {number}" for number in range(6)]
@@ -18,6 +31,11 @@ BEN = ("-u", "ben", "-P", "battery staple")
 # Stored under a shortened key from data format 5 on.
 LONG_TOPIC = "long/" + "t" * 56_000
 LONG_PAYLOAD = "p" * 100_000
+CHAT, LATER = "groups/chat", "groups/later"
+CEM = {"username": "cem", "password": "tr0ub4dor and 3"}
+MUTED_UNTIL_MS = 4_000_000_000_000
+# The ids and times that the release has assigned.
+FORMAT_5 = "format-5.json"
 
 
 def ctl(magpie, node, *arguments, stdin=None):
@@ -27,48 +45,153 @@ def ctl(magpie, node, *arguments, stdin=None):
     return done.stdout
 
 
+def api(node, method, path, body=None):
+    data = None if body is None else json.dumps(body).encode()
+    headers = {"Content-Type": "application/json", "Authorization": f"Bearer {node.token}"}
+    request = urllib.request.Request(f"http://{node.host}:{node.http}/api/v1{path}", data, headers, method=method)
+    with urllib.request.urlopen(request, timeout=15) as response:
+        return json.loads(response.read() or "null")
+
+
+@contextlib.contextmanager
+def other_broker(magpie):
+    """Yields the URL for a bridge, and the list of the messages that arrive there."""
+    with Cluster(magpie, 1) as other, contextlib.closing(Recorder("reader", other.nodes[0], is_persistent=True)) as reader:
+        reader.subscribe(["#"])
+        yield f"mqtt://127.0.0.1:{other.nodes[0].mqtt}", reader.got
+
+
 def mosquitto(tool, node, *arguments):
     done = subprocess.run([tool, "-p", str(node.mqtt), "-q", "1", *arguments], capture_output=True, text=True, timeout=90, check=False)
     check(done.returncode == 0, f"{tool} ended with {done.returncode}: {done.stdout[:500]}{done.stderr}")
     return done.stdout.splitlines()
 
 
-def history(node, token):
+def history(node, token, topic=TOPIC):
     """The messages of the topic, oldest first."""
-    status, page = http(node.http, f"/api/v1/messages/{urllib.parse.quote(TOPIC, safe='')}", token=token, seconds=30)
-    check(status == 200, f"the history cannot be read: {status} {page}")
-    return json.loads(page)["messages"][::-1]
+    messages, query = [], "limit=1000"
+    while True:
+        status, text = http(node.http, f"/api/v1/messages/{urllib.parse.quote(topic, safe='')}?{query}", token=token, seconds=30)
+        check(status == 200, f"the history cannot be read: {status} {text}")
+        page = json.loads(text)
+        messages += page["messages"]
+        if not page.get("next"):
+            return messages[::-1]
+        query = f"limit=1000&before={page['next']}"
 
 
 def make(magpie, node, home):
-    ctl(magpie, node, "history", "set", "groups/#", "--for", "3650d")
+    ctl(magpie, node, "history", "set", "groups/#", "--for", "3650d", "--edit-within", "1h")
     (home / "api_key").write_text(ctl(magpie, node, "api-key", "add", "backend", "--scope", "backend").strip())
     ctl(magpie, node, "user", "add", "ben", stdin=BEN[-1])
     mosquitto("mosquitto_sub", node, "-i", "member", "-c", *BEN, "-t", "none", "-E")
     ctl(magpie, node, "membership", "add", "ben", TOPIC)
     with webhook.receiving(lambda _: 204) as url:
-        ctl(magpie, node, "sink", "add", "archive", "--filter", "groups/#", "--url", url)
+        ctl(magpie, node, "sink", "add", "archive", "--filter", TOPIC, "--url", url, "--content-type", "json")
         ctl(magpie, node, "sink", "pause", "archive")
+    with other_broker(magpie) as (url, _):
+        ctl(magpie, node, "sink", "add", "bridge", "--filter", TOPIC, "--url", url, "--topic-prefix", "site")
+        ctl(magpie, node, "sink", "pause", "bridge")
+    ids = make_chat(magpie, node)
     mosquitto("mosquitto_pub", node, "-r", "-t", LONG_TOPIC, "-m", LONG_PAYLOAD)
     for text in FLUSHED:
-        mosquitto("mosquitto_pub", node, "-t", TOPIC, "-m", text)
+        mosquitto("mosquitto_pub", node, "-i", "author", "-t", TOPIC, "-m", text)
+    # The full backup still has the message that is erased next.
+    (home / "chain").mkdir()
+    ctl(magpie, node, "backup", home / "chain")
     (erased,) = [message["id"] for message in history(node, node.token) if message["payload"] == ERASED]
     ctl(magpie, node, "erasure", "message", TOPIC, erased)
     ctl(magpie, node, "erasure", "flush")
     for text in LOGGED:
-        mosquitto("mosquitto_pub", node, "-t", TOPIC, "-m", text)
+        mosquitto("mosquitto_pub", node, "-i", "author", "-t", TOPIC, "-m", text)
+    check(any(FLUSHED[0].encode() in file.read_bytes() for file in node.directory.glob("payloads/*")), "no payload file has the queued messages")
+    for flag in ("--user-prefix", "--client-prefix"):
+        ctl(magpie, node, "acl", "add", "deny", "subscribe", flag.strip("-"), flag, "ce")
+    ctl(magpie, node, "api-key", "add", "job", "--scope", "backup")
+    for text, delay_s in (("soon", 60), ("next year", 365 * 86_400)):
+        api(node, "POST", "/publish", {"topic": LATER, "payload": text, "delay_s": delay_s})
+    due_ms = {it["payload"]: it["due_ms"] for it in api(node, "GET", "/delayed")["messages"]}
+    (home / FORMAT_5).write_text(json.dumps({"ids": {**ids, "erased": erased}, "due_ms": due_ms}))
 
 
-def check_stored(node, home):
+def make_chat(magpie, node):
+    """Returns the ids of its messages by payload."""
+    ids = {}
+
+    def send(text, **fields):
+        ids[text] = api(node, "POST", "/publish", {"topic": CHAT, "payload": text, "sender": "ann", **fields})["id"]
+
+    ctl(magpie, node, "user", "add", "cem", stdin=CEM["password"])
+    api(node, "POST", "/memberships", {"add": [{"user": "cem", "filter": CHAT, "receipts": True}]})
+    send("read")
+    send("deleted")
+    send("unread", expiry_s=DECADE_S)
+    send("edit", edits=ids["unread"])
+    send("delete", deletes=ids["deleted"])
+    api(node, "PUT", f"/users/cem/chats/{urllib.parse.quote(CHAT, safe='')}", {"read": ids["read"], "muted_until_ms": MUTED_UNTIL_MS})
+    return ids
+
+
+def check_stored(magpie, node, home):
     """Checks what can be read any number of times."""
     payloads = [message["payload"] for message in history(node, (home / "api_key").read_text())]
     check(payloads == KEPT, f"the history is {payloads}")
     retained = mosquitto("mosquitto_sub", node, "-t", "long/#", "-v", "-C", "1", "-W", "30")
     check(retained == [f"{LONG_TOPIC} {LONG_PAYLOAD}"], "the retained message with a long topic has changed")
+    if (home / FORMAT_5).exists():
+        assigned = json.loads((home / FORMAT_5).read_text())
+        check_chat(node, assigned["ids"])
+        check_access(node)
+        check_schedule(node, assigned["due_ms"])
+        erased = {it.get("id") for it in json.loads(ctl(magpie, node, "erasure", "export"))["erasures"]}
+        check({assigned["ids"]["erased"], assigned["ids"]["deleted"]} <= erased, f"the record of erasures has {erased}")
 
 
-def check_delivered(magpie, node):
-    """Takes the member's queued messages and the sink's backlog."""
+def check_chat(node, ids):
+    found = [(it["payload"], it.get("edits"), it.get("deletes"), "expiry_s" in it) for it in history(node, node.token, CHAT)]
+    expected = [("read", None, None, False), ("unread", None, None, True), ("edit", ids["unread"], None, True), ("delete", None, ids["deleted"], False)]
+    check(found == expected, f"the chat has {found}")
+    [row] = api(node, "GET", "/users/cem/chats")["chats"]
+    found = row["read"], row["unread"], row["newest"]["id"], row["newest_edit"]["id"], row["muted_until_ms"]
+    check(found == (ids["read"], 1, ids["unread"], ids["edit"], MUTED_UNTIL_MS), f"the chat list has {row}")
+    with contextlib.closing(Client(node.mqtt, "tablet", **CEM)) as client:
+        client.send(packets.publish(f"$chats/{CHAT}", b'{"readers": true}'))
+        response = json.loads(client.receive(packets.PUBLISH).payload)
+    check(response.get("readers") == [{"user": "cem", "read": ids["read"]}], f"the receipts are {response}")
+
+
+def check_access(node):
+    for name, login, expected in (("laptop", CEM, b"\x87\0"), ("cellar", {}, b"\0\x87")):
+        with contextlib.closing(Client(node.mqtt, name, **login)) as client:
+            client.send(packets.subscribe(["user-prefix", "client-prefix"]))
+            codes = client.receive(packets.SUBACK).payload
+        check(codes == expected, f"the ACL rules for prefixes give {name} the SUBACK {codes.hex()}")
+    scopes = {it["name"]: it["scope"] for it in api(node, "GET", "/api-keys")["keys"]}
+    check(scopes == {"backend": "backend", "job": "backup"}, f"the API keys are {scopes}")
+
+
+def check_schedule(node, due_ms):
+    """The sample ages, so the date decides which messages are due."""
+    def is_on_time():
+        future = {text: at for text, at in due_ms.items() if at > time.time() * 1000}
+        waiting = {it["payload"]: it["due_ms"] for it in api(node, "GET", "/delayed")["messages"]}
+        return waiting == future and [it["payload"] for it in history(node, node.token, LATER)] == [text for text in due_ms if text not in future]
+
+    wait_until("each scheduled message waits for its time, or is published once", 60, is_on_time, every=0.5)
+
+
+def check_marker(node):
+    """A membership of format 4 becomes a chat, although its history files have no filter of their topics."""
+    ids = [message["id"] for message in history(node, node.token)]
+    for marked in (0, 1, len(ids) - 1):
+        if marked:
+            api(node, "PUT", f"/users/ben/chats/{urllib.parse.quote(TOPIC, safe='')}", {"read": ids[marked - 1]})
+        [row] = api(node, "GET", "/users/ben/chats")["chats"]
+        check((row["unread"], row["newest"]["id"]) == (len(ids) - marked, ids[-1]), f"{marked} of {len(ids)} are read: {row}")
+
+
+def check_delivered(magpie, node, home):
+    """Takes the member's queued messages and the backlogs of the sinks."""
     queued = mosquitto("mosquitto_sub", node, "-i", "member", "-c", *BEN, "-t", "none", "-C", str(len(KEPT)), "-W", "60")
     check(queued == KEPT, f"the member received {queued}")
     bodies = []
@@ -78,3 +201,12 @@ def check_delivered(magpie, node):
         wait_until("the sink's backlog arrives", 60, lambda: all(text.encode() in b"".join(bodies) for text in KEPT))
         ctl(magpie, node, "sink", "pause", "archive")
     check(ERASED.encode() not in b"".join(bodies), "the sink received the erased message")
+    if (home / FORMAT_5).exists():
+        check({json.loads(body).get("clientid") for body in bodies} == {"author"}, f"the sink's events lack the client id: {bodies}")
+        with other_broker(magpie) as (url, got):
+            ctl(magpie, node, "sink", "set", "bridge", "--url", url)
+            ctl(magpie, node, "sink", "resume", "bridge")
+            wait_until("the bridge's backlog arrives", 60, lambda: any(it.payload.decode() == KEPT[-1] for it in got))
+            ctl(magpie, node, "sink", "pause", "bridge")
+        bridged = list(dict.fromkeys((it.topic, it.payload.decode()) for it in got))
+        check(bridged == [(f"site/{TOPIC}", text) for text in KEPT], f"the bridge sent {bridged}")

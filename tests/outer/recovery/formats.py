@@ -11,15 +11,15 @@ from report import check
 from stored import ANN, CHAT, JOBS, LOG, STORED, publish_once, tool
 
 
-def restores(archive, is_backup, options):
+def restores(archive, backup, options):
     magpie = options.magpie
     with tempfile.TemporaryDirectory(prefix="magpie-stored-") as home:
         home = Path(home)
         with tarfile.open(archive) as stored:
             # Without a filter: the Python of Debian 12 has none, and the archive is ours.
             stored.extractall(home)
-        sources = (home / "magpie.backup",) if is_backup else ("--from-data-dir", home / "node1", home / "node3")
-        with restored(magpie, *sources, "--yes", count=1) as cluster:
+        sources = (home / backup,) if backup else ("--from-data-dir", home / "node1", home / "node3")
+        with restored(magpie, *sources, "--yes", count=1, environment=stored_features.SETTINGS) as cluster:
             (node,) = cluster.nodes
 
             def queued(client, count, *flags):
@@ -41,11 +41,13 @@ def restores(archive, is_backup, options):
                 check(queued("phone", 1, *ANN) == ["ring"], "the backend's subscription is missing")
                 check(queued("scribe", len(LOG)) == LOG, "the ordered share group's messages are missing or out of order")
             if (home / "api_key").exists():
-                stored_features.check_stored(node, home)
-                stored_features.check_delivered(magpie, node)
+                stored_features.check_stored(magpie, node, home)
+                stored_features.check_delivered(magpie, node, home)
             if options.long:
                 check(tool("mosquitto_sub", node, "-q", "1", "-t", "gone/#", "-C", "1", "-W", "80") == ["bye"], "the delayed will is missing")
 
 
-CASES = {f"directories of {path.name.removesuffix('.tar.xz')}": functools.partial(restores, path, False) for path in sorted(STORED.glob("*.tar.xz"))}
-CASES["backup of format-4"] = functools.partial(restores, STORED / "format-4.tar.xz", True)
+CASES = {f"directories of {path.name.removesuffix('.tar.xz')}": functools.partial(restores, path, None) for path in sorted(STORED.glob("*.tar.xz"))}
+CASES["backup of format-4"] = functools.partial(restores, STORED / "format-4.tar.xz", "magpie.backup")
+CASES["backup of format-5"] = functools.partial(restores, STORED / "format-5.tar.xz", "magpie.backup")
+CASES["incremental backup of format-5"] = functools.partial(restores, STORED / "format-5.tar.xz", "chain")
