@@ -168,6 +168,8 @@ class Device:
 
     def take(self, packet, link):
         topic, payload, stamps = packet.topic, packet.payload, packet.user_properties()
+        if len(stamps) != len(packet.properties):
+            self.fleet.errors.append(f"{self.client} got properties other than user properties: {packet.properties}")
         self.connections[-1].messages += 1
         name, stamp = (topic, stamps["magpie-sender"], stamps["magpie-key"]), stamps["magpie-id"]
         if payload.decode() != text_of(name):

@@ -35,6 +35,7 @@ class Connection(asyncio.Protocol):
         async with asyncio.timeout(seconds):
             if packet := await self.received.get():
                 return packet
+        await self.closed
         raise ConnectionError("the connection is closed")
 
     def handle(self, packet: Packet) -> None:
@@ -45,10 +46,15 @@ class Connection(asyncio.Protocol):
         for first, body in whole:
             self.handle(decode(first, body, self.version))
 
-    def connection_lost(self, _error: Exception | None) -> None:
+    def connection_lost(self, error: Exception | None) -> None:
         self.received.put_nowait(None)
-        if not self.closed.done():
+        if self.closed.done():
+            return
+        # asyncio also reports an exception of `decode` or `handle` here, which must not pass for a lost connection.
+        if error is None or isinstance(error, OSError):
             self.closed.set_result(None)
+        else:
+            self.closed.set_exception(error)
 
 
 class AsyncClient(Connection):
@@ -90,7 +96,7 @@ class AsyncClient(Connection):
             async with asyncio.timeout(PATIENCE_S):
                 return await answer
         except TimeoutError:
-            raise Failure(f"{self.name}: no answer to packet type {data[0] >> 4}; closed: {self.closed.done()}") from None
+            raise Failure(f"{self.name}: no answer to packet type {data[0] >> 4}; closed: {self.closed}") from None
 
     def handle(self, packet: Packet) -> None:
         if packet.kind == packets.PUBLISH:
