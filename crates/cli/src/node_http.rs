@@ -59,6 +59,8 @@ pub(crate) struct HttpArgs {
 #[derive(Clone)]
 pub(crate) struct NodeHttp {
     address: String,
+    /// The `user:password@` of the address, or empty. It is kept apart, so that no message shows it.
+    login: String,
     token: Option<String>,
     is_https: bool,
     transport: Transport,
@@ -97,16 +99,22 @@ impl NodeHttp {
     /// A client for an address as a user gives it, over HTTP or HTTPS.
     ///
     /// # Errors
-    /// If the CA certificates cannot be read.
+    /// If the scheme is unknown, or the CA certificates cannot be read.
     pub(crate) fn open(
         address: &str,
         cafile: Option<&Path>,
         token: Option<String>,
         timeout: Duration,
     ) -> anyhow::Result<Self> {
+        if let Some((scheme, _)) = address.split_once("://")
+            && !["http", "https"].contains(&scheme)
+        {
+            bail!("--http must begin with http://, https:// or a host, and not with {scheme:?}");
+        }
         let roots = https::roots(address, cafile)?;
         let node = Self {
             address: String::new(),
+            login: String::new(),
             token,
             is_https: roots.is_some(),
             transport: Transport::new(roots.unwrap_or_else(RootCertStore::empty))?,
@@ -126,8 +134,12 @@ impl NodeHttp {
     /// The same credentials for another node.
     pub(crate) fn at(&self, address: &str) -> Self {
         let address = reachable(address, if self.is_https { 9443 } else { 9883 });
+        let host_end = address.find('/').unwrap_or(address.len());
+        let (login, address) =
+            address.split_at(address[..host_end].rfind('@').map_or(0, |at| at + 1));
         Self {
-            address,
+            address: address.to_owned(),
+            login: login.to_owned(),
             ..self.clone()
         }
     }
@@ -192,9 +204,11 @@ impl NodeHttp {
     }
 
     fn parse<T: DeserializeOwned>(&self, response: Response) -> anyhow::Result<T> {
-        json(response).with_context(|| {
+        let text = text(response)
+            .with_context(|| format!("cannot read the response of {}", self.address))?;
+        serde_json::from_str(&text).with_context(|| {
             format!(
-                "{} sent a response of an incompatible version",
+                "{} sent a response of an incompatible version, or is no node's HTTP port",
                 self.address
             )
         })
@@ -268,11 +282,17 @@ impl NodeHttp {
     }
 
     /// A `GET` that follows the redirects of a proxy, without the credential. HTTPS follows none, so that it never ends in plain text.
-    fn fetch(&self, path: &str, mut token: Option<&str>) -> anyhow::Result<Response> {
+    fn fetch(&self, path: &str, token: Option<&str>) -> anyhow::Result<Response> {
         let (mut url, began) = (self.url(path), Instant::now());
-        for _ in 0..=REDIRECTS_MAX {
-            let response =
-                self.call(request(Method::GET, &url, token.take(), Vec::new()), began)?;
+        for redirects in 0..=REDIRECTS_MAX {
+            let sent = token.filter(|_| redirects == 0);
+            let response = self.call(request(Method::GET, &url, sent, Vec::new()), began)?;
+            if response.status() == 401 && sent != token {
+                bail!(
+                    "{} redirects, and the API token is not sent on: give the target with --http",
+                    self.address
+                );
+            }
             let location = redirect(&response).filter(|_| !self.is_https);
             let Some(next) = location.and_then(|it| Url::parse(&url).ok()?.join(it).ok()) else {
                 return Ok(response);
@@ -299,7 +319,7 @@ impl NodeHttp {
         let request = request.with_context(|| {
             format!(
                 "cannot make a request to {}; check --http and the arguments",
-                self.url("")
+                self.origin()
             )
         })?;
         let deadline = began
@@ -310,8 +330,16 @@ impl NodeHttp {
     }
 
     fn url(&self, path: &str) -> String {
-        let scheme = if self.is_https { "https" } else { "http" };
-        format!("{scheme}://{}{path}", self.address)
+        format!("{}://{}{}{path}", self.scheme(), self.login, self.address)
+    }
+
+    /// The node's URL for messages.
+    fn origin(&self) -> String {
+        format!("{}://{}", self.scheme(), self.address)
+    }
+
+    const fn scheme(&self) -> &'static str {
+        if self.is_https { "https" } else { "http" }
     }
 
     fn has_key(&self) -> bool {
@@ -345,13 +373,14 @@ impl NodeHttp {
         let transport::Error::Failed(error) = error else {
             return anyhow::anyhow!(
                 "{} has not answered within {} s: the request may still be running, or no node listens there",
-                self.url(""),
+                self.origin(),
                 self.timeout.as_secs()
             );
         };
         if let Some(why) = magpie_tls::explain(&error, "--cafile", None) {
             return anyhow::anyhow!("TLS with {} failed: {why}", self.address);
         }
+        let was_connected = !error.is_connect();
         let error = anyhow::Error::new(error);
         let error = error.root_cause();
         if !self.is_https && error.downcast_ref().is_some_and(hyper::Error::is_parse) {
@@ -360,9 +389,15 @@ impl NodeHttp {
                 self.address
             );
         }
+        if was_connected {
+            return anyhow::anyhow!(
+                "the connection to {} ended without a response ({error}); the request may have been carried out",
+                self.origin()
+            );
+        }
         anyhow::anyhow!(
             "no node answers at {} ({error}); is it running, and is --http its address?",
-            self.url("")
+            self.origin()
         )
     }
 }

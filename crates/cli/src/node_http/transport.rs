@@ -100,7 +100,8 @@ impl Read for Body {
             let Some(frame) = frame.ok_or(io::ErrorKind::TimedOut)? else {
                 return Ok(0);
             };
-            let frame = frame.map_err(io::Error::other)?;
+            // The causes name details of TLS and of the chunked encoding, which do not help a user.
+            let frame = frame.map_err(|_| io::Error::other("the connection was lost"))?;
             self.unread = frame.into_data().unwrap_or_default();
         }
         let count = buffer.len().min(self.unread.len());

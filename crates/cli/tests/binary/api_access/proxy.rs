@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 
-use magpie_tests::run;
+use magpie_tests::{magpie, run, streams};
 use serde_json::{Value, json};
 
 use super::guarded;
@@ -54,6 +54,43 @@ fn reads_follow_a_redirect_and_changes_report_it() {
 
     let (code, _, error) = run(&["ctl", "--http", &redirecting("https"), "status"]);
     assert!(code == 1 && error.contains("redirects to HTTPS"), "{error}");
+}
+
+#[test]
+fn a_failed_request_names_its_cause_and_no_password() {
+    let check = |http: &str, expected: &str| {
+        let mut command = magpie(&["ctl", "--http", http, "user", "list"]);
+        let (code, _, error) = streams(command.env("MAGPIE_API_TOKEN", "token"));
+        assert!(code == 1 && error.contains(expected), "{http}: {error}");
+        assert!(!error.contains("hunter2"), "{error}");
+    };
+    check("mqtt://ann:hunter2@127.0.0.1:1", "must begin with http://");
+    check(
+        "http://ann:hunter2@127.0.0.1:1",
+        "no node answers at http://127.0.0.1:1 ",
+    );
+
+    let moved = proxy(|request| match request {
+        "GET /moved" => ("401 Unauthorized".into(), String::new()),
+        _ => ("308 Moved\r\nLocation: /moved".into(), String::new()),
+    });
+    check(
+        &format!("ann:hunter2@{moved}"),
+        "the API token is not sent on",
+    );
+
+    let cut = proxy(|_| {
+        (
+            "200 OK\r\nTransfer-Encoding: chunked".into(),
+            "ff\r\n{".into(),
+        )
+    });
+    check(&cut, "the connection was lost");
+
+    let closing = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = closing.local_addr().unwrap().to_string();
+    std::thread::spawn(move || drop(closing.accept()));
+    check(&address, "may have been carried out");
 }
 
 #[test]
