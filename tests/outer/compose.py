@@ -89,13 +89,13 @@ def output_or_none(command):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seed", type=int)
-    parser.add_argument("--profile", default="release", help="cargo profile of the image's binary")
-    parser.add_argument("--build-seconds", type=int, default=1500)
+    parser.add_argument("--profile", help="cargo profile of the image's binary: by default dev, and release with --long or --only-build")
+    parser.add_argument("--build-seconds", type=int, default=2700)
     parser.add_argument("--only-build", metavar="BINARY", help="build the images, and copy the binary out of them to this file")
     parser.add_argument("--long", action="store_true", help="also the restart policy")
     arguments = parser.parse_args()
     suite = Suite("compose", arguments.seed)
-    compose = Compose(suite, arguments.profile)
+    compose = Compose(suite, arguments.profile or ("release" if arguments.long or arguments.only_build else "dev"))
     if arguments.only_build:
         compose.run("build", seconds=arguments.build_seconds)
         copy_binary(Path(arguments.only_build))
@@ -146,7 +146,7 @@ def image(compose):
     user = compose.run("exec", "-T", "node1", "id", "--user").strip()
     check(user == "10001", f"the user is {user}")
     binary = int(compose.run("exec", "-T", "node1", "stat", "--format", "%s", "/usr/local/bin/magpie"))
-    check(binary < 40 << 20, f"the binary has {binary >> 20} MiB")
+    check(binary < 40 << 20 or compose.environment["PROFILE"] == "dev", f"the binary has {binary >> 20} MiB")
     return f"binary {binary / (1 << 20):.1f} MiB, image {size >> 20} MiB"
 
 

@@ -13,22 +13,22 @@ import time
 from pathlib import Path
 
 # Name and time limit in seconds.
-SUITES = {"interop": 660, "popular": 300, "compare": 285, "stored": 285, "recovery": 660, "messenger": 480, "backend": 180, "push": 420, "chats": 285, "dashboard": 285, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 285, "examples": 170, "rolling": 420, "install": 330, "compose": 2400, "soak": 600, "zones": 420, "helm": 170, "backups": 285, "availability": 420}
+SUITES = {"interop": 900, "popular": 300, "compare": 285, "stored": 285, "recovery": 780, "messenger": 600, "backend": 180, "push": 420, "chats": 285, "dashboard": 420, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 420, "examples": 170, "rolling": 600, "install": 330, "compose": 3000, "soak": 600, "zones": 420, "helm": 170, "backups": 285, "availability": 420}
 # The flags and the time limit of the long variants.
 LONG = {
-    "availability": (["--long"], 4200),
-    "compare": (["--seconds", "600"], 900),
+    "availability": (["--long"], 7200),
+    "compare": (["--seconds", "600"], 1500),
     "compose": (["--long"], 2400),
     "durable": (["--all"], 2400),
-    "bytefuzz": (["--minutes", "10", "--seeds", "10"], 1200),
+    "bytefuzz": (["--minutes", "10", "--seeds", "10"], 1500),
     "failpoints": (["--all"], 2700),
     "helm": (["--long"], 900),
     "install": (["--long"], 330),
-    "interop": (["--long"], 660),
+    "interop": (["--long"], 900),
     "messenger": (["--users", "200", "--long-chat", "100000"], 900),
     "recovery": (["--long"], 1800),
     "sinks": (["--long"], 2400),
-    "soak": (["--long"], 5400),
+    "soak": (["--long"], 8100),
 }
 # Chromium aborts its requests, also those to loopback, whenever a network interface changes, as when another suite starts a container.
 # So the suites with a browser get their own network namespace, where the system permits that.

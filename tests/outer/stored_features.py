@@ -202,7 +202,8 @@ def check_delivered(magpie, node, home):
         ctl(magpie, node, "sink", "pause", "archive")
     check(ERASED.encode() not in b"".join(bodies), "the sink received the erased message")
     if (home / FORMAT_5).exists():
-        check({json.loads(body).get("clientid") for body in bodies} == {"author"}, f"the sink's events lack the client id: {bodies}")
+        events = [event for body in map(json.loads, bodies) for event in (body if isinstance(body, list) else [body])]
+        check({event.get("clientid") for event in events} == {"author"}, f"the sink's events lack the client id: {bodies}")
         with other_broker(magpie) as (url, got):
             ctl(magpie, node, "sink", "set", "bridge", "--url", url)
             ctl(magpie, node, "sink", "resume", "bridge")

@@ -47,7 +47,7 @@ def restores(archive, backup, options):
                 check(tool("mosquitto_sub", node, "-q", "1", "-t", "gone/#", "-C", "1", "-W", "80") == ["bye"], "the delayed will is missing")
 
 
-CASES = {f"directories of {path.name.removesuffix('.tar.xz')}": functools.partial(restores, path, None) for path in sorted(STORED.glob("*.tar.xz"))}
-CASES["backup of format-4"] = functools.partial(restores, STORED / "format-4.tar.xz", "magpie.backup")
-CASES["backup of format-5"] = functools.partial(restores, STORED / "format-5.tar.xz", "magpie.backup")
-CASES["incremental backup of format-5"] = functools.partial(restores, STORED / "format-5.tar.xz", "chain")
+CASES = {f"stored: directories of {path.name.removesuffix('.tar.xz')}": functools.partial(restores, path, None) for path in sorted(STORED.glob("*.tar.xz"))}
+CASES["stored: backup of format-4"] = functools.partial(restores, STORED / "format-4.tar.xz", "magpie.backup")
+CASES["stored: backup of format-5"] = functools.partial(restores, STORED / "format-5.tar.xz", "magpie.backup")
+CASES["stored: incremental backup of format-5"] = functools.partial(restores, STORED / "format-5.tar.xz", "chain")
