@@ -242,21 +242,30 @@ impl Replica<'_> {
     }
 
     /// Passes the messages of a [logged](Self::logged) span to `each` in chunks, as history stores them: by topic and position. Erased
-    /// ones are left out.
+    /// ones are left out. With `has_clients`, they keep the client ids of their publishers.
     pub(crate) fn for_each_chunk(
         &self,
         state: &PartitionState,
         span: Span,
+        has_clients: bool,
         mut each: impl FnMut(Span, &[Entry<'_>]) -> Result<(), Error>,
     ) -> Result<(), Error> {
         // Later entries may have been overruled.
         let erasures = state.erasures_between(Position::START, Position(span.upto));
         let mut above = span.above;
         let mut end_chunk = |records: Vec<(Position, Bytes)>, upto: u64| {
+            let mut bodies = vec![Vec::new(); if has_clients { records.len() } else { 0 }];
+            let mut bodies = bodies.iter_mut();
             let archived = records
                 .iter()
                 .filter(|(at, record)| !erasures.hides_record(record, *at))
-                .filter_map(|(at, record)| Some(entry_of(Archived::of_record(record)?, *at)));
+                .filter_map(|(at, record)| {
+                    let archived = match bodies.next() {
+                        Some(body) => Archived::with_client(record, body),
+                        None => Archived::of_record(record),
+                    };
+                    Some(entry_of(archived?, *at))
+                });
             let mut entries: Vec<_> = archived.collect();
             entries.sort_by_key(|entry| entry.topic);
             let above = std::mem::replace(&mut above, upto);

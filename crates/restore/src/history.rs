@@ -296,22 +296,31 @@ impl Parent<'_> {
     ) -> Result<(), Error> {
         let mut logged = replica.logged(state, newest_term);
         logged.above = logged.above.max(Position::end_of(self.erased.index()).0);
-        let holes = self.series.iter().flat_map(NewSeries::holes);
-        let Some(above) = holes
-            .filter_map(|it| it.intersect(logged))
-            .map(|it| it.above)
-            .min()
-        else {
-            return Ok(());
-        };
-        replica.for_each_chunk(state, Span { above, ..logged }, |span, entries| {
-            self.series.iter_mut().try_for_each(|series| {
-                let matching: Vec<_> = entries
-                    .iter()
-                    .filter(|it| series.wanted.matches(it))
-                    .collect();
-                series.fill(span, |push| matching.into_iter().try_for_each(push))
-            })
-        })
+        // A sink's backlog has the client ids of the publishers, and history does not.
+        for has_clients in [false, true] {
+            let all = self.series.iter_mut();
+            let mut all: Vec<_> = all
+                .filter(|it| it.wanted.spec.has_clients == has_clients)
+                .collect();
+            let holes = all.iter().flat_map(|it| it.holes());
+            let Some(above) = holes
+                .filter_map(|it| it.intersect(logged))
+                .map(|it| it.above)
+                .min()
+            else {
+                continue;
+            };
+            let missing = Span { above, ..logged };
+            replica.for_each_chunk(state, missing, has_clients, |span, entries| {
+                all.iter_mut().try_for_each(|series| {
+                    let matching: Vec<_> = entries
+                        .iter()
+                        .filter(|it| series.wanted.matches(it))
+                        .collect();
+                    series.fill(span, |push| matching.into_iter().try_for_each(push))
+                })
+            })?;
+        }
+        Ok(())
     }
 }

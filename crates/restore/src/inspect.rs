@@ -106,7 +106,7 @@ fn add_history(
             unflushed.above < unflushed.upto && unflushed.intersect(logged) != Some(unflushed);
         holes += view.holes(Span::ALL).len() + usize::from(is_lost);
         if let Some(span) = unflushed.intersect(logged) {
-            replica.for_each_chunk(state, span, |_, entries| {
+            replica.for_each_chunk(state, span, false, |_, entries| {
                 count += entries.iter().filter(|it| wanted.matches(it)).count();
                 Ok(())
             })?;
