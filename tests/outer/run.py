@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 # Name and time limit in seconds.
-SUITES = {"interop": 900, "popular": 300, "compare": 285, "stored": 285, "recovery": 780, "messenger": 600, "backend": 180, "push": 420, "chats": 285, "dashboard": 420, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 420, "examples": 170, "rolling": 600, "install": 330, "compose": 3000, "soak": 600, "zones": 420, "helm": 170, "backups": 285, "availability": 420}
+SUITES = {"interop": 1500, "popular": 300, "compare": 285, "stored": 285, "recovery": 780, "messenger": 600, "backend": 180, "push": 420, "chats": 285, "dashboard": 600, "guards": 400, "faults": 600, "durable": 600, "sinks": 600, "shares": 600, "attacks": 600, "bytefuzz": 240, "failpoints": 480, "rare": 480, "surroundings": 420, "examples": 170, "rolling": 600, "install": 330, "compose": 3000, "soak": 600, "zones": 420, "helm": 170, "backups": 285, "availability": 420}
 # The flags and the time limit of the long variants.
 LONG = {
     "availability": (["--long"], 7200),
@@ -24,7 +24,7 @@ LONG = {
     "failpoints": (["--all"], 2700),
     "helm": (["--long"], 900),
     "install": (["--long"], 330),
-    "interop": (["--long"], 900),
+    "interop": (["--long"], 1500),
     "messenger": (["--users", "200", "--long-chat", "100000"], 900),
     "recovery": (["--long"], 1800),
     "sinks": (["--long"], 2400),

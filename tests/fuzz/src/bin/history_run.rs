@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use magpie_history::{Entry, Found, Selection, Span, Store, StoreFiles, Suspects, newest_first, scan};
+use magpie_history::{
+    Entry, Found, Selection, Span, Store, StoreFiles, Suspects, newest_first, scan,
+};
 
 /// The path and the bytes of an intact run with three blocks.
 static INTACT: LazyLock<(PathBuf, Vec<u8>)> = LazyLock::new(|| {
