@@ -29,7 +29,10 @@ pub(super) fn per_publisher(record: &Record, session: &Session, found: &mut Foun
 pub(super) fn is_the_same_for_all(record: &Record, found: &mut Found) {
     let mut sequences = vec![("the sink".to_owned(), record.sunk.clone())];
     for (session, qos) in record.sessions.iter().flat_map(|it| [(it, 1), (it, 2)]) {
-        let deliveries = session.in_sequence().filter(|it| it.qos == qos);
+        // A redelivery has another QoS than the first delivery if the subscription has changed in between.
+        let mut seen = BTreeSet::new();
+        let first = session.in_sequence().filter(|it| seen.insert(it.message));
+        let deliveries = first.filter(|it| it.qos == qos);
         sequences.push((
             format!("device{}", session.device),
             deliveries.map(|it| it.message).collect(),
