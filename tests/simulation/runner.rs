@@ -29,7 +29,7 @@ struct Args {
     /// Start no further seed after this many seconds
     #[arg(long)]
     seconds: Option<u64>,
-    /// Start no further seed after a failure
+    /// Exit at the first failure
     #[arg(long)]
     fail_fast: bool,
     /// Print how often each fault, feature and rare case occurred
@@ -83,10 +83,7 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
     }
     child::clean_up();
     let (began, totals) = (Instant::now(), Mutex::new(Totals::default()));
-    let goes_on = |_: &_| {
-        args.seconds.is_none_or(|it| began.elapsed().as_secs() < it)
-            && !(args.fail_fast && lock(&totals).failed > 0)
-    };
+    let goes_on = |_: &_| args.seconds.is_none_or(|it| began.elapsed().as_secs() < it);
     let plans = Mutex::new(plans(&args)?.take_while(goes_on));
     let work = |core| {
         pin_to_core(core);
@@ -95,6 +92,8 @@ pub(crate) fn main() -> anyhow::Result<ExitCode> {
             let mut totals = lock(&totals);
             match outcome.violations.is_empty() {
                 true => totals.passed += 1,
+                // The other runs end with this process. One of them may be stuck in a loop.
+                false if args.fail_fast => std::process::exit(1),
                 false => totals.failed += 1,
             }
             totals.simulated += outcome.simulated;
