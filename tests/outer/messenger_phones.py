@@ -9,7 +9,7 @@ import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import packets
-from mqtt_kit import asynchronous
+from mqtt_kit import asynchronous, decoding
 
 SESSION_S = 3600
 KEEP_ALIVE_S = 20
@@ -168,7 +168,7 @@ class Device:
 
     def take(self, packet, link):
         topic, payload, stamps = packet.topic, packet.payload, packet.user_properties()
-        if len(stamps) != len(packet.properties):
+        if any(identifier != decoding.USER for identifier, _ in packet.properties):
             self.fleet.errors.append(f"{self.client} got properties other than user properties: {packet.properties}")
         self.connections[-1].messages += 1
         name, stamp = (topic, stamps["magpie-sender"], stamps["magpie-key"]), stamps["magpie-id"]
