@@ -285,7 +285,7 @@ impl Driver {
         let Some(waiters) = &mut self.waiters else {
             return;
         };
-        if may_read && !self.session.wants_packets() {
+        if may_read && (!self.session.wants_packets() || self.socket.has_unread_bytes()) {
             return;
         }
         if self.subscribing.is_idle() && self.submitting.is_none() {

@@ -1,11 +1,13 @@
 //! The bytes of a connection, whatever carries them.
 
 use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use magpie_dial::TcpStream;
 use magpie_framing::frames::Violation;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::rustls::HandshakeKind;
 use tokio_rustls::server::TlsStream;
@@ -36,6 +38,19 @@ impl Stream {
             Self::Tls(it) => it.get_ref().1.wants_write(),
             Self::Ws(it) => it.needs_flush(),
         }
+    }
+
+    /// Whether the kernel has bytes for it. A read finds them only after the runtime has reported the socket as readable, which may be later.
+    #[must_use]
+    pub fn has_unread_bytes(&self) -> bool {
+        let socket = match self {
+            Self::Tcp(it) => it,
+            Self::Tls(it) => it.get_ref().0,
+            Self::Ws(it) => return it.stream.has_unread_bytes(),
+            Self::InMemory(_) => return false,
+        };
+        let peek = |it| SockRef::from(it).peek(&mut [MaybeUninit::uninit()]);
+        socket.real().is_some_and(|it| matches!(peek(it), Ok(1..)))
     }
 
     /// Whether its TLS session was resumed; `None` without TLS.

@@ -119,3 +119,22 @@ async fn a_will_waits_for_a_session_that_is_away() {
     let mut friend = TestClient::resume(node.address, "friend").await;
     assert_eq!(text(&friend.next().await), "gone");
 }
+
+/// [MQTT-3.14.4-3]: also if the runtime reports the next CONNECT before the DISCONNECT. A node's thread can be preempted while it sends
+/// CONNACK, and the kernel then holds the DISCONNECT back until that call returns.
+#[tokio::test]
+async fn a_disconnect_that_has_reached_the_kernel_discards_the_will() {
+    let node = TestNode::start().await;
+    let mut reader = reader(&node).await;
+    let (old, _) = TestClient::greet(node.address, "phone", with_will("late", 0)).await;
+    let mut new = TestClient::open(node.address).await;
+    // The node accepts the socket meanwhile.
+    reader.hears_nothing().await;
+    let runtime_sees_connect = async {
+        tokio::task::yield_now().await;
+        old.disconnect(ReasonCode::Success, None).await;
+    };
+    let (connack, ()) = tokio::join!(new.say_connect("phone", None), runtime_sees_connect);
+    assert_eq!(connack.reason, ReasonCode::Success);
+    reader.hears_nothing().await;
+}
