@@ -103,6 +103,8 @@ impl Survey {
             three.prints(&format!("pub -V 5 -q 1 -r -t {topic} -m x"));
         }
         assert_ne!(one.run("pub -V 5 -q 1 -i bad -t chat/a -n").0, 0);
+        // The status has these fields only after the replicas' first comparison.
+        self.shows(0, "/status", r#""equal""#);
         let lists = [
             "status",
             "nodes",
