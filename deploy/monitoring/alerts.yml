@@ -23,13 +23,21 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Nodes that refuse the cluster secret of {{ $labels.instance }}: {{ $value }}. Run magpie ctl alarms to list them"
-      # This also fires when no node is left to export metrics.
+      # This also fires when no node is left to export metrics, if their targets remain.
       - alert: MagpieNodeUnreachable
         expr: up == 0 and on (job, instance) last_over_time(magpie_ready[14d])
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped: the node is down or unreachable"
+      # Service discovery drops the target of a pod that is gone, and its `up` with it. A cluster is expected for 14 days after its last scrape,
+      # or for as long as job:magpie:expected is recorded for it.
+      - alert: MagpieClusterAbsent
+        expr: group by (job) (last_over_time(magpie_ready[14d]) or job:magpie:expected) unless on (job) magpie_ready
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} reports metrics: all are gone, down or unreachable"
       - alert: MagpieNodeNotReady
         expr: magpie_ready == 0
         for: 2m
@@ -232,12 +240,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The receiver of sink {{ $labels.sink }} rejects messages. Read its dead-letter topic"
-      # The threshold suits daily backups.
+      # The default limit suits daily backups. For another schedule, record job:magpie:backup_max_age_seconds with the cluster's job.
       - alert: MagpieBackupOld
-        expr: time() - max by (job) (magpie_backup_last_timestamp_seconds > 0) > 26 * 3600
+        expr: >-
+          time() - max by (job) (magpie_backup_last_timestamp_seconds > 0)
+          > (max by (job) (job:magpie:backup_max_age_seconds) or group by (job) (magpie_backup_last_timestamp_seconds) * 26 * 3600)
         labels: {severity: warning}
         annotations:
-          summary: "The last backup of {{ $labels.job }} is more than 26 hours old. Check the job that runs magpie ctl backup"
+          summary: "The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old. Check the job that runs magpie ctl backup"
       - alert: MagpieNoBackup
         expr: max by (job) (magpie_backup_last_timestamp_seconds) == 0
         for: 2d

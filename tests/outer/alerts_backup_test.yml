@@ -16,12 +16,34 @@ tests:
         alertname: MagpieBackupOld
         exp_alerts:
           - exp_labels: {job: stopped, severity: warning}
-            exp_annotations: {summary: "The last backup of stopped is more than 26 hours old. Check the job that runs magpie ctl backup"}
+            exp_annotations: {summary: "The last backup of stopped is 2d 0h 59m 0s old. Check the job that runs magpie ctl backup"}
       - eval_time: 49h
         alertname: MagpieNoBackup
         exp_alerts:
           - exp_labels: {job: never, severity: warning}
             exp_annotations: {summary: "never has never been backed up. Schedule magpie ctl backup"}
+  - name: a recorded limit replaces the default for its own cluster only
+    interval: 2m
+    input_series:
+      - {series: 'magpie_backup_last_timestamp_seconds{job="hourly",instance="a"}', values: '60x900'}
+      - {series: 'job:magpie:backup_max_age_seconds{job="hourly"}', values: '10800x900'}
+      - {series: 'magpie_backup_last_timestamp_seconds{job="weekly",instance="b"}', values: '60x900'}
+      - {series: 'job:magpie:backup_max_age_seconds{job="weekly"}', values: '612000x900'}
+      - {series: 'magpie_backup_last_timestamp_seconds{job="daily",instance="c"}', values: '60x900'}
+    alert_rule_test:
+      - {eval_time: 3h, alertname: MagpieBackupOld, exp_alerts: []}
+      - eval_time: 4h
+        alertname: MagpieBackupOld
+        exp_alerts:
+          - exp_labels: {job: hourly, severity: warning}
+            exp_annotations: {summary: "The last backup of hourly is 3h 59m 0s old. Check the job that runs magpie ctl backup"}
+      - eval_time: 27h
+        alertname: MagpieBackupOld
+        exp_alerts:
+          - exp_labels: {job: hourly, severity: warning}
+            exp_annotations: {summary: "The last backup of hourly is 1d 2h 59m 0s old. Check the job that runs magpie ctl backup"}
+          - exp_labels: {job: daily, severity: warning}
+            exp_annotations: {summary: "The last backup of daily is 1d 2h 59m 0s old. Check the job that runs magpie ctl backup"}
   - name: the key of one cluster's backup job expires soon
     interval: 2m
     input_series:
