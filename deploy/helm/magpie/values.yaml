@@ -1,6 +1,9 @@
-# See docs/guides/install.md#helm. An unknown key is an error.
+# See docs/guides/install.md#helm and docs/guides/kubernetes.md. An unknown key is an error.
 
-# The name of the StatefulSet, and the prefix of all other names. By default, the name of the release.
+# Set it if the chart is a dependency: its objects are then named RELEASE-ALIAS. If false, the chart renders nothing.
+# enabled: true
+
+# The name of the StatefulSet, and the prefix of all other names. By default, the name of the release. Another name is another cluster.
 fullnameOverride: ""
 
 image:
@@ -13,7 +16,7 @@ image:
   # Names of Secrets.
   pullSecrets: []
 
-# At least 3. To scale down, see docs/guides/install.md#scaling-and-volumes.
+# At least 3, or 0 to stop the cluster. To scale down, see docs/guides/kubernetes.md#scaling-and-volumes.
 replicas: 3
 
 # Once the cluster runs, set its id from `magpie ctl status`. Empty volumes then cannot become a new cluster.
@@ -32,11 +35,13 @@ settings:
     # Queued messages per partition. This fits volumes of 20 GiB, and leaves 4 GiB for history and sinks.
     message_hold_bytes: 1GiB
 
-# The volume of each node. To enlarge it later, see docs/guides/install.md#scaling-and-volumes.
+# The volume of each node. To enlarge it later, see docs/guides/kubernetes.md#scaling-and-volumes.
 storage:
   size: 20Gi
   # By default, the cluster's default class.
   className: ""
+  # Claims are named PREFIX-NAME-0 and so on. A restore uses another prefix, such as data2, to leave the old claims as they are.
+  claimPrefix: data
 
 resources:
   requests:
@@ -51,6 +56,11 @@ zones:
   enabled: true
   # preferred or required. The latter excludes every host without a zone label.
   spread: preferred
+
+# [IPv6] in an IPv6-only cluster, or both families in the order of a dual-stack one. By default, nodes listen only on IPv4.
+ipFamilies: []
+# SingleStack, PreferDualStack or RequireDualStack. By default, it follows from ipFamilies.
+ipFamilyPolicy: ""
 
 listeners:
   # Port 1883. If false, it is bound to loopback.
@@ -111,9 +121,12 @@ monitoring:
     enabled: false
     interval: 15s
     labels: {}
-  # The alerts cover all clusters that a Prometheus scrapes, so enable them in one release only.
   prometheusRule:
     enabled: false
+    # The alerts cover all clusters that a Prometheus scrapes. Disable them in all releases but one; the others then add only their own limits.
+    alerts: true
+    # The age of the last backup at which MagpieBackupOld fires. 0 means two hours more than the longest gap in backup.schedule.
+    backupMaxAgeSeconds: 0
     labels: {}
 
 # See docs/guides/backup.md#schedule-backups.
@@ -123,7 +136,7 @@ backup:
   # If false, every backup is a full one.
   incremental: true
   fullEvery: 7d
-  # The number of full backups to keep, each with its incremental ones.
+  # The number of full backups to keep, each with its incremental ones, or `all`.
   keep: 2
   history: true
   # Recipients of age, such as age1...
@@ -135,7 +148,7 @@ backup:
     # By default, NAME-backup.
     secretName: ""
     key: api-key
-  # The destination unless s3.url is set. `helm uninstall` keeps the claim.
+  # The destination unless s3.url is set. Neither Helm nor Argo CD deletes the claim.
   claim:
     existingClaim: ""
     size: 20Gi
@@ -168,7 +181,29 @@ backup:
   extraVolumes: []
   extraVolumeMounts: []
 
-# Applies to the nodes and the backup job. If the platform assigns user ids, set runAsUser, runAsGroup and fsGroup to null.
+# A Job that fills the first node's empty claim. Follow docs/guides/kubernetes.md#restore. It has the S3 access, ServiceAccount, labels,
+# annotations, variables and volumes of `backup`, and the resources and placement of the nodes.
+restore:
+  # Needs replicas: 0.
+  enabled: false
+  # s3://BUCKET/PREFIX, or a path; the claim of `backup` is at /backups. By default, the destination of `backup`.
+  source: ""
+  # The newest backup up to this time, such as 2026-12-29T17:00:00Z. By default, the newest.
+  at: ""
+  # The id of the cluster to restore, if the source has backups of several.
+  cluster: ""
+  # A Secret with the private key of encrypted backups.
+  identity:
+    secretName: ""
+    key: identity
+  # Claims of surviving nodes, such as data-magpie-1. They are only read.
+  fromClaims: []
+  # If false, fromClaims are the only sources.
+  useBackup: true
+  # Further arguments of magpie restore, such as [--partitions, 32, --resume-sessions].
+  extraArgs: []
+
+# Applies to the nodes and the jobs. If the platform assigns user ids, set runAsUser, runAsGroup and fsGroup to "".
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 10001

@@ -2,8 +2,8 @@
 
     python tests/outer/helm --magpie target/release/magpie [--long] [--only TEXT]
 
-Needs helm, kubectl, docker-compose and OpenSSL on the PATH, but no Docker daemon. --long also needs etcd and the servers of Kubernetes,
-and repeats its cases with the binary that OLDER_HELM names.
+Needs root, and helm, kubectl, docker-compose, promtool, ip, age-keygen and OpenSSL on the PATH, but no Docker daemon. --long also needs etcd and
+the servers of Kubernetes, and repeats its cases with the binary that OLDER_HELM names.
 """
 
 import argparse
@@ -13,9 +13,13 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
+import alerts
+import dependency
 import releases
 import rendering
+import restores
 import schedules
+import spellings
 from control_plane import ControlPlane
 from report import Suite
 
@@ -30,7 +34,7 @@ def main():
     # .ci/tools installs helm and kubectl there.
     os.environ["PATH"] = f"{Path(sys.prefix) / 'bin'}:{os.environ['PATH']}"
     suite = Suite("helm", arguments.seed)
-    for name, case in (rendering.CASES | schedules.CASES).items():
+    for name, case in (rendering.CASES | spellings.CASES | dependency.CASES | alerts.CASES | restores.CASES | schedules.CASES).items():
         if arguments.only in name:
             suite.step(name, case, arguments.magpie.resolve())
     cases = {name: case for name, case in releases.CASES.items() if arguments.long and arguments.only in name}

@@ -1,26 +1,71 @@
 """The chart, the sets of values that the cases share, and the objects that Helm and Kustomize render."""
 
+import atexit
 import functools
 import os
 import re
+import shutil
 import tempfile
+import textwrap
 from pathlib import Path
 
 import yaml
-from compose import output
+from compose import output, output_or_none
+from report import Failure, check
 
 ROOT = Path(__file__).resolve().parents[3]
 CHART = ROOT / "deploy" / "helm" / "magpie"
 PLAIN = ROOT / "deploy" / "kubernetes"
+FIRST_COMMIT = "42aecb3bda5b7de6660151e7cf2770d33903c4b2"
 # The only required value, set as in the plain manifests.
 IMAGE = ["--set", "image.repository=magpiemq"]
 
 
 def value_sets():
     """The text of each values file, by name. One is the example in the manual."""
-    guide = (ROOT / "docs" / "guides" / "install.md").read_text()
     files = {file.stem: file.read_text() for file in sorted(Path(__file__).with_name("values").glob("*.yaml"))}
-    return {"defaults": "{}", "manual": re.search(r"```yaml\n(# values.yaml\n.*?)```", guide, re.DOTALL)[1], **files}
+    return {"defaults": "{}", "manual": example("values.yaml"), **files}
+
+
+def manual():
+    return "".join((ROOT / "docs" / "guides" / page).read_text() for page in ("install.md", "kubernetes.md"))
+
+
+def example(title):
+    """The YAML block of the manual that begins with this comment."""
+    return textwrap.dedent(re.search(rf"```yaml\n( *# {re.escape(title)}\n.*?) *```", manual(), re.DOTALL)[1])
+
+
+@functools.cache
+def scratch():
+    directory = tempfile.mkdtemp(prefix="magpie-outer-")
+    atexit.register(shutil.rmtree, directory)
+    return Path(directory)
+
+
+@functools.cache
+def first_chart():
+    """Chart 0.4.0, from the history of the repository."""
+    archive = str(scratch() / "0.4.0.tar")
+    output(["git", "archive", "--output", archive, FIRST_COMMIT, "deploy/helm", "deploy/monitoring"], 60, cwd=ROOT)
+    output(["tar", "--extract", "--file", archive], 60, cwd=scratch())
+    return scratch() / "deploy" / "helm" / "magpie"
+
+
+def has_first_chart():
+    """A shallow clone may lack it."""
+    shallow = output(["git", "rev-parse", "--is-shallow-repository"], 30, cwd=ROOT).strip() == "true"
+    return not shallow or output_or_none(["git", "-C", str(ROOT), "cat-file", "-e", FIRST_COMMIT]) is not None
+
+
+def check_refused(expected, function, *arguments):
+    """Checks that Helm fails with this message."""
+    try:
+        function(*arguments)
+    except Failure as error:
+        check(expected in str(error).partition("Error:")[2], f"{arguments} is refused for another reason: {error}")
+    else:
+        raise Failure(f"{arguments} is accepted")
 
 
 def helm(*arguments, values="{}", binary="helm", **keywords):
@@ -31,9 +76,9 @@ def helm(*arguments, values="{}", binary="helm", **keywords):
 
 
 @functools.cache
-def rendered(values="{}", chart=CHART):
+def rendered(values="{}", chart=CHART, flags=""):
     """The objects of a release named magpie. Callers must not change them."""
-    return by_name(helm("template", "magpie", chart, "--namespace", "chat", values=values))
+    return by_name(helm("template", "magpie", chart, "--namespace", "chat", *flags.split(), values=values))
 
 
 def kustomized(*components):
@@ -46,7 +91,10 @@ def kustomized(*components):
 
 
 def by_name(text):
-    return {(found["kind"], found["metadata"]["name"]): found for found in yaml.safe_load_all(text) if found}
+    objects = [found for found in yaml.load_all(text, yaml.CSafeLoader) if found]
+    names = [(found["kind"], found["metadata"]["name"]) for found in objects]
+    check(len(set(names)) == len(names), f"objects are defined twice: {sorted({name for name in names if names.count(name) > 1})}")
+    return dict(zip(names, objects, strict=True))
 
 
 def of_kind(objects, kind):
@@ -61,3 +109,8 @@ def node_pod(objects):
 def backup_pod(objects):
     (cron_job,) = of_kind(objects, "CronJob")
     return cron_job["spec"]["jobTemplate"]["spec"]["template"]
+
+
+def restore_pod(objects):
+    (job,) = of_kind(objects, "Job")
+    return job["spec"]["template"]

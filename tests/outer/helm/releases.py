@@ -5,8 +5,9 @@ import itertools
 import json
 import re
 
-from chart import CHART, ROOT, helm, kustomized, value_sets
+from chart import CHART, check_refused, example, first_chart, helm, kustomized, manual, scratch, value_sets
 from compose import output
+from dependency import IMAGE, application
 from report import Failure, check, wait_until
 
 # The zones are unequal, so an even spread of pods is no accident.
@@ -51,8 +52,8 @@ class Namespace:
     def helm(self, *arguments):
         return output([self.binary, "--namespace", self.name, *arguments], 120, env=self.plane.environment)
 
-    def deploy(self, values="{}", *flags, release="magpie"):
-        return helm("upgrade", "--install", "--namespace", self.name, release, CHART, *flags, values=values, binary=self.binary, env=self.plane.environment)
+    def deploy(self, values="{}", *flags, release="magpie", chart=CHART):
+        return helm("upgrade", "--install", "--namespace", self.name, release, chart, *flags, values=values, binary=self.binary, env=self.plane.environment)
 
     def hosts(self, name, count):
         """Provides a volume for each claim, and returns the hosts to which the scheduler assigns the pods with that name."""
@@ -132,11 +133,11 @@ def upgrades(namespace):
 
 
 def larger_volumes(namespace):
-    """As docs/guides/install.md describes it, apart from the claims, which need a storage driver."""
+    """As docs/guides/kubernetes.md describes it, apart from the claims, which need a storage driver."""
     namespace.deploy()
     namespace.hosts("magpie", 3)
     pods = namespace.identities("pods")
-    namespace.kubectl(*documented("kubectl delete statefulset"))
+    namespace.kubectl(*documented("kubectl delete statefulset magpie --cascade"))
     namespace.deploy("storage: {size: 100Gi}")
     owner = namespace.get("statefulset", "magpie")["metadata"]["uid"]
     wait_until("the new StatefulSet owns the pods", 30, lambda: all(
@@ -171,9 +172,75 @@ def side_by_side(namespace):
     check(len(selectors) == 2, f"the Services select {selectors}")
 
 
+def from_first_chart(namespace):
+    """With --reuse-values, Helm passes the old chart's defaults instead of the new one's."""
+    kinds = "statefulsets,services,cronjobs,persistentvolumeclaims,networkpolicies,poddisruptionbudgets"
+    namespace.deploy("replicas: 4", chart=first_chart())
+    namespace.hosts("magpie", 4)
+    before = namespace.identities(kinds)
+    for values, *flags in (("{}", "--reuse-values"), ("{replicas: 4, ipFamilyPolicy: PreferDualStack}",)):
+        namespace.deploy(values, *flags)
+        check(namespace.identities(kinds) == before, f"{flags}: objects were replaced or added")
+    check("Prune=false" in str(namespace.get("persistentvolumeclaim", "magpie-backups")["metadata"]["annotations"]), "the existing claim is unprotected")
+
+
+def dependency_keeps_name(namespace):
+    """A wrapper of chart 0.4.0 upgrades, sets `enabled`, gets a second copy, and is then installed again over its claims."""
+    def deploy(values, chart=CHART):
+        namespace.helm("upgrade", "--install", "chat", str(application(values, chart, own_objects=False)))
+        return sorted(name for _, name in namespace.identities("statefulsets"))
+
+    enabled = IMAGE | {"enabled": True}
+    deploy({"magpie": IMAGE}, first_chart())
+    namespace.hosts("chat", 3)
+    before = namespace.identities("statefulsets,services,persistentvolumeclaims")
+    for values in (IMAGE, enabled):
+        deploy({"magpie": values})
+        check(namespace.identities("statefulsets,services,persistentvolumeclaims") == before, f"{values}: objects were replaced or added")
+    names = deploy({"magpie": enabled, "edge": enabled})
+    check(names == ["chat", "chat-edge"], f"the StatefulSets are {names}")
+    namespace.helm("uninstall", "chat")
+    check_refused("set fullnameOverride to chat to use it", deploy, {"magpie": enabled})
+    check(deploy({"magpie": enabled | {"fullnameOverride": "chat"}}) == ["chat"], "the remedy does not work")
+
+
+def runbook(namespace):
+    """The objects at each step of the manual's restore. restores.py runs the commands of its pods."""
+    file = scratch() / "restore.yaml"
+    file.write_text(example("restore.yaml"))
+    namespace.deploy()
+    namespace.hosts("magpie", 3)
+    old = namespace.identities("persistentvolumeclaims")
+    namespace.deploy("{}", *documented("helm upgrade magpie deploy/helm/magpie -f values.yaml --set")[5:])
+    # Helm must not try to adopt a claim that the StatefulSet has created.
+    namespace.deploy("{}", "--values", file)
+    namespace.kubectl(*documented("kubectl delete job"))
+    namespace.kubectl(*documented("kubectl delete statefulset magpie\n"))
+    # There is no kubelet to confirm that the pods have ended.
+    namespace.kubectl("delete", "pods", "--all", "--force")
+    values = "storage: {claimPrefix: data2}"
+    for flags in ((), ("--set", f"restore.cluster={'a' * 32}")):
+        namespace.deploy(values, "--values", file, *flags)
+        namespace.hosts("magpie-restore", 1)
+    (job,) = namespace.get("jobs", "--selector", "app.kubernetes.io/name=magpie-restore")
+    check("--cluster" in job["spec"]["template"]["spec"]["containers"][0]["args"], "other values have not replaced the Job")
+    namespace.kubectl(*documented("kubectl delete job"))
+    namespace.deploy(values, "--values", file, *flags)
+    check(namespace.get("job", job["metadata"]["name"])["metadata"]["uid"] != job["metadata"]["uid"], "the Job is not retried")
+    check(namespace.get("cronjob", "magpie-backup")["spec"]["suspend"], "backups run without nodes")
+    restored = namespace.identities("persistentvolumeclaims")
+    namespace.deploy(values)
+    namespace.hosts("magpie", 3)
+    claim = namespace.get("pod", "magpie-0")["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"]
+    check({name for _, name in restored.keys() - old.keys()} == {claim}, f"the first node has {claim}, but the restore had {restored}")
+    check((old | restored).items() <= namespace.identities("persistentvolumeclaims").items(), "a claim was deleted")
+    check(not namespace.get("cronjob", "magpie-backup")["spec"]["suspend"], "backups stay suspended")
+    check(not namespace.get("jobs", "--selector", "app.kubernetes.io/name=magpie-restore"), "the Job remains")
+
+
 def documented(start):
     """The arguments of the command in the manual that begins so."""
-    return re.search(rf"{re.escape(start)}[^`#\n]*", (ROOT / "docs" / "guides" / "install.md").read_text())[0].split()[1:]
+    return re.search(rf"{re.escape(start)}[^`#\n]*", manual())[0].split()[1:]
 
 
 CASES = {
@@ -182,4 +249,7 @@ CASES = {
     "the volume size changes without a restart": larger_volumes,
     "a release adopts the plain manifests": adopts,
     "two releases share a namespace": side_by_side,
+    "a release of chart 0.4.0 upgrades": from_first_chart,
+    "an installed dependency keeps its name": dependency_keeps_name,
+    "the restore runbook keeps every claim": runbook,
 }

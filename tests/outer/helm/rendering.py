@@ -11,7 +11,7 @@ from pathlib import Path
 
 import kubernetes_validate
 import yaml
-from chart import CHART, ROOT, backup_pod, helm, kustomized, node_pod, of_kind, rendered, value_sets
+from chart import CHART, ROOT, backup_pod, check_refused, helm, kustomized, node_pod, of_kind, rendered, value_sets
 from compose import output
 from install_kubernetes import RELEASES
 from report import Failure, check
@@ -46,6 +46,18 @@ REFUSED = {
     "backup: {s3: {region: eu-west-1}}": "need backup.s3.url",
     "backup: {s3: {url: 's3://b'}, claim: {existingClaim: a}}": "only one of backup",
     "backup: {serviceAccount: {annotations: {a: b}}}": "needs backup.serviceAccount.create",
+    "replicas: ''": "replicas",
+    "replicas: '2'": "replicas",
+    "backup: {enabled: 'no'}": "enabled",
+    "backup: {keep: '0'}": "keep",
+    "backup: {encryptTo: ''}": "encryptTo",
+    "storage: {size: 20}": "size",
+    "image: {tag: 1234e56}": "has lost digits",
+    "{ipFamilies: [IPv4, IPv6], ipFamilyPolicy: SingleStack}": "dual-stack",
+    "monitoring: {prometheusRule: {enabled: true, alerts: false}}": "needs monitoring.serviceMonitor",
+    "restore: {enabled: true}": "needs replicas: 0",
+    "{replicas: 0, restore: {enabled: true, fromClaims: [data-magpie-0]}}": "new storage.claimPrefix",
+    "{replicas: 0, restore: {enabled: true, useBackup: false}}": "needs restore.fromClaims",
 }
 
 
@@ -62,16 +74,11 @@ def lint(_magpie):
 
 def refusals(_magpie):
     for values, expected in REFUSED.items():
-        try:
-            rendered(values)
-        except Failure as error:
-            check(expected in str(error).partition("Error:")[2], f"{values} is refused for another reason: {error}")
-        else:
-            raise Failure(f"{values} is accepted")
+        check_refused(expected, rendered, values)
 
     def compare(path, schema, defaults):
         check(schema.get("additionalProperties") is False, f"{path} accepts unknown keys")
-        check(set(schema["properties"]) - {"global"} == set(defaults), f"the schema and values.yaml have different keys in {path}")
+        check(set(schema["properties"]) - ({"global", "enabled"} if path == "values" else set()) == set(defaults), f"the schema and values.yaml have different keys in {path}")
         for key, part in schema["properties"].items():
             if "properties" in part:
                 compare(f"{path}.{key}", part, defaults[key])
@@ -125,7 +132,7 @@ def config_of(objects):
     return tomllib.loads(config_map["data"]["magpie.toml"])
 
 
-def check_config(magpie, objects):
+def check_config(magpie, objects, *flags):
     """Runs check-config with the variables and files of the last pod. A directory stands in for its root."""
     (stateful_set,), pod = of_kind(objects, "StatefulSet"), node_pod(objects)["spec"]
     (container,) = pod["containers"]
@@ -154,7 +161,7 @@ def check_config(magpie, objects):
         for variable in container["env"]:
             value = variable.get("value") or (fields[field["fieldPath"]] if (field := variable["valueFrom"].get("fieldRef")) else SECRET)
             variables[variable["name"]] = rooted(re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], value))
-        output([str(magpie), "check-config"], 60, env={"PATH": os.environ["PATH"], **variables})
+        return output([str(magpie), "check-config", *flags], 60, env={"PATH": os.environ["PATH"], **variables})
 
 
 def fill_secret(directory, certificate):
@@ -201,7 +208,7 @@ def monitoring(_magpie):
         objects = rendered(values, next(Path(directory).iterdir()))
     check(objects == rendered(values), "the package renders other objects")
     alerts = yaml.safe_load((ROOT / "deploy" / "monitoring" / "alerts.yml").read_text())
-    check(objects["PrometheusRule", "magpie"]["spec"] == alerts, "the rules differ from alerts.yml")
+    check(objects["PrometheusRule", "magpie"]["spec"]["groups"][1:] == alerts["groups"], "the rules differ from alerts.yml")
     monitor = objects["ServiceMonitor", "magpie"]["spec"]
     scraped = [(found["metadata"]["name"], port["port"]) for found in of_kind(objects, "Service") for port in found["spec"]["ports"]
                if monitor["selector"]["matchLabels"].items() <= found["metadata"]["labels"].items() and port["name"] == monitor["endpoints"][0]["port"]]

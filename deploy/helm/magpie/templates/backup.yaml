@@ -1,15 +1,19 @@
-{{- $name := include "magpie.name" . }}
+{{- with $ := include "magpiemq.context" . | fromJson }}
+{{- $name := .Name }}
 {{- $backup := .Values.backup }}
+{{- $account := include "magpiemq.backupAccount" . }}
 {{- if $backup.enabled }}
-{{- $account := $backup.serviceAccount.name | default ($backup.serviceAccount.create | ternary (printf "%s-backup" $name) "") -}}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: {{ $name }}-backup
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "magpie.backupLabels" . | nindent 4 }}
+  labels: {{- include "magpiemq.backupLabels" . | nindent 4 }}
 spec:
   schedule: {{ quote $backup.schedule }}
+  {{- if not .Values.replicas }}
+  suspend: true
+  {{- end }}
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
@@ -24,7 +28,7 @@ spec:
           annotations: {{- toYaml . | nindent 12 }}
           {{- end }}
         spec:
-          {{- include "magpie.pod" . | nindent 10 }}
+          {{- include "magpiemq.pod" . | nindent 10 }}
           restartPolicy: Never
           {{- with $account }}
           serviceAccountName: {{ quote . }}
@@ -37,7 +41,7 @@ spec:
           {{- end }}
           containers:
             - name: backup
-              {{- include "magpie.container" . | nindent 14 }}
+              {{- include "magpiemq.container" . | nindent 14 }}
               args:
                 - ctl
                 - --http
@@ -49,8 +53,10 @@ spec:
                 - --full-every
                 - {{ quote $backup.fullEvery }}
                 {{- end }}
+                {{- with $backup.keep }}
                 - --keep
-                - {{ int $backup.keep | quote }}
+                - {{ int . | quote }}
+                {{- end }}
                 {{- range $backup.encryptTo }}
                 - --encrypt-to
                 - {{ quote . }}
@@ -62,22 +68,10 @@ spec:
                 - name: MAGPIE_API_TOKEN
                   valueFrom:
                     secretKeyRef:
-                      name: {{ include "magpie.backupSecret" . | quote }}
+                      name: {{ include "magpiemq.backupSecret" . | quote }}
                       key: {{ quote $backup.apiKey.key }}
-                {{- with $backup.s3.region }}
-                - name: AWS_REGION
-                  value: {{ quote . }}
-                {{- end }}
-                {{- with $backup.s3.endpoint }}
-                - name: AWS_ENDPOINT_URL
-                  value: {{ quote . }}
-                {{- end }}
-                {{- if $backup.s3.allowHttp }}
-                - name: AWS_ALLOW_HTTP
-                  value: "true"
-                {{- end }}
-                {{- with $backup.extraEnv }}
-                {{- toYaml . | nindent 16 }}
+                {{- with include "magpiemq.storageEnv" . }}
+                {{- trim . | nindent 16 }}
                 {{- end }}
               {{- with $backup.s3.existingSecret }}
               envFrom:
@@ -88,7 +82,7 @@ spec:
           {{- $mounts := $backup.extraVolumeMounts }}
           {{- $volumes := $backup.extraVolumes }}
           {{- if not $backup.s3.url }}
-          {{- $claim := dict "claimName" ($backup.claim.existingClaim | default (printf "%s-backups" $name)) }}
+          {{- $claim := dict "claimName" (include "magpiemq.backupClaim" .) }}
           {{- $mounts = prepend $mounts (dict "name" "backups" "mountPath" "/backups") }}
           {{- $volumes = prepend $volumes (dict "name" "backups" "persistentVolumeClaim" $claim) }}
           {{- end }}
@@ -105,10 +99,9 @@ kind: PersistentVolumeClaim
 metadata:
   name: {{ $name }}-backups
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "magpie.backupLabels" . | nindent 4 }}
-  annotations:
-    # Backups survive the release, and a change of their destination.
-    helm.sh/resource-policy: keep
+  labels: {{- include "magpiemq.backupLabels" . | nindent 4 }}
+  # Backups survive the release, and a change of their destination.
+  annotations: {{- include "magpiemq.keep" . | nindent 4 }}
 spec:
   accessModes:
     - ReadWriteOnce
@@ -117,16 +110,17 @@ spec:
   {{- end }}
   resources:
     requests:
-      storage: {{ $backup.claim.size }}
+      storage: {{ quote $backup.claim.size }}
 {{- end }}
-{{- if $backup.serviceAccount.create }}
+{{- end }}
+{{- if and $backup.serviceAccount.create (or $backup.enabled .Values.restore.enabled) }}
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ quote $account }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "magpie.backupLabels" . | nindent 4 }}
+  labels: {{- include "magpiemq.backupLabels" . | nindent 4 }}
   {{- with $backup.serviceAccount.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}

@@ -1,4 +1,5 @@
-{{- $name := include "magpie.name" . }}
+{{- with $ := include "magpiemq.context" . | fromJson }}
+{{- $name := .Name }}
 {{- with .Values.tls.certManager.issuerRef }}
 ---
 apiVersion: cert-manager.io/v1
@@ -6,9 +7,9 @@ kind: Certificate
 metadata:
   name: {{ $name }}-tls
   namespace: {{ $.Release.Namespace | quote }}
-  labels: {{- include "magpie.labels" $ | nindent 4 }}
+  labels: {{- include "magpiemq.labels" $ | nindent 4 }}
 spec:
-  secretName: {{ include "magpie.tlsSecret" $ }}
+  secretName: {{ include "magpiemq.tlsSecret" $ }}
   issuerRef: {{- toYaml . | nindent 4 }}
   dnsNames: {{- toYaml $.Values.tls.certManager.dnsNames | nindent 4 }}
   usages: [digital signature, key encipherment, server auth]
@@ -20,14 +21,16 @@ kind: Certificate
 metadata:
   name: {{ $name }}-cluster-tls
   namespace: {{ $.Release.Namespace | quote }}
-  labels: {{- include "magpie.labels" $ | nindent 4 }}
+  labels: {{- include "magpiemq.labels" $ | nindent 4 }}
 spec:
-  secretName: {{ include "magpie.clusterTlsSecret" $ }}
+  secretName: {{ include "magpiemq.clusterTlsSecret" $ }}
   issuerRef: {{- toYaml . | nindent 4 }}
   # A wildcard is valid only before two or more labels, so each pod is listed. The spare name serves a pod that is being added or removed.
+  # A stopped cluster keeps the names that it needs to start.
   dnsNames:
-    {{- range until (add1 $.Values.replicas | int) }}
+    {{- range until (max $.Values.replicas 3 | add1 | int) }}
     - {{ $name }}-{{ . }}.{{ $name }}-nodes
     {{- end }}
   usages: [digital signature, key encipherment, server auth, client auth]
+{{- end }}
 {{- end }}

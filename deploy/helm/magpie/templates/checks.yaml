@@ -1,9 +1,18 @@
 {{- /* Refuses combinations of values that cannot work, with better messages than values.schema.json could give. It renders nothing. */}}
-{{- $name := include "magpie.name" . }}
+{{- $shared := .Release }}
+{{- $chart := .Template.BasePath }}
+{{- with $ := include "magpiemq.context" . | fromJson }}
+{{- $name := .Name }}
 {{- /* A CronJob's name has at most 52 characters. */}}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,43}[a-z0-9])?$" $name) }}
   {{- fail (printf "%s cannot name the Services and the CronJob: set fullnameOverride to at most 45 lower-case letters, digits and hyphens, beginning with a letter" $name) }}
 {{- end }}
+{{- /* .Release is the only object that all charts of a release share. */}}
+{{- $key := printf "magpiemq/%s" $name }}
+{{- if ne (get $shared $key | default $chart) $chart }}
+  {{- fail (printf "two copies of the chart are named %s: give each `enabled: true` or its own fullnameOverride" $name) }}
+{{- end }}
+{{- $_ := set $shared $key $chart }}
 {{- $_ := required "set image.repository to the repository to which you pushed the image" .Values.image.repository }}
 
 {{- $owners := dict
@@ -34,17 +43,17 @@
   {{- fail "set tls.certManager.dnsNames to the host names that clients use" }}
 {{- end }}
 {{- $usesTls := or .Values.listeners.mqtts .Values.listeners.wss .Values.listeners.https }}
-{{- if and $usesTls (not (include "magpie.tlsSecret" .)) }}
+{{- if and $usesTls (not (include "magpiemq.tlsSecret" .)) }}
   {{- fail "listeners.mqtts, wss and https need tls.existingSecret or tls.certManager.issuerRef" }}
 {{- end }}
-{{- if and (include "magpie.tlsSecret" .) (not $usesTls) }}
+{{- if and (include "magpiemq.tlsSecret" .) (not $usesTls) }}
   {{- fail "no listener uses the certificate in tls: enable listeners.mqtts, wss or https" }}
 {{- end }}
 {{- if and .Values.tls.clientCaSecret (not (or .Values.listeners.mqtts .Values.listeners.wss)) }}
   {{- fail "tls.clientCaSecret needs listeners.mqtts or wss" }}
 {{- end }}
 
-{{- if not (include "magpie.mqttPorts" .) }}
+{{- if not (include "magpiemq.mqttPorts" .) }}
   {{- fail "enable at least one of listeners.mqtt, mqtts, ws and wss" }}
 {{- end }}
 {{- range .Values.loadBalancer.listeners }}
@@ -61,11 +70,34 @@
   {{- end }}
 {{- end }}
 
+{{- if and (eq .Values.ipFamilyPolicy "SingleStack") (eq (len .Values.ipFamilies) 2) }}
+  {{- fail "two ipFamilies need a dual-stack ipFamilyPolicy" }}
+{{- end }}
+{{- with .Values.monitoring }}
+  {{- if and .prometheusRule.enabled (not .prometheusRule.alerts) (not .serviceMonitor.enabled) }}
+    {{- fail "monitoring.prometheusRule without alerts needs monitoring.serviceMonitor" }}
+  {{- end }}
+{{- end }}
+
+{{- with .Values.restore }}
+  {{- if .enabled }}
+    {{- if $.Values.replicas }}
+      {{- fail "restore.enabled needs replicas: 0. Disable it again when you start the nodes" }}
+    {{- end }}
+    {{- if has (include "magpiemq.firstClaim" $) .fromClaims }}
+      {{- fail "restore.fromClaims names the claim that the restore fills: set a new storage.claimPrefix" }}
+    {{- end }}
+    {{- if and (not .useBackup) (or (not .fromClaims) .source .at .cluster .identity.secretName) }}
+      {{- fail "restore.useBackup: false needs restore.fromClaims, and excludes restore.source, at, cluster and identity" }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
 {{- with .Values.backup }}
   {{- if and .s3.url .claim.existingClaim }}
     {{- fail "set only one of backup.s3.url and backup.claim.existingClaim" }}
   {{- end }}
-  {{- if and (not .s3.url) (or .s3.region .s3.endpoint .s3.existingSecret) }}
+  {{- if and (not .s3.url) (not (hasPrefix "s3://" $.Values.restore.source)) (or .s3.region .s3.endpoint .s3.existingSecret) }}
     {{- fail "the other values of backup.s3 need backup.s3.url" }}
   {{- end }}
   {{- if and (hasPrefix "http://" .s3.endpoint) (not .s3.allowHttp) }}
@@ -74,4 +106,5 @@
   {{- if and .serviceAccount.annotations (not .serviceAccount.create) }}
     {{- fail "backup.serviceAccount.annotations needs backup.serviceAccount.create" }}
   {{- end }}
+{{- end }}
 {{- end }}

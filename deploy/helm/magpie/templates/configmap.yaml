@@ -1,8 +1,10 @@
+{{- with $ := include "magpiemq.context" . | fromJson }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ include "magpie.name" . }}
+  name: {{ quote .Name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "magpie.labels" . | nindent 4 }}
+  labels: {{- include "magpiemq.labels" . | nindent 4 }}
 data:
-  magpie.toml: | {{- include "magpie.config" . | nindent 4 }}
+  magpie.toml: | {{- include "magpiemq.config" . | nindent 4 }}
+{{- end }}

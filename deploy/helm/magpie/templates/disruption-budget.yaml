@@ -1,11 +1,13 @@
+{{- with $ := include "magpiemq.context" . | fromJson }}
 # A partition with three replicas keeps its quorum with one node down, but not with two.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "magpie.name" . }}
+  name: {{ quote .Name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "magpie.labels" . | nindent 4 }}
+  labels: {{- include "magpiemq.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{- include "magpie.selector" . | nindent 6 }}
+    matchLabels: {{- include "magpiemq.selector" . | nindent 6 }}
+{{- end }}

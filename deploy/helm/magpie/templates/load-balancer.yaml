@@ -1,18 +1,20 @@
+{{- with $ := include "magpiemq.context" . | fromJson }}
 {{- $balancer := .Values.loadBalancer }}
 {{- if $balancer.enabled }}
-{{- $ports := include "magpie.mqttPorts" . | fromYaml }}
-{{- $exposed := $balancer.listeners | default (keys (pick $ports "mqtts" "wss")) | default (keys $ports) -}}
+{{- $ports := include "magpiemq.mqttPorts" . | fromYaml }}
+{{- $exposed := $balancer.listeners | default (keys (pick $ports "mqtts" "wss")) | default (keys $ports) }}
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "magpie.name" . }}-external
+  name: {{ .Name }}-external
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "magpie.labels" . | nindent 4 }}
+  labels: {{- include "magpiemq.labels" . | nindent 4 }}
   {{- with $balancer.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
   type: {{ $balancer.type }}
+  {{- include "magpiemq.ipFamilies" . }}
   externalTrafficPolicy: {{ $balancer.externalTrafficPolicy }}
   {{- with $balancer.className }}
   loadBalancerClass: {{ quote . }}
@@ -20,11 +22,12 @@ spec:
   {{- with $balancer.sourceRanges }}
   loadBalancerSourceRanges: {{- toYaml . | nindent 4 }}
   {{- end }}
-  selector: {{- include "magpie.selector" . | nindent 4 }}
+  selector: {{- include "magpiemq.selector" . | nindent 4 }}
   ports:
     {{- range sortAlpha $exposed }}
     - name: {{ . }}
       port: {{ get $ports . }}
       targetPort: {{ . }}
     {{- end }}
+{{- end }}
 {{- end }}

@@ -1,20 +1,21 @@
-{{- if .Values.networkPolicy.enabled -}}
+{{- with $ := include "magpiemq.context" . | fromJson }}
+{{- if .Values.networkPolicy.enabled }}
 # Only the nodes may reach the cluster port, and only labelled pods the API.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ include "magpie.name" . }}
+  name: {{ quote .Name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "magpie.labels" . | nindent 4 }}
+  labels: {{- include "magpiemq.labels" . | nindent 4 }}
 spec:
   podSelector:
-    matchLabels: {{- include "magpie.selector" . | nindent 6 }}
+    matchLabels: {{- include "magpiemq.selector" . | nindent 6 }}
   policyTypes:
     - Ingress
   ingress:
     - from:
         - podSelector:
-            matchLabels: {{- include "magpie.selector" . | nindent 14 }}
+            matchLabels: {{- include "magpiemq.selector" . | nindent 14 }}
       ports:
         - port: 7883
     - from:
@@ -40,4 +41,5 @@ spec:
         {{- if .Values.loadBalancer.proxyProtocol }}
         - port: 1884
         {{- end }}
+{{- end }}
 {{- end }}

@@ -1,15 +1,17 @@
-{{- $name := include "magpie.name" . }}
+{{- with $ := include "magpiemq.context" . | fromJson }}
+{{- $name := .Name }}
 {{- $proxied := .Values.loadBalancer.proxyProtocol }}
 {{- if or (not $proxied) .Values.listeners.mqtt }}
 # Routes MQTT clients inside Kubernetes to ready nodes.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "magpie.labels" . | nindent 4 }}
+  labels: {{- include "magpiemq.labels" . | nindent 4 }}
 spec:
-  selector: {{- include "magpie.selector" . | nindent 4 }}
+  {{- include "magpiemq.ipFamilies" . }}
+  selector: {{- include "magpiemq.selector" . | nindent 4 }}
   ports:
     {{- if $proxied }}
     # All other listeners expect the PROXY header.
@@ -17,7 +19,7 @@ spec:
       port: 1883
       targetPort: mqtt-plain
     {{- else }}
-    {{- range $listener, $port := include "magpie.mqttPorts" . | fromYaml }}
+    {{- range $listener, $port := include "magpiemq.mqttPorts" . | fromYaml }}
     - name: {{ $listener }}
       port: {{ $port }}
       targetPort: {{ $listener }}
@@ -31,10 +33,11 @@ kind: Service
 metadata:
   name: {{ $name }}-http
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "magpie.labels" . | nindent 4 }}
+  labels: {{- include "magpiemq.labels" . | nindent 4 }}
     app.kubernetes.io/component: http
 spec:
-  selector: {{- include "magpie.selector" . | nindent 4 }}
+  {{- include "magpiemq.ipFamilies" . }}
+  selector: {{- include "magpiemq.selector" . | nindent 4 }}
   ports:
     - name: http
       port: 9883
@@ -51,11 +54,11 @@ kind: Service
 metadata:
   name: {{ $name }}-nodes
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "magpie.labels" . | nindent 4 }}
+  labels: {{- include "magpiemq.labels" . | nindent 4 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{- include "magpie.selector" . | nindent 4 }}
+  selector: {{- include "magpiemq.selector" . | nindent 4 }}
   ports:
     - name: cluster
       port: 7883
@@ -67,11 +70,12 @@ kind: Service
 metadata:
   name: {{ $name }}-ready
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "magpie.labels" . | nindent 4 }}
+  labels: {{- include "magpiemq.labels" . | nindent 4 }}
 spec:
   clusterIP: None
-  selector: {{- include "magpie.selector" . | nindent 4 }}
+  selector: {{- include "magpiemq.selector" . | nindent 4 }}
   ports:
     - name: cluster
       port: 7883
       targetPort: cluster
+{{- end }}

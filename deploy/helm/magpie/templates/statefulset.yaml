@@ -1,25 +1,26 @@
-{{- $name := include "magpie.name" . }}
-{{- $secrets := dict "tls" (include "magpie.tlsSecret" .) "client-ca" .Values.tls.clientCaSecret "cluster-tls" (include "magpie.clusterTlsSecret" .) -}}
+{{- with $ := include "magpiemq.context" . | fromJson }}
+{{- $name := .Name }}
+{{- $secrets := dict "tls" (include "magpiemq.tlsSecret" .) "client-ca" .Values.tls.clientCaSecret "cluster-tls" (include "magpiemq.clusterTlsSecret" .) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "magpie.labels" . | nindent 4 }}
+  labels: {{- include "magpiemq.labels" . | nindent 4 }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ int .Values.replicas }}
   # A cluster forms, and regains a lost quorum, only if pods start without waiting for each other.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {{- include "magpie.selector" . | nindent 6 }}
+    matchLabels: {{- include "magpiemq.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- merge (include "magpie.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      labels: {{- merge (include "magpiemq.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
       # The checksum triggers a rolling restart when the settings change.
-      annotations: {{- merge (dict "checksum/config" (include "magpie.config" . | sha256sum)) .Values.podAnnotations | toYaml | nindent 8 }}
+      annotations: {{- merge (dict "checksum/config" (include "magpiemq.config" . | sha256sum)) .Values.podAnnotations | toYaml | nindent 8 }}
     spec:
-      {{- include "magpie.pod" . | nindent 6 }}
+      {{- include "magpiemq.pod" . | nindent 6 }}
       # Limits the wait of the preStop hook. The shutdown itself takes seconds.
       terminationGracePeriodSeconds: 86400
       {{- with .Values.priorityClassName }}
@@ -37,14 +38,14 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
-                matchLabels: {{- include "magpie.selector" . | nindent 18 }}
+                matchLabels: {{- include "magpiemq.selector" . | nindent 18 }}
           {{- else }}
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels: {{- include "magpie.selector" . | nindent 20 }}
+                  matchLabels: {{- include "magpiemq.selector" . | nindent 20 }}
           {{- end }}
       {{- if .Values.zones.enabled }}
       topologySpreadConstraints:
@@ -52,11 +53,11 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: {{ eq .Values.zones.spread "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
           labelSelector:
-            matchLabels: {{- include "magpie.selector" . | nindent 14 }}
+            matchLabels: {{- include "magpiemq.selector" . | nindent 14 }}
       {{- end }}
       containers:
         - name: magpie
-          {{- include "magpie.container" . | nindent 10 }}
+          {{- include "magpiemq.container" . | nindent 10 }}
           env:
             - name: MAGPIE_NODE_NAME
               valueFrom:
@@ -77,12 +78,12 @@ spec:
             - name: MAGPIE_CLUSTER_SECRET
               valueFrom:
                 secretKeyRef:
-                  name: {{ include "magpie.secret" . | quote }}
+                  name: {{ include "magpiemq.secret" . | quote }}
                   key: {{ quote .Values.secret.clusterSecretKey }}
             - name: MAGPIE_API_TOKEN
               valueFrom:
                 secretKeyRef:
-                  name: {{ include "magpie.secret" . | quote }}
+                  name: {{ include "magpiemq.secret" . | quote }}
                   key: {{ quote .Values.secret.apiTokenKey }}
             - name: MAGPIE_CONFIG
               value: /etc/magpie/config/magpie.toml
@@ -90,7 +91,7 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
-            {{- range $listener, $port := include "magpie.mqttPorts" . | fromYaml }}
+            {{- range $listener, $port := include "magpiemq.mqttPorts" . | fromYaml }}
             - name: {{ $listener }}
               containerPort: {{ $port }}
             {{- end }}
@@ -150,7 +151,7 @@ spec:
             terminationGracePeriodSeconds: 30
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
-            - name: data
+            - name: {{ .Values.storage.claimPrefix }}
               mountPath: /var/lib/magpie
             - name: config
               mountPath: /etc/magpie/config
@@ -167,7 +168,7 @@ spec:
       volumes:
         - name: config
           configMap:
-            name: {{ $name }}
+            name: {{ quote $name }}
         {{- range $volume, $secret := $secrets }}
         {{- if $secret }}
         - name: {{ $volume }}
@@ -181,13 +182,6 @@ spec:
   # Kubernetes refuses every change to these, so they have no labels with a version.
   volumeClaimTemplates:
     - metadata:
-        name: data
-      spec:
-        accessModes:
-          - ReadWriteOnce
-        {{- with .Values.storage.className }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .Values.storage.size }}
+        name: {{ .Values.storage.claimPrefix }}
+      spec: {{- include "magpiemq.nodeClaim" . | nindent 8 }}
+{{- end }}

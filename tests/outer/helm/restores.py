@@ -1,0 +1,152 @@
+"""The restore Job, the claims that must survive, and IPv6. The pods run with the real binary."""
+
+import hashlib
+import json
+import re
+import time
+
+import kubernetes_validate
+import yaml
+from chart import backup_pod, example, node_pod, of_kind, rendered, restore_pod, value_sets
+from compose import output
+from install_kubernetes import RELEASES
+from kubelet import Kubelet
+from rendering import config_of
+from report import Failure, check
+
+
+def restoring(values, **restore):
+    """The objects with the manual's restore.yaml, and with more values in it."""
+    shown = yaml.safe_load(example("restore.yaml"))
+    return rendered(json.dumps(values | shown | {"restore": shown["restore"] | restore}))
+
+
+def job(_magpie):
+    for name in ("cert-manager", "existing-secrets", "trial"):
+        values = yaml.safe_load(value_sets()[name])
+        objects = restoring(values)
+        pod, backup, node = (template(objects)["spec"] for template in (restore_pod, backup_pod, node_pod))
+        (container,), (backup_container,) = pod["containers"], backup["containers"]
+        kubernetes_validate.validate(of_kind(objects, "Job")[0], RELEASES[0], strict=True)
+        check(container["args"][1] == backup_container["args"][4] and pod["volumes"][1:] == backup.get("volumes", []), f"{name}: the source is not the destination")
+        access = (container.get("env", []), container.get("envFrom"), pod.get("serviceAccountName"))
+        check(access == (backup_container["env"][1:], backup_container.get("envFrom"), backup.get("serviceAccountName")), f"{name}: the Job has {access}")
+        check(all(pod.get(field) == node.get(field) for field in ("nodeSelector", "tolerations", "securityContext")), f"{name}: the pod is {pod}")
+        labels = restore_pod(objects)["metadata"]["labels"].items()
+        check(not any(found["spec"]["selector"].items() <= labels for found in of_kind(objects, "Service")), f"{name}: a Service selects the Job")
+        check(of_kind(objects, "CronJob")[0]["spec"]["suspend"], f"{name}: backups run without nodes")
+    names = restoring(yaml.safe_load(value_sets()["cert-manager"]))["Certificate", "magpie-cluster-tls"]["spec"]["dnsNames"]
+    check("magpie-2.magpie-nodes" in names, f"the certificate of a stopped cluster has only {names}")
+
+    rehearsal = f"""
+        replicas: 0
+        backup: {{enabled: false, s3: {{region: eu-west-1}}, serviceAccount: {{create: true}}}}
+        restore: {{enabled: true, source: s3://backups/production, cluster: {'a' * 32}, at: 2026-12-29T17:00:00Z, extraArgs: [--partitions, 32]}}"""
+    objects = rendered(rehearsal)
+    arguments = " ".join(restore_pod(objects)["spec"]["containers"][0]["args"])
+    check(arguments == f"restore s3://backups/production --data-dir /var/lib/magpie --at 2026-12-29T17:00:00Z --cluster {'a' * 32} --partitions 32", arguments)
+    check(("ServiceAccount", restore_pod(objects)["spec"]["serviceAccountName"]) in objects, "the Job's ServiceAccount is missing")
+
+
+def claims_survive(_magpie):
+    def check_kept(objects, count):
+        claims = of_kind(objects, "PersistentVolumeClaim")
+        check(len(claims) == count, f"the claims are {claims}")
+        for annotations in (claim["metadata"]["annotations"] for claim in claims):
+            options = set(annotations.get("argocd.argoproj.io/sync-options", "").split(","))
+            check(annotations["helm.sh/resource-policy"] == "keep" and options == {"Prune=false", "Delete=false"}, f"a claim has only {annotations}")
+
+    check_kept(rendered(), 1)
+    check_kept(restoring({}), 2)
+
+
+def families(_magpie):
+    """Every listener and every Service for clients follows the values."""
+    values = yaml.safe_load(value_sets()["cert-manager"])
+    ports = {port["containerPort"] for port in node_pod(rendered(value_sets()["cert-manager"]))["spec"]["containers"][0]["ports"]}
+    for given, policy in (({"ipFamilies": ["IPv6"]}, None), ({"ipFamilies": ["IPv6", "IPv4"]}, "RequireDualStack"), ({"ipFamilyPolicy": "PreferDualStack"}, "PreferDualStack")):
+        objects = rendered(json.dumps(values | given))
+        addresses = {address for key, address in config_of(objects).items() if key.endswith("_listen")}
+        check(addresses == {f"[::]:{port}" for port in ports}, f"{given}: the nodes listen on {addresses}")
+        for name in ("magpie", "magpie-http", "magpie-external"):
+            spec = objects["Service", name]["spec"]
+            check((spec.get("ipFamilies"), spec.get("ipFamilyPolicy")) == (given.get("ipFamilies"), policy), f"{given}: {name} is {spec}")
+
+
+def runbook(magpie):
+    """A cluster without IPv4 is backed up and restored. A survivor of it is then restored into a dual-stack one."""
+    with Kubelet(magpie, "IPv6") as kubelet, Kubelet(magpie, "IPv4", "IPv6") as dual:
+        identity = output(["age-keygen"], 30)
+        kubelet.secrets["backup-key"] = {"identity": identity}
+        key = {"secretName": "backup-key"}
+        values = {"ipFamilies": ["IPv6"], "settings": {"allow_anonymous": True, "partitions": 2}, "backup": {"encryptTo": re.findall(r"age1\w+", identity)}}
+        kubelet.apply(rendered(json.dumps(values)))
+        kubelet.start()
+        # The preStop hook and `kubectl exec` find the node by its configuration.
+        kubelet.execute("health", "--live")
+        kubelet.secrets["magpie-backup"] = {"api-key": kubelet.execute("ctl", "api-key", "add", "backup", "--scope", "backup").strip()}
+        for topic in ("full", "incremental", "lost"):
+            kubelet.client("pub", "-h", kubelet.address(1), "-q", "1", "-r", "-t", f"kept/{topic}", "-m", topic)
+            if topic != "lost":
+                kubelet.run(backup_pod(kubelet.objects))
+            if topic == "full":
+                # Files are named after the second.
+                time.sleep(1)
+        kubelet.stop()
+        before = contents(kubelet, "data-magpie-0", "magpie-backups")
+
+        check_fails("not empty", restore, kubelet, values, identity=key)
+        values["storage"] = {"claimPrefix": "data2"}
+        check_fails("--identity", restore, kubelet, values)
+        kubelet.apply(rendered(json.dumps(values)))
+        check_fails("did not finish", kubelet.start, 1)
+        kubelet.stop()
+        values["clusterId"] = restore(kubelet, values, identity=key, extraArgs=["--partitions", 4])
+        check(contents(kubelet, "data-magpie-0", "magpie-backups") == before, "the restore has changed the old claims")
+        kubelet.apply(rendered(json.dumps(values)))
+        kubelet.start()
+        check(retained(kubelet, kubelet.address(2)) == ["full", "incremental"], "the restored cluster has other messages")
+        check(len(json.loads(kubelet.execute("ctl", "--json", "status"))["groups"]) == 5, "extraArgs have no effect")
+        kubelet.run(backup_pod(kubelet.objects))
+        kubelet.stop()
+
+        dual.claim("").mkdir()
+        survivors = [kubelet.claim(name).rename(dual.claim(name)).name for name in ("data-magpie-1", "data-magpie-2")]
+        values = {"ipFamilyPolicy": "PreferDualStack", "settings": values["settings"], "storage": values["storage"]}
+        values["clusterId"] = restore(dual, values, fromClaims=survivors, useBackup=False)
+        dual.apply(rendered(json.dumps(values)))
+        dual.start(1)
+        for family in dual.families:
+            check(retained(dual, dual.address(0, family)) == ["full", "incremental", "lost"], f"{family}: the survivors' messages are missing")
+
+
+def restore(kubelet, values, **more):
+    """Runs the Job, and returns the new cluster id."""
+    kubelet.apply(restoring(values, **more))
+    return re.search(r"--cluster-id (\w+)$", kubelet.run(restore_pod(kubelet.objects)))[1]
+
+
+def retained(kubelet, address):
+    """The payloads of the retained messages, from the node with this address."""
+    return sorted(kubelet.client("sub", "-h", address, "-q", "1", "-t", "kept/#", "-W", "1").split())
+
+
+def contents(kubelet, *claims):
+    return {file: hashlib.sha256(file.read_bytes()).digest() for claim in claims for file in kubelet.claim(claim).rglob("*") if file.is_file()}
+
+
+def check_fails(expected, function, *arguments, **keywords):
+    try:
+        function(*arguments, **keywords)
+    except Failure as error:
+        check(expected in str(error).rpartition("magpie: ")[2], f"it fails for another reason: {error}")
+    else:
+        raise Failure(f"it does not fail with {expected}")
+
+
+CASES = {
+    "the restore Job reads what the backup job writes": job,
+    "neither Helm nor Argo CD deletes a claim": claims_survive,
+    "listeners and Services follow the IP families": families,
+    "the restore runbook works in restricted pods, with IPv6 and dual-stack": runbook,
+}
