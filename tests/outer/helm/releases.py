@@ -55,7 +55,7 @@ class Namespace:
     def deploy(self, values="{}", *flags, release="magpie", chart=CHART):
         return helm("upgrade", "--install", "--namespace", self.name, release, chart, *flags, values=values, binary=self.binary, env=self.plane.environment)
 
-    def hosts(self, name, count):
+    def hosts(self, name, count, label="app.kubernetes.io/name"):
         """Provides a volume for each claim, and returns the hosts to which the scheduler assigns the pods with that name."""
         hosts = []
 
@@ -67,7 +67,7 @@ class Namespace:
             } for claim in self.get("persistentvolumeclaims") if claim["status"]["phase"] == "Pending"]
             if volumes:
                 self.plane.apply(volumes)
-            hosts[:] = [pod["spec"].get("nodeName") for pod in self.get("pods", "--selector", f"app.kubernetes.io/name={name}")]
+            hosts[:] = [pod["spec"].get("nodeName") for pod in self.get("pods", "--selector", f"{label}={name}")]
             return len(hosts) == count and all(hosts)
 
         try:
@@ -221,8 +221,8 @@ def runbook(namespace):
     values = "storage: {claimPrefix: data2}"
     for flags in ((), ("--set", f"restore.cluster={'a' * 32}")):
         namespace.deploy(values, "--values", file, *flags)
-        namespace.hosts("magpie-restore", 1)
-    (job,) = namespace.get("jobs", "--selector", "app.kubernetes.io/name=magpie-restore")
+        (job,) = namespace.get("jobs", "--selector", "app.kubernetes.io/name=magpie-restore")
+        namespace.hosts(job["metadata"]["name"], 1, label="job-name")
     check("--cluster" in job["spec"]["template"]["spec"]["containers"][0]["args"], "other values have not replaced the Job")
     namespace.kubectl(*documented("kubectl delete job"))
     namespace.deploy(values, "--values", file, *flags)

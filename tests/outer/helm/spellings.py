@@ -21,7 +21,7 @@ podSecurityContext: {{runAsUser: "1000680000", runAsNonRoot: "true", fsGroup: 10
 podLabels: {{version: 1.5, build: 12345678, spot: true, gone: null}}
 podAnnotations: {{prometheus.io/scrape: true, prometheus.io/port: 9883}}
 nodeSelector: {{spot: false}}
-tolerations: [{{key: spot, value: true, tolerationSeconds: 3000000}}]
+tolerations: [{{key: spot, value: true, tolerationSeconds: "3000000"}}]
 extraEnv: [{{name: MAGPIE_MAX_CONNECTIONS, value: 2000000}}, {{name: EMPTY, value: null}}]
 loadBalancer: {{enabled: true, listeners: mqtt, sourceRanges: 192.0.2.0/24, annotations: {{timeout: 3600}}}}
 backup: {{schedule: " 0 3 * * * ", encryptTo: {RECIPIENT}, deadlineSeconds: 1e6}}
@@ -68,7 +68,7 @@ def other_types(_magpie):
              objects["StatefulSet", "on"]["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"], config_of(objects)["auth"])
     expected = ("magpiemq:20261231", "2000000", "12345678", 1000680000, "21474836480", {"jwt_audience": ["123456789012"], "jwt_username_claim": "7"})
     check(json.dumps(found) == json.dumps(expected), f"the values became {found}")
-    flags = f"--set-string replicas=5,zones.enabled=false,backup.keep=10 --set image.tag=1.10,podLabels.build=7,settings.cluster.keys_max={2**63 - 1}"
+    flags = f"--set-string replicas=5,zones.enabled=false,backup.keep=10 --set tolerations=[],ipFamilies=[],image.tag=1.10,podLabels.build=7,settings.cluster.keys_max={2**63 - 1}"
     exact = f"{{replicas: 5, zones: {{enabled: false}}, backup: {{keep: 10}}, image: {{tag: '1.10'}}, podLabels: {{build: '7'}}, settings: {{cluster: {{keys_max: '{2**63 - 1}'}}}}}}"
     check(rendered(flags=flags) == rendered(exact) and config_of(rendered(exact))["cluster"]["keys_max"] == 2**63 - 1, "--set renders other objects")
 

@@ -112,14 +112,17 @@ extraVolumeMounts: []
     {{- $value = include "magpiemq.text" $value | trim }}
   {{- else if kindIs "slice" $default }}
     {{- $items := list }}
-    {{- range kindIs "slice" $value | ternary $value (list $value) }}
+    {{- /* `--set KEY=[]` passes that text. */}}
+    {{- range kindIs "slice" $value | ternary $value (without (list $value) "[]") }}
       {{- if not (kindIs "map" .) }}
         {{- $items = append $items (include "magpiemq.text" .) }}
       {{- else if eq $key "pullSecrets" }}
         {{- $items = append $items .name }}
       {{- else }}
-        {{- /* The value of a variable or a toleration is a string. */}}
-        {{- $items = append $items (hasKey . "value" | ternary (dict "value" (include "magpiemq.text" (get . "value"))) dict | mergeOverwrite .) }}
+        {{- /* These are fields of variables and tolerations. */}}
+        {{- if hasKey . "value" }}{{ $_ := set . "value" (include "magpiemq.text" .value) }}{{ end }}
+        {{- if kindIs "string" .tolerationSeconds }}{{ $_ := set . "tolerationSeconds" (mustFromJson .tolerationSeconds) }}{{ end }}
+        {{- $items = append $items . }}
       {{- end }}
     {{- end }}
     {{- $value = $items }}
