@@ -66,6 +66,8 @@ metadata:
   name: magpie-backups
   labels:
     app.kubernetes.io/name: magpie-backup
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
 spec:
   accessModes:
     - ReadWriteOnce

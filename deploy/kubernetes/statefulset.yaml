@@ -98,10 +98,12 @@ spec:
                       sleep "$(shuf -i 0-6 -n 1)"
                       return 1
                     }
+                    # A failed lookup shows that no pod is ready only if DNS works.
+                    may_have_peers() { getent hosts magpie-ready || ! getent hosts kubernetes.default; }
                     magpie health --stoppable >/dev/null 2>/proc/1/fd/2
                     misses=0
                     until [ "$misses" -ge 5 ] || may_stop; do
-                      if magpie health --live && getent hosts magpie-ready; then misses=0; else misses=$((misses + 1)); fi
+                      if magpie health --live && may_have_peers; then misses=0; else misses=$((misses + 1)); fi
                       sleep 2
                     done >/dev/null 2>&1
           # A node without a quorum receives no new clients, and recovers without a restart. Unlike /readyz, this probe passes only once a

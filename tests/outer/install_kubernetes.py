@@ -186,6 +186,7 @@ class Pod:
         security = {**spec["securityContext"], **self.container["securityContext"]}
         command = ["docker", "run", "--detach", "--network", network, "--hostname", name, "--network-alias", f"{name}.{service}",
                    "--dns", "127.0.0.1", "--dns-option", "timeout:1", "--dns-option", "attempts:1",  # Unknown names fail quickly, as in Kubernetes.
+                   "--add-host", "kubernetes.default:192.0.2.1",  # The preStop hook tests DNS with this name.
                    "--user", f"{security['runAsUser']}:{security['runAsGroup']}", "--security-opt", "no-new-privileges"]
         command += [f"--cap-drop={capability}" for capability in security["capabilities"]["drop"]]
         command += ["--read-only"] if security["readOnlyRootFilesystem"] else []

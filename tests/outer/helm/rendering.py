@@ -5,6 +5,7 @@ import json
 import os
 import re
 import shutil
+import subprocess
 import tempfile
 import tomllib
 from pathlib import Path
@@ -231,6 +232,21 @@ def restarts(_magpie):
     check(specs[0] == specs[1], "the version of the chart is part of the StatefulSet")
 
 
+def pre_stop(_magpie):
+    """With stand-ins for its commands: the node is alive and needed, and `sleep` ends the hook in its eighth round."""
+    hook = node_pod(rendered())["spec"]["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]
+    for names, waits in (("magpie-ready kubernetes.default", True), ("kubernetes.default", False), ("", True)):
+        with tempfile.TemporaryDirectory(prefix="magpie-outer-") as directory:
+            scripts = {"magpie": 'test "$2" = --live', "getent": f'echo {names} | grep -qF "$2"', "sleep": 'echo >>rounds; test "$(wc -l <rounds)" -lt 8 || kill $PPID'}
+            for name, script in scripts.items():
+                (Path(directory) / name).write_text(f"#!/bin/sh\n{script}\n")
+                (Path(directory) / name).chmod(0o755)
+            command = [word.replace("/proc/1/fd/2", "log") for word in hook]
+            subprocess.run(command, cwd=directory, env={"PATH": f"{directory}:{os.environ['PATH']}"}, timeout=30, check=False)
+            rounds = (Path(directory) / "rounds").read_text().count("\n")
+        check(rounds == (8 if waits else 5), f"with DNS records for [{names}], the hook ends after {rounds} rounds")
+
+
 CASES = {
     "helm lint and the schemas of Kubernetes accept each set of values": lint,
     "unknown keys and impossible values are refused": refusals,
@@ -239,4 +255,5 @@ CASES = {
     "Services, ports, listeners and the network policy agree": ports,
     "Prometheus gets the nodes and the alerts": monitoring,
     "an upgrade regenerates and restarts nothing needlessly": restarts,
+    "the preStop hook outlasts a DNS outage": pre_stop,
 }

@@ -7,7 +7,7 @@ import time
 
 import kubernetes_validate
 import yaml
-from chart import backup_pod, example, node_pod, of_kind, rendered, restore_pod, value_sets
+from chart import backup_pod, example, kustomized, node_pod, of_kind, rendered, restore_pod, value_sets
 from compose import output
 from install_kubernetes import RELEASES
 from kubelet import Kubelet
@@ -58,6 +58,7 @@ def claims_survive(_magpie):
 
     check_kept(rendered(), 1)
     check_kept(restoring({}), 2)
+    check("Prune=false,Delete=false" in str(kustomized()["PersistentVolumeClaim", "magpie-backups"]), "Argo CD deletes the claim of the plain manifests")
 
 
 def families(_magpie):
