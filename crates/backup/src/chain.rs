@@ -9,11 +9,19 @@ use crate::{Error, Header, Manifest, Name, Reader};
 
 /// The place where a backup is, with any others of its chain.
 pub trait Repository: Send {
-    /// The backups that have dated names, oldest first.
+    /// The backups that have dated names, oldest first, except those that are known to be of another cluster.
     ///
     /// # Errors
     /// The place cannot be listed.
     fn list(&self) -> io::Result<Vec<Name>>;
+
+    /// The later backups whose erasures apply to a restore of the chosen one: for its cluster and for each successor, the newest first.
+    ///
+    /// # Errors
+    /// The place cannot be listed.
+    fn later(&self) -> io::Result<Vec<Vec<Name>>> {
+        Ok(Vec::new())
+    }
 
     /// Opens a file, and decrypts it.
     ///
@@ -114,10 +122,10 @@ impl Search<'_> {
                 ),
             };
             // The operator may have decrypted or encrypted the file since.
-            let wanted = Name::parse(&base.name).map(|it| (it.time, it.is_incremental));
-            let found = names
-                .iter()
-                .find(|it| Some((it.time, it.is_incremental)) == wanted);
+            let mut wanted = Name::parse(&base.name)
+                .into_iter()
+                .flat_map(|it| [it, it.twin()]);
+            let found = wanted.find(|it| names.contains(it));
             let name = found
                 .ok_or_else(|| (base.name.clone(), Error::MissingBase(later.clone())))?
                 .to_string();
@@ -153,16 +161,23 @@ impl Search<'_> {
         Ok(link)
     }
 
-    fn intact_before(&mut self, mut broken: Name) -> Option<Name> {
-        for name in self.repository.list().ok()?.into_iter().rev() {
-            if name.time < broken.time {
-                match self.chain(&name.to_string(), &mut |_| Ok(())) {
-                    Ok(_) => return Some(name),
-                    Err((other, error)) if error.is_damage() => {
-                        broken = Name::parse(&other).unwrap_or(name)
+    fn intact_before(&mut self, broken: Name) -> Option<Name> {
+        let mut names = self.repository.list().ok()?;
+        let drop_from =
+            |names: &mut Vec<Name>, broken: Name| match names.iter().position(|it| *it == broken) {
+                Some(at) => names.truncate(at),
+                None => names.retain(|it| it.time < broken.time),
+            };
+        drop_from(&mut names, broken);
+        while let Some(name) = names.pop() {
+            match self.chain(&name.to_string(), &mut |_| Ok(())) {
+                Ok(_) => return Some(name),
+                Err((other, error)) if error.is_damage() => {
+                    if let Some(other) = Name::parse(&other).filter(|it| *it != name) {
+                        drop_from(&mut names, other);
                     }
-                    Err(_) => return None,
                 }
+                Err(_) => return None,
             }
         }
         None

@@ -32,6 +32,7 @@ mod frame;
 mod manifest;
 mod name;
 mod reader;
+mod restore_time;
 mod writer;
 
 pub use chain::{Chain, ChainError, Link, Repository};
@@ -40,6 +41,7 @@ pub use error::Error;
 pub use manifest::{Base, Group, Header, Manifest, Piece, Progress, Section, SectionSize};
 pub use name::Name;
 pub use reader::Reader;
+pub use restore_time::{index_by_clock, restored_at_ms};
 pub use writer::{Writer, failure_note, preamble, progress_note};
 
 #[cfg(test)]

@@ -6,6 +6,8 @@ use magpie_history::Span;
 use magpie_state::{ClusterId, PartitionId, Version};
 use serde::{Deserialize, Serialize};
 
+use crate::frame;
+
 /// Identifies a backup. It precedes the rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
@@ -117,6 +119,22 @@ pub struct Manifest {
 }
 
 impl Manifest {
+    /// Twice the size of its frame for the most partitions.
+    pub const FRAME_BYTES_MAX: u64 = 320 << 10;
+
+    /// The manifest with which these bytes end. It shows that a file is not truncated. Its checksum depends on the whole file, and is not verified.
+    #[must_use]
+    pub fn at_end_of(bytes: &[u8]) -> Option<Self> {
+        let (bytes, _crc) = bytes.split_last_chunk::<4>()?;
+        (0..bytes.len()).rev().find_map(|start| {
+            let (length, payload) = bytes[start..]
+                .strip_prefix(&[frame::MANIFEST])?
+                .split_first_chunk()?;
+            (u32::from_le_bytes(*length) as usize == payload.len())
+                .then(|| serde_json::from_slice(payload).ok())?
+        })
+    }
+
     /// For each partition, the log index at which the backup ends.
     #[must_use]
     pub fn indexes(&self) -> Vec<u64> {

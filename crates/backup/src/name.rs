@@ -9,7 +9,7 @@ use jiff::tz::Offset;
 const DATED: &str = "magpie-%Y%m%dT%H%M%SZ";
 
 /// `magpie-TIME.backup` or `magpie-TIME.incremental`, with `.age` if it is encrypted. Names sort by time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name {
     /// When the backup was requested, in whole seconds.
     pub time: Timestamp,
@@ -32,6 +32,15 @@ impl Name {
             is_encrypted: kind.ends_with("age"),
         };
         (name.to_string() == text).then_some(name)
+    }
+
+    /// The name that the backup has once the operator has decrypted or encrypted it.
+    #[must_use]
+    pub const fn twin(self) -> Self {
+        Self {
+            is_encrypted: !self.is_encrypted,
+            ..self
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use magpie_backup::{Chain, Contents, Error, Group, Link, Reader, Repository};
 use magpie_restore::BackupSource;
 use serde::Serialize;
 
-use crate::stored_backup::{ChoiceArgs, is_data_directory};
+use crate::stored_backup::{ChoiceArgs, Purpose, is_data_directory};
 use directory::DirectorySummary;
 
 /// The input, and the form of the summary.
@@ -69,7 +69,7 @@ impl InspectArgs {
             summary.check_complete(&self.path)?;
             return Ok(code);
         }
-        let summary = match self.choice.find(&self.path)? {
+        let summary = match self.choice.find(&self.path, Purpose::Inspect)? {
             BackupSource::Stored(repository, name) => summarize_chain(&*repository, &name)?,
             BackupSource::Stream(input, path) => {
                 let name = path.display().to_string();

@@ -4,6 +4,7 @@
 #[macro_use]
 mod print;
 
+mod backups;
 mod bench;
 mod build_note;
 mod check_config;
@@ -70,6 +71,9 @@ enum Command {
     Ctl(Box<ctl::CtlArgs>),
     /// Make the first node of a new cluster from a backup, or from the data directories of stopped nodes.
     Restore(restore::RestoreArgs),
+    /// List or remove the backups in a directory or an S3 prefix.
+    #[command(subcommand)]
+    Backups(backups::BackupsCommand),
     /// Check whether a node is ready; exit code 0 if it is.
     Health(health::HealthArgs),
     /// Verify a backup or the data directory of a stopped node, and summarize it.
@@ -100,6 +104,7 @@ fn main() -> ExitCode {
         Command::Dev(args) => args.run(),
         Command::Ctl(args) => args.run(),
         Command::Restore(args) => args.run(),
+        Command::Backups(command) => command.run(),
         Command::Health(args) => args.run(),
         Command::Inspect(args) => args.run(),
         Command::CheckConfig(args) => args.run(),

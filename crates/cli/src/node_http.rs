@@ -166,6 +166,21 @@ impl NodeHttp {
         self.parse(self.accepted(response)?)
     }
 
+    /// As [`get`](Self::get), but `None` if the node runs a release without this route.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    pub(crate) fn get_if_supported<T: DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> anyhow::Result<Option<T>> {
+        let response = self.fetch(&format!("/api/v1{path}"), self.token.as_deref())?;
+        match response.status().as_u16() {
+            404 | 405 => Ok(None),
+            _ => self.parse(self.accepted(response)?).map(Some),
+        }
+    }
+
     /// A streamed response, to be read as it arrives.
     ///
     /// # Errors
@@ -473,9 +488,11 @@ fn reachable(address: &str, default_port: u16) -> String {
         .or_else(|| address.strip_prefix("https://"))
         .unwrap_or(address)
         .trim_end_matches('/');
+    // Where IPv6 is disabled, a socket on [::] still serves IPv4.
+    let lacks_ipv6 = address.contains("[::]:") && std::net::UdpSocket::bind("[::1]:0").is_err();
     let address = address
         .replace("0.0.0.0:", "127.0.0.1:")
-        .replace("[::]:", "[::1]:");
+        .replace("[::]:", if lacks_ipv6 { "127.0.0.1:" } else { "[::1]:" });
     if address.contains(':') {
         address
     } else {

@@ -14,7 +14,7 @@ use crate::ctl::erasure_export;
 use crate::ctl::question::confirm;
 use crate::ctl::table::Table;
 use crate::inspect::print_contents;
-use crate::stored_backup::{ChoiceArgs, is_data_directory};
+use crate::stored_backup::{ChoiceArgs, Purpose, is_data_directory};
 
 /// The sources and the new directory.
 #[derive(Args, Debug)]
@@ -92,11 +92,16 @@ impl RestoreArgs {
             );
         }
         if files.is_empty() && self.choice.is_given() {
-            bail!("--at and --identity apply to a backup, but all sources are data directories");
+            bail!(
+                "--at, --cluster and --identity apply to a backup, but all sources are data directories"
+            );
         }
         Ok(Sources {
             directories,
-            backup: files.pop().map(|it| self.choice.find(&it)).transpose()?,
+            backup: files
+                .pop()
+                .map(|it| self.choice.find(&it, Purpose::Restore))
+                .transpose()?,
             erasures: self
                 .erasures
                 .as_deref()

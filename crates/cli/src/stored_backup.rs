@@ -1,18 +1,26 @@
 //! Finds the backup that the arguments of `restore` or `inspect` name, and decrypts it.
 
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
+use bytesize::ByteSize;
 use clap::Args;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use magpie_backup::{Name, Repository};
-use magpie_repository::{Identities, Listing, Location};
+use magpie_failpoint::wall_ms;
+use magpie_repository::{Catalog, Entry, Identities, Listing, Location, NoChoice, Unidentified};
 use magpie_restore::BackupSource;
+use magpie_state::ClusterId;
 
 use crate::progress_bar::ProgressBar;
+
+/// The most unidentified backups that get a warning each.
+const WARNINGS_MAX: usize = 20;
 
 /// The choice among the backups of a directory, and their keys.
 #[derive(Args, Debug)]
@@ -23,12 +31,30 @@ pub(crate) struct ChoiceArgs {
     /// Take the newest backup of a directory or S3 prefix up to this time, such as 2026-12-29T17:00:00Z [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<Timestamp>,
+    /// The cluster that is meant, if the directory or prefix has backups of several; `magpie backups list` shows their ids
+    #[arg(long, value_name = "ID", value_parser = parse_cluster)]
+    cluster: Option<ClusterId>,
+}
+
+/// The command that reads the backup.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// If several clusters may be meant, the operator must choose.
+    Restore,
+    /// It changes nothing, so it takes the last name then, with a warning.
+    Inspect,
 }
 
 /// A directory or a prefix, with the keys for its backups.
 struct Backups {
     location: Location,
     identities: Identities,
+    /// Read when it is first needed. A single full backup can be inspected without permission to list.
+    catalog: OnceCell<io::Result<Catalog>>,
+    /// The backup that is read.
+    chosen: Option<Name>,
+    /// The cluster whose later erasures apply, unless it is that of `chosen`.
+    meant: Option<ClusterId>,
 }
 
 /// Shows the progress of reading a file.
@@ -43,33 +69,28 @@ struct Shown {
 impl ChoiceArgs {
     /// Whether any of these arguments is given.
     pub(crate) const fn is_given(&self) -> bool {
-        self.at.is_some() || !self.identity.is_empty()
+        self.at.is_some() || self.cluster.is_some() || !self.identity.is_empty()
     }
 
     /// Finds a file, a stream, or the newest backup of a directory or a prefix.
-    pub(crate) fn find(&self, path: &Path) -> anyhow::Result<BackupSource> {
+    pub(crate) fn find(&self, path: &Path, purpose: Purpose) -> anyhow::Result<BackupSource> {
         let identities = self.identities()?;
         let cannot_read = || format!("{} cannot be read", path.display());
-        let file_name = path.file_name().and_then(|it| it.to_str());
-        let is_stdin = path == Path::new("-");
-        let holds_backups = match Location::is_url(path) {
-            // The bucket's own name may look like anything.
-            true => path.components().count() < 3 || file_name.and_then(Name::parse).is_none(),
-            false => !is_stdin && path.metadata().with_context(cannot_read)?.is_dir(),
+        let open = |place, identities| {
+            anyhow::Ok(Backups {
+                location: Location::open(place).with_context(cannot_read)?,
+                identities,
+                catalog: OnceCell::new(),
+                chosen: None,
+                meant: self.cluster,
+            })
         };
-        if holds_backups {
-            let location = Location::open(path).with_context(cannot_read)?;
-            let name = self.choose(
-                Listing::of(&location).with_context(cannot_read)?.backups(),
-                path,
-            )?;
-            return Ok(BackupSource::Stored(
-                Box::new(Backups {
-                    location,
-                    identities,
-                }),
-                name.to_string(),
-            ));
+        let is_stdin = path == Path::new("-");
+        if !is_stdin && holds_backups(path).with_context(cannot_read)? {
+            let mut backups = open(path, identities)?;
+            let name = self.choose(backups.catalog().with_context(cannot_read)?, path, purpose)?;
+            backups.chosen = Some(name);
+            return Ok(BackupSource::Stored(Box::new(backups), name.to_string()));
         }
         if self.at.is_some() {
             bail!(
@@ -77,18 +98,25 @@ impl ChoiceArgs {
                 path.display()
             );
         }
-        if let Some(name) =
-            file_name.filter(|_| Location::is_url(path) || (!is_stdin && path.is_file()))
-        {
-            let location =
-                Location::open(path.parent().unwrap_or(path)).with_context(cannot_read)?;
-            return Ok(BackupSource::Stored(
-                Box::new(Backups {
-                    location,
-                    identities,
-                }),
-                name.to_owned(),
-            ));
+        let file_name = path.file_name().and_then(|it| it.to_str());
+        let name = file_name.filter(|_| Location::is_url(path) || (!is_stdin && path.is_file()));
+        let chosen = name.and_then(Name::parse);
+        if self.cluster.is_some() && chosen.is_none() {
+            bail!(
+                "--cluster chooses among the backups of a directory or an S3 prefix, but {} is a single file",
+                path.display()
+            );
+        }
+        if let Some(name) = name {
+            let place = path.parent().unwrap_or(path);
+            let backups = Backups {
+                chosen,
+                ..open(place, identities)?
+            };
+            if chosen.is_some() && (purpose == Purpose::Restore || self.cluster.is_some()) {
+                self.check_named(&backups, place)?;
+            }
+            return Ok(BackupSource::Stored(Box::new(backups), name.to_owned()));
         }
         let (input, path): (Box<dyn Read + Send>, _) = match is_stdin {
             true => (Box::new(io::stdin()), Path::new("standard input")),
@@ -103,20 +131,99 @@ impl ChoiceArgs {
         Ok(BackupSource::Stream(input, path.to_owned()))
     }
 
-    fn choose(&self, backups: &[Name], path: &Path) -> anyhow::Result<Name> {
-        let path = path.display();
-        let oldest = backups.first().with_context(|| {
-            format!("{path} has no backups; their names look like magpie-20261229T170000Z.backup")
-        })?;
-        let chosen = backups
-            .iter()
-            .rfind(|it| self.at.is_none_or(|at| it.time <= at));
-        chosen.copied().with_context(|| {
-            format!(
-                "{path} has no backup from before --at; the oldest is of {}",
-                oldest.time
-            )
-        })
+    fn choose(&self, catalog: &Catalog, place: &Path, purpose: Purpose) -> anyhow::Result<Name> {
+        let is_in_time = |name: &Name| self.at.is_none_or(|at| name.time <= at);
+        let chosen = match catalog.choose(self.cluster, self.at) {
+            Ok(entry) => Some(entry),
+            Err(NoChoice::None) => None,
+            Err(NoChoice::Ambiguous(clusters)) => {
+                let question = format!(
+                    "{} has backups of several clusters. Name the one that you mean with --cluster ID:{}",
+                    place.display(),
+                    list(catalog, &clusters)
+                );
+                ensure!(purpose == Purpose::Inspect, question);
+                eprintln!("magpie: warning: {question}");
+                let newest = clusters
+                    .iter()
+                    .flat_map(|it| catalog.choose(Some(*it), self.at));
+                newest.max_by_key(|it| it.name)
+            }
+        };
+        // It may be the newest backup, so its failure is reported, and no older one is taken in silence.
+        let mut unknown = catalog.unidentified().iter().map(|it| it.name);
+        if let Some(unknown) = unknown.rfind(is_in_time).filter(|_| self.cluster.is_none())
+            && chosen.is_none_or(|it| it.name < unknown)
+        {
+            return Ok(unknown);
+        }
+        let chosen = chosen.ok_or_else(|| self.nothing_fits(catalog, place))?;
+        warn_of_unidentified(catalog, place, "this ignores");
+        if purpose == Purpose::Restore {
+            warn_of_copies(catalog, chosen.cluster);
+        }
+        Ok(chosen.name)
+    }
+
+    /// Checks `--cluster` against a backup that the operator has named.
+    fn check_named(&self, backups: &Backups, place: &Path) -> anyhow::Result<()> {
+        // The restore reports that the place cannot be listed, or the backup cannot be read.
+        let Ok((catalog, Some(entry))) = backups.catalog().map(|it| (it, backups.entry(it))) else {
+            return Ok(());
+        };
+        let meant = self.cluster.unwrap_or(entry.cluster);
+        if catalog.of(meant).is_empty() {
+            return Err(self.nothing_fits(catalog, place));
+        }
+        ensure!(
+            meant.is_related_to(entry.cluster),
+            "{} is of cluster {}, which is unrelated to that of --cluster",
+            entry.name,
+            entry.cluster
+        );
+        warn_of_unidentified(catalog, place, "this ignores");
+        warn_of_copies(catalog, meant);
+        Ok(())
+    }
+
+    fn nothing_fits(&self, catalog: &Catalog, place: &Path) -> anyhow::Error {
+        let place = place.display();
+        let entries = catalog
+            .entries()
+            .filter(|it| self.cluster.is_none_or(|id| it.cluster == id));
+        let unknown = catalog.unidentified();
+        match (
+            entries.map(|it| it.name.time).min(),
+            self.cluster,
+            unknown.first(),
+        ) {
+            (Some(oldest), ..)
+            | (
+                None,
+                None,
+                Some(&Unidentified {
+                    name: Name { time: oldest, .. },
+                    ..
+                }),
+            ) => {
+                anyhow!("{place} has no backup from before --at; the oldest is of {oldest}")
+            }
+            (None, Some(cluster), _)
+                if catalog.entries().next().is_some() || !unknown.is_empty() =>
+            {
+                let unknown = unknown
+                    .last()
+                    .map(|it| format!("\n  unknown, such as {}: {}", it.name, it.why));
+                anyhow!(
+                    "{place} has no backup of cluster {cluster}. Its backups are of these clusters:{}{}",
+                    list(catalog, &catalog.clusters()),
+                    unknown.unwrap_or_default()
+                )
+            }
+            _ => anyhow!(
+                "{place} has no backups; their names look like magpie-20261229T170000Z.backup"
+            ),
+        }
     }
 
     fn identities(&self) -> anyhow::Result<Identities> {
@@ -133,11 +240,114 @@ impl ChoiceArgs {
     }
 }
 
+/// Whether a path or URL names a directory or a prefix, as opposed to one file.
+fn holds_backups(path: &Path) -> io::Result<bool> {
+    if !Location::is_url(path) {
+        return Ok(path.metadata()?.is_dir());
+    }
+    // The bucket's own name may look like anything.
+    let name = path
+        .file_name()
+        .and_then(|it| it.to_str())
+        .filter(|_| path.components().count() > 2);
+    let (Some(name), Some(parent)) = (name, path.parent()) else {
+        return Ok(true);
+    };
+    if Name::parse(name).is_some() {
+        return Ok(false);
+    }
+    // An object and a prefix can have the same name.
+    let listed = Listing::of(&Location::open(path)?).map(|it| !it.backups().is_empty());
+    match listed {
+        Ok(true) => Ok(true),
+        Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
+        _ => match Location::open(parent)?.read(name) {
+            Ok((_, 1..)) => Ok(false),
+            _ => listed.map(|_| true),
+        },
+    }
+}
+
+/// This machine's clock, in whole seconds.
+pub(crate) fn now() -> Timestamp {
+    Timestamp::from_second((wall_ms() / 1000).cast_signed()).unwrap_or(Timestamp::MAX)
+}
+
+/// A cluster with its backups, for a message.
+pub(crate) fn describe(catalog: &Catalog, cluster: ClusterId) -> String {
+    let of_cluster = match catalog.of(cluster) {
+        [] => "no backup".to_owned(),
+        [only] => format!("{}, {}", only.name, ByteSize(only.bytes)),
+        all @ [first, .., last] => {
+            let bytes = ByteSize(all.iter().map(|it| it.bytes).sum());
+            format!(
+                "{} backups from {} to {}, {bytes}",
+                all.len(),
+                first.name,
+                last.name
+            )
+        }
+    };
+    format!("cluster {cluster} ({of_cluster})")
+}
+
+fn list(catalog: &Catalog, clusters: &[ClusterId]) -> String {
+    let line = |it: &ClusterId| format!("\n  {}", describe(catalog, *it));
+    clusters.iter().map(line).collect()
+}
+
+/// A path as one word of a shell command.
+pub(crate) fn quoted(path: &Path) -> String {
+    let text = Path::new(".").join(path);
+    let text = if path.as_os_str().is_empty() {
+        &text
+    } else {
+        path
+    }
+    .to_string_lossy();
+    match text
+        .chars()
+        .all(|it| it.is_alphanumeric() || "/._-:".contains(it))
+    {
+        true => text.into_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+/// Names the backups whose cluster is unknown. `effect` is the subject and verb of each sentence.
+pub(crate) fn warn_of_unidentified(catalog: &Catalog, place: &Path, effect: &str) {
+    let (unknown, place) = (catalog.unidentified(), quoted(place));
+    for Unidentified { name, why } in unknown.iter().take(WARNINGS_MAX) {
+        eprintln!(
+            "magpie: warning: {effect} {name}, whose cluster is unknown: {why}. If it is not needed, run `magpie backups remove {place} {name}`"
+        );
+    }
+    if let more @ 1.. = unknown.len().saturating_sub(WARNINGS_MAX) {
+        eprintln!(
+            "magpie: warning: the same holds for {more} more, which `magpie backups list {place}` shows"
+        );
+    }
+}
+
+fn warn_of_copies(catalog: &Catalog, meant: ClusterId) {
+    for copy in catalog.copies(meant) {
+        eprintln!(
+            "magpie: warning: the erasures of {} are not applied, because it ran beside this one. To apply them, name the backup's file and pass --cluster {copy}",
+            describe(catalog, copy)
+        );
+    }
+}
+
 /// Whether a directory is that of a node, as opposed to one of backups.
 pub(crate) fn is_data_directory(path: &Path) -> bool {
     let has_backups =
         || Location::open(path).and_then(|it| Ok(!Listing::of(&it)?.backups().is_empty()));
     path.is_dir() && (path.join("FORMAT").exists() || !has_backups().unwrap_or(false))
+}
+
+pub(crate) fn parse_cluster(text: &str) -> Result<ClusterId, &'static str> {
+    ClusterId::parse(text.trim())
+        .ok_or("a cluster id has 32 hexadecimal digits; `magpie backups list` shows it")
 }
 
 /// A time with an offset, the time in a backup's name, or the end of a day in UTC.
@@ -157,9 +367,50 @@ fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
         .ok_or("write it with its time zone, like 2026-12-29T17:00:00Z or 2026-12-29T18:00+01:00")
 }
 
+impl Backups {
+    fn catalog(&self) -> io::Result<&Catalog> {
+        let read = || {
+            Ok(Catalog::read(
+                &Listing::of(&self.location)?,
+                &self.identities,
+                now(),
+            ))
+        };
+        let catalog = self.catalog.get_or_init(read).as_ref();
+        catalog.map_err(|error| io::Error::new(error.kind(), error.to_string()))
+    }
+
+    fn entry<'a>(&self, catalog: &'a Catalog) -> Option<&'a Entry> {
+        catalog.entries().find(|it| Some(it.name) == self.chosen)
+    }
+}
+
 impl Repository for Backups {
     fn list(&self) -> io::Result<Vec<Name>> {
-        Ok(Listing::of(&self.location)?.backups().to_vec())
+        let catalog = self.catalog()?;
+        // If the chosen backup is unidentified, it may be of any cluster.
+        let mut names: Vec<_> = match self.entry(catalog) {
+            Some(entry) => catalog.of(entry.cluster).iter().map(|it| it.name).collect(),
+            None => BTreeSet::from_iter(catalog.entries().map(|it| it.name))
+                .into_iter()
+                .collect(),
+        };
+        for unknown in catalog.unidentified() {
+            let at = names.iter().rposition(|it| *it < unknown.name);
+            names.insert(at.map_or(0, |it| it + 1), unknown.name);
+        }
+        Ok(names)
+    }
+
+    fn later(&self) -> io::Result<Vec<Vec<Name>>> {
+        if self.chosen.is_none() {
+            return Ok(Vec::new());
+        }
+        let catalog = self.catalog()?;
+        let later = |entry: &Entry| catalog.later(entry, self.meant.unwrap_or(entry.cluster));
+        let unknown =
+            || io::Error::other("the cluster of the chosen backup could not be read at first");
+        self.entry(catalog).map(later).ok_or_else(unknown)
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + Send>> {

@@ -1,26 +1,31 @@
 //! A prefix in an S3 bucket. Objects travel in parts, each of which is retried on its own, so memory does not grow with their size.
 
-use std::io::{self, Read, Write};
-use std::sync::Arc;
+mod upload;
+
+use std::io::{self, Read};
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use futures::stream::{self, BoxStream, StreamExt as _};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 use object_store::path::Path;
 use object_store::{
-    BackoffConfig, ClientConfigKey, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
-    WriteMultipart,
+    BackoffConfig, ClientConfigKey, ClientOptions, ObjectStore as _, ObjectStoreExt as _,
+    RetryConfig,
 };
 use tokio::runtime::{Builder, Runtime};
 
-use crate::Upload;
+use upload::Multipart;
 
 const PART_BYTES: u64 = 8 << 20;
 /// S3 allows 10,000 parts, and the size of a backup is only estimated.
 const PARTS_PLANNED: u64 = 8_000;
 /// The parts that are on their way at once.
 const PARTS_IN_FLIGHT: usize = 3;
+/// A request fails if the server sends nothing for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(90);
 /// Below the two minutes for which a node waits for a stalled client.
 const RETRY_FOR: Duration = Duration::from_secs(100);
 /// The first request finds a wrong address or wrong credentials, which waiting does not correct.
@@ -39,9 +44,12 @@ pub(crate) struct Bucket {
     /// Without a slash at the end.
     url: String,
     prefix: Path,
+    builder: AmazonS3Builder,
     store: AmazonS3,
     /// The same, with less patience.
     impatient: AmazonS3,
+    /// The same for uploads, once it is known whether they need checksums.
+    uploads: OnceLock<AmazonS3>,
     has_credentials: bool,
     runtime: Arc<Runtime>,
 }
@@ -62,7 +70,10 @@ impl Bucket {
             ));
         }
         let prefix = Path::parse(prefix).map_err(|error| invalid(&error.to_string()))?;
-        let builder = from_environment()?.with_bucket_name(name);
+        // Not every server has DeleteObjects.
+        let builder = from_environment()?
+            .with_bucket_name(name)
+            .with_disable_bulk_delete(true);
         let has_credentials = CREDENTIALS
             .iter()
             .any(|key| builder.get_config_value(key).is_some());
@@ -76,27 +87,17 @@ impl Bucket {
         }
         // It fails only if a provider is installed already.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let build = |retry_timeout| {
-            let backoff = BackoffConfig {
-                max_backoff: Duration::from_secs(5),
-                ..BackoffConfig::default()
-            };
-            let retry = RetryConfig {
-                backoff,
-                max_retries: 1000,
-                retry_timeout,
-            };
-            builder
-                .clone()
-                .with_retry(retry)
-                .build()
-                .map_err(|error| invalid(&error.to_string()))
-        };
+        let reading = builder.clone().with_config(
+            Key::Client(ClientConfigKey::ReadTimeout),
+            format!("{}s", SILENCE_MAX.as_secs()),
+        );
         Ok(Self {
             url: url.to_owned(),
             prefix,
-            store: build(RETRY_FOR)?,
-            impatient: build(RETRY_FIRST_FOR)?,
+            store: build(reading.clone(), RETRY_FOR)?,
+            impatient: build(reading, RETRY_FIRST_FOR)?,
+            uploads: OnceLock::new(),
+            builder,
             has_credentials,
             runtime: Arc::new(
                 Builder::new_multi_thread()
@@ -152,19 +153,44 @@ impl Bucket {
         Ok((Box::new(download), size))
     }
 
-    pub(crate) fn create(&self, name: &str, bytes: u64) -> io::Result<Multipart> {
-        let upload = self
+    pub(crate) fn read_range(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let read = self
             .runtime
-            .block_on(self.store.put_multipart(&self.key(name)));
+            .block_on(self.store.get_range(&self.key(name), range));
+        read.map(Vec::from).map_err(|error| failed(&error))
+    }
+
+    pub(crate) fn has_version(&self, name: &str) -> bool {
+        let head = self.runtime.block_on(self.impatient.head(&self.key(name)));
+        head.is_ok_and(|it| it.version.is_some_and(|it| it != "null"))
+    }
+
+    pub(crate) fn create(&self, name: &str, bytes: u64) -> io::Result<Multipart> {
+        let key = self.key(name);
+        let store = match self.uploads.get() {
+            Some(store) => store,
+            None => {
+                // Object Lock demands checksums, but some servers refuse them. An upload has no read timeout, which would cover all its sending.
+                let builder = match self
+                    .runtime
+                    .block_on(upload::needs_checksum(&self.impatient, &key))
+                {
+                    true => self
+                        .builder
+                        .clone()
+                        .with_checksum_algorithm(Checksum::SHA256),
+                    false => self.builder.clone(),
+                };
+                let store = build(builder, RETRY_FOR)?;
+                self.uploads.get_or_init(|| store)
+            }
+        };
         // Some servers demand parts of equal size.
         let part_bytes = PART_BYTES.max(bytes / PARTS_PLANNED) as usize;
-        Ok(Multipart {
-            parts: Some(WriteMultipart::new_with_chunk_size(
-                upload.map_err(|error| failed(&error))?,
-                part_bytes,
-            )),
-            runtime: Arc::clone(&self.runtime),
-        })
+        Multipart::begin(Arc::clone(&self.runtime), store.clone(), key, part_bytes)
     }
 
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
@@ -182,15 +208,35 @@ impl Bucket {
             true => "check that the bucket exists, and check AWS_ENDPOINT_URL, AWS_REGION and the credentials".to_owned(),
             false => format!("unless this is an EC2 instance with a role, {SET_CREDENTIALS}"),
         };
-        io::Error::other(format!("{}; {advice}", failed(error)))
+        let error = failed(error);
+        let is_denied = error.to_string().contains("403 Forbidden");
+        let kind = if is_denied {
+            io::ErrorKind::PermissionDenied
+        } else {
+            io::ErrorKind::Other
+        };
+        io::Error::new(kind, format!("{error}; {advice}"))
     }
+}
+
+fn build(builder: AmazonS3Builder, retry_timeout: Duration) -> io::Result<AmazonS3> {
+    let backoff = BackoffConfig {
+        max_backoff: Duration::from_secs(5),
+        ..BackoffConfig::default()
+    };
+    let retry = RetryConfig {
+        backoff,
+        max_retries: 1000,
+        retry_timeout,
+    };
+    let built = builder.with_retry(retry).build();
+    built.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error.to_string()))
 }
 
 /// As [`AmazonS3Builder::from_env`], but an empty variable counts as unset, and a value may end with a line break, as secrets from files do.
 fn from_environment() -> io::Result<AmazonS3Builder> {
-    // A part must be able to pass a slow link.
-    let mut builder =
-        AmazonS3Builder::new().with_config(Key::Client(ClientConfigKey::Timeout), "90s");
+    let options = ClientOptions::new().with_timeout(upload::PART_WITHIN);
+    let mut builder = AmazonS3Builder::new().with_client_options(options);
     for (name, value) in std::env::vars_os() {
         if let (Some(name), Some(value)) = (name.to_str(), value.to_str().map(str::trim))
             && name.starts_with("AWS_")
@@ -261,49 +307,5 @@ impl Read for Download {
         let count = buffer.len().min(self.part.len());
         self.part.copy_to_slice(&mut buffer[..count]);
         Ok(count)
-    }
-}
-
-/// An object that appears only when it is committed.
-pub(crate) struct Multipart {
-    /// `None` after the commit.
-    parts: Option<WriteMultipart>,
-    runtime: Arc<Runtime>,
-}
-
-impl Write for Multipart {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let parts = self.parts.as_mut().expect("a commit consumes the upload");
-        let written = self.runtime.block_on(async {
-            parts.wait_for_capacity(PARTS_IN_FLIGHT).await?;
-            parts.write(bytes);
-            Ok(bytes.len())
-        });
-        written.map_err(|error| failed(&error))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Upload for Multipart {
-    fn commit(mut self: Box<Self>) -> io::Result<()> {
-        let parts = self.parts.take().expect("a commit consumes the upload");
-        self.runtime
-            .block_on(parts.finish())
-            .map(drop)
-            .map_err(|error| failed(&error))
-    }
-}
-
-impl Drop for Multipart {
-    fn drop(&mut self) {
-        if let Some(parts) = self.parts.take() {
-            // If this fails, the parts stay invisible until a lifecycle rule of the bucket removes them.
-            let _ = self
-                .runtime
-                .block_on(async { tokio::time::timeout(RETRY_FIRST_FOR, parts.abort()).await });
-        }
     }
 }

@@ -1,27 +1,25 @@
-//! The chains in a location. By their names, each is a full backup and the incremental ones up to the next full backup.
+//! The chains of a cluster: each is a full backup with those that continue it, as their `base` says. See ADR 42.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use magpie_backup::Name;
 use magpie_state::ClusterId;
 
-use crate::sidecar::SUFFIX;
-use crate::{Location, Sidecar};
+use crate::{Catalog, Entry, Sidecar, is_misdated};
 
-/// The files of a location at one moment.
-pub struct Listing<'a> {
-    location: &'a Location,
-    sizes: BTreeMap<String, u64>,
-    /// Oldest first. A backup of which only the sidecar is left is among them, so that its loss is noticed.
-    backups: Vec<Name>,
+/// Backups of one cluster that depend on each other.
+pub struct StoredChain<'a> {
+    /// Each follows its base. The first is a full backup, unless its base is missing or unidentified.
+    pub links: Vec<&'a Entry>,
 }
 
-/// The next backup, as far as it decides whether it can continue a chain.
+/// The next backup, as far as it decides which chain it can continue.
 pub struct Wanted<'a> {
+    /// Its cluster. A node of release 0.4.0 does not report it; that node is offered the chain of the last name, and may refuse it.
+    pub cluster: Option<ClusterId>,
     /// The time of the request.
     pub now: Timestamp,
     /// The age of a full backup at which its chain ends.
@@ -32,137 +30,149 @@ pub struct Wanted<'a> {
     pub omits_history: bool,
 }
 
-impl<'a> Listing<'a> {
-    /// Lists a location.
-    ///
-    /// # Errors
-    /// It cannot be read.
-    pub fn of(location: &'a Location) -> io::Result<Self> {
-        let sizes = location.list()?;
-        let mut backups = BTreeSet::from_iter(sizes.keys().filter_map(|it| Name::parse(it)));
-        for name in sizes
-            .keys()
-            .filter_map(|it| Name::parse(it.strip_suffix(SUFFIX)?))
-        {
-            // Unless the operator has decrypted or encrypted it.
-            if !backups.contains(&Name {
-                is_encrypted: !name.is_encrypted,
-                ..name
-            }) {
-                backups.insert(name);
-            }
+impl Catalog {
+    /// The chains of a cluster, oldest first.
+    #[must_use]
+    pub fn chains(&self, cluster: ClusterId) -> Vec<StoredChain<'_>> {
+        let entries = self.of(cluster);
+        let names: BTreeSet<_> = entries.iter().map(|it| it.name).collect();
+        let mut continuing = HashMap::<_, Vec<_>>::new();
+        for entry in entries {
+            let bases = entry.base.into_iter().flat_map(|it| [it, it.twin()]);
+            let base = bases.into_iter().find(|it| names.contains(it));
+            continuing.entry(base).or_default().push(entry);
         }
-        Ok(Self {
-            location,
-            sizes,
-            backups: backups.into_iter().collect(),
-        })
+        let firsts = continuing.remove(&None).unwrap_or_default();
+        let follow = |first| {
+            let (mut links, mut next): (Vec<&Entry>, _) = (vec![first], 0);
+            while let Some(link) = links.get(next) {
+                links.extend(continuing.remove(&Some(link.name)).unwrap_or_default());
+                next += 1;
+            }
+            StoredChain { links }
+        };
+        firsts.into_iter().map(follow).collect()
     }
 
-    /// The backups, oldest first.
-    #[must_use]
-    pub fn backups(&self) -> &[Name] {
-        &self.backups
-    }
-
-    /// Whether any backup has a sidecar.
-    #[must_use]
-    pub fn has_sidecars(&self) -> bool {
-        self.backups
-            .iter()
-            .any(|it| self.sizes.contains_key(&format!("{it}{SUFFIX}")))
-    }
-
-    /// The time in the name of a new backup. It follows the newest one, unless that is further ahead than `ahead_max`.
-    #[must_use]
-    pub fn next_time(&self, now: Timestamp, ahead_max: SignedDuration) -> Timestamp {
-        let after_newest = self
-            .backups
-            .last()
-            .and_then(|it| it.time.checked_add(SignedDuration::from_secs(1)).ok());
-        after_newest
-            .filter(|it| *it > now && it.duration_since(now) <= ahead_max)
-            .unwrap_or(now)
-    }
-
-    /// The backup that an incremental one can continue, which is always the newest.
+    /// The backup that an incremental one continues: the cluster's newest one with the same keys and the same choice of history.
     ///
     /// # Errors
     /// The reason why a full backup is needed.
     pub fn base(&self, wanted: &Wanted<'_>) -> Result<Sidecar, String> {
-        let chain = self
-            .chains()
-            .next_back()
-            .ok_or("there is no earlier backup")?;
-        let (full, newest) = (chain[0], chain[chain.len() - 1].to_string());
-        let sidecar = Sidecar::read(self.location, &newest);
-        let sidecar =
-            sidecar.map_err(|error| format!("{newest}{SUFFIX} cannot be read: {error}"))?;
-        if full.is_incremental
-            || chain.len() != sidecar.increments + 1
-            || chain
-                .iter()
-                .any(|it| !self.sizes.contains_key(&it.to_string()))
-            || self.sizes.get(&sidecar.name) != Some(&sidecar.bytes)
-        {
-            return Err(format!("the chain of {newest} is incomplete"));
+        let last_named = self.entries().max_by_key(|it| it.name);
+        let cluster = wanted.cluster.or_else(|| last_named.map(|it| it.cluster));
+        let own = cluster.map_or(&[][..], |it| self.of(it));
+        let same_job = own.iter().rev().find_map(|entry| {
+            let sidecar = entry.sidecar.as_ref()?;
+            (sidecar.recipients == wanted.recipients
+                && sidecar.omits_history == wanted.omits_history)
+                .then_some((entry, sidecar))
+        });
+        let Some((newest, sidecar)) = same_job else {
+            return Err(match (own.last(), self.unidentified().last()) {
+                (
+                    Some(Entry {
+                        sidecar: None,
+                        name,
+                        ..
+                    }),
+                    _,
+                ) => {
+                    format!("{name} has no usable {name}.json")
+                }
+                (Some(_), _) => "--encrypt-to or --no-history has changed".to_owned(),
+                (None, Some(unknown)) => unknown.why.clone(),
+                (None, None) if last_named.is_some() => {
+                    "the earlier ones are of another cluster, or from before a restore".to_owned()
+                }
+                (None, None) => "there is no earlier backup".to_owned(),
+            });
+        };
+        let chains = self.chains(newest.cluster);
+        let chain = chains.iter().find(|it| it.has(newest.name));
+        let Some(chain) = chain.filter(|it| it.is_complete()) else {
+            return Err(format!("the chain of {} is incomplete", newest.name));
+        };
+        let full = chain.links[0].name;
+        // Such a chain would not become old in time.
+        if is_misdated(full.time, wanted.now) {
+            return Err(format!("{full} is dated after this machine's clock"));
         }
-        // A full backup from the future would never become old.
         if wanted.now.duration_since(full.time).unsigned_abs() >= wanted.full_every {
             return Err(format!("{full} is older than --full-every"));
         }
-        if (&sidecar.recipients[..], sidecar.omits_history)
-            != (wanted.recipients, wanted.omits_history)
-        {
-            return Err("--encrypt-to or --no-history has changed".to_owned());
-        }
-        Ok(sidecar)
+        Ok(Sidecar {
+            name: newest.name.to_string(),
+            ..sidecar.clone()
+        })
     }
 
-    /// Removes the oldest chains, so that `keep` remain. The chain of `newest` stays even if the clock has gone back.
-    ///
-    /// A chain whose sidecar names a cluster that is unrelated to `cluster` stays too, and does not count: a new, empty cluster must not remove
-    /// the backups from which the old one could be restored. Returns the first backup of each.
-    ///
-    /// # Errors
-    /// A file cannot be removed.
-    pub fn prune(
+    /// The chains of `cluster` after whose end `keep` complete chains of that cluster have begun. The chain of `written` is never among them.
+    #[must_use]
+    pub fn obsolete(
         &self,
-        newest: Name,
         cluster: ClusterId,
         keep: NonZeroUsize,
-    ) -> io::Result<Vec<Name>> {
-        let is_foreign = |chain: &&[Name]| {
-            let sidecar = Sidecar::read(self.location, &chain[0].to_string()).ok();
-            sidecar
-                .and_then(|it| ClusterId::parse(&it.cluster_id))
-                .is_some_and(|it| !it.is_related_to(cluster))
-        };
-        let (foreign, own): (Vec<_>, Vec<_>) = self
-            .chains()
-            .filter(|it| !it.contains(&newest))
-            .partition(is_foreign);
-        // From the end of each chain, so that an interruption leaves one that can be restored.
-        for name in own
-            .iter()
-            .rev()
-            .skip(keep.get() - 1)
-            .flat_map(|it| it.iter().rev())
-        {
-            for file in [format!("{name}{SUFFIX}"), name.to_string()]
-                .iter()
-                .filter(|it| self.sizes.contains_key(*it))
-            {
-                let removed = self.location.remove(file);
-                removed.map_err(|error| {
-                    io::Error::other(format!("{}: {error}", self.location.path(file).display()))
-                })?;
-            }
-        }
-        Ok(foreign.iter().map(|it| it[0]).collect())
+        written: Name,
+    ) -> Vec<StoredChain<'_>> {
+        let mut chains = self.chains(cluster);
+        let complete = chains.iter().rev().filter(|it| it.is_complete());
+        // A decrypted copy beside a backup does not count twice.
+        let mut counted = BTreeSet::new();
+        let mut fulls = complete
+            .map(|it| it.links[0])
+            .filter(|it| counted.insert((it.started_ms, &it.indexes)));
+        let oldest_kept = fulls
+            .nth(keep.get() - 1)
+            .map(|it| (it.order(), it.name.twin()));
+        chains.retain(|chain| {
+            oldest_kept.is_some_and(|(order, twin)| {
+                chain
+                    .links
+                    .iter()
+                    .all(|it| it.order() < order && it.name != twin)
+            }) && !chain.has(written)
+        });
+        chains
+    }
+}
+
+impl StoredChain<'_> {
+    /// Whether it begins with a full backup, and all its files are known to be complete.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        let first = self.links[0];
+        first.base.is_none()
+            && !first.name.is_incremental
+            && self.links.iter().all(|it| it.is_complete)
     }
 
-    fn chains(&self) -> impl DoubleEndedIterator<Item = &[Name]> {
-        self.backups.chunk_by(|_, next| next.is_incremental)
+    /// Whether a backup is one of its links.
+    #[must_use]
+    pub fn has(&self, name: Name) -> bool {
+        self.links.iter().any(|it| it.name == name)
+    }
+
+    /// Its links that are among `names` or continue one of them, newest first.
+    #[must_use]
+    pub fn depending_on(&self, names: &[Name]) -> Vec<Name> {
+        let (mut gone, mut found) = (BTreeSet::from_iter(names.iter().copied()), Vec::new());
+        for link in &self.links {
+            // The base may have been decrypted or encrypted since.
+            let base = link
+                .base
+                .map(|it| if self.has(it.twin()) { it.twin() } else { it });
+            if gone.contains(&link.name) || base.is_some_and(|it| gone.contains(&it)) {
+                gone.insert(link.name);
+                found.push(link.name);
+            }
+        }
+        found.reverse();
+        found
+    }
+
+    /// The order in which to remove it, so that an interruption leaves a chain that can be restored.
+    pub fn newest_first(&self) -> impl Iterator<Item = Name> {
+        self.links.iter().rev().map(|it| it.name)
     }
 }

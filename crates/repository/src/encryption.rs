@@ -1,9 +1,10 @@
 //! Encrypts backups in the [age](https://age-encryption.org) format, and decrypts them.
 
 use std::fmt;
-use std::io::{self, BufReader, Cursor, Read, Write};
+use std::io::{self, Cursor, Read, Write};
 use std::str::FromStr;
 
+use age::armor::ArmoredReader;
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, x25519};
 use sha2::{Digest as _, Sha256};
@@ -11,6 +12,9 @@ use sha2::{Digest as _, Sha256};
 use crate::Upload;
 
 const AGE_MAGIC: &[u8] = b"age-encryption.org/";
+const ARMOR_BEGIN: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE-----";
+/// Enough for either, after what an editor may put before the armor.
+const START_BYTES: u64 = 128;
 const SECRET_PREFIX: &str = "AGE-SECRET-KEY-";
 
 /// A public key.
@@ -62,25 +66,34 @@ impl Identities {
         }
     }
 
-    /// Decrypts the input if it is encrypted.
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Decrypts the input if it is encrypted, with or without ASCII armor.
     ///
     /// # Errors
     /// It cannot be read, its header is damaged, or none of the keys fits.
     pub fn decrypt(&self, mut input: Box<dyn Read + Send>) -> io::Result<Box<dyn Read + Send>> {
         let mut start = Vec::new();
-        input
-            .by_ref()
-            .take(AGE_MAGIC.len() as u64)
-            .read_to_end(&mut start)?;
-        let is_encrypted = start == AGE_MAGIC;
-        let input = Cursor::new(start).chain(input);
-        if !is_encrypted {
-            return Ok(Box::new(input));
+        input.by_ref().take(START_BYTES).read_to_end(&mut start)?;
+        let text = start
+            .strip_prefix(b"\xef\xbb\xbf")
+            .unwrap_or(&start)
+            .trim_ascii_start();
+        if !start.starts_with(AGE_MAGIC) && !text.starts_with(ARMOR_BEGIN) {
+            return Ok(Box::new(Cursor::new(start).chain(input)));
         }
-        let keys = self.0.iter().map(|it| it as &dyn age::Identity);
-        let decrypted =
-            Decryptor::new_buffered(BufReader::new(input)).and_then(|it| it.decrypt(keys));
         let denied = |text| io::Error::new(io::ErrorKind::PermissionDenied, text);
+        let input = ArmoredReader::new(Cursor::new(text.to_vec()).chain(input));
+        let decrypted = match Decryptor::new_buffered(input) {
+            Ok(it) if it.is_scrypt() => {
+                return Err(denied(
+                    "it is encrypted with a passphrase; decrypt it with `age --decrypt` first",
+                ));
+            }
+            other => other.and_then(|it| it.decrypt(self.0.iter().map(|it| it as _))),
+        };
         match decrypted {
             Ok(reader) => Ok(Box::new(reader)),
             Err(DecryptError::NoMatchingKeys) if self.0.is_empty() => Err(denied(

@@ -1,6 +1,6 @@
 //! A local file that gets its name only when it is complete and on disk. Only its owner can read it.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::Upload;
 
 const PARTIAL_PREFIX: &str = ".magpie-backup-";
 const PARTIAL_SUFFIX: &str = ".partial";
-/// A partial file that has not changed for this long was left by a killed command.
+/// A partial file that is not locked and has not changed for this long was left by a killed command. Release 0.4.0 takes no lock.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 /// An open file. Dropping it removes what was written.
@@ -20,6 +20,7 @@ pub struct NewFile {
     file: File,
     partial: TempPath,
     path: PathBuf,
+    may_replace: bool,
 }
 
 impl NewFile {
@@ -39,11 +40,22 @@ impl NewFile {
         let mut partial = tempfile::Builder::new();
         let partial = partial.prefix(PARTIAL_PREFIX).suffix(PARTIAL_SUFFIX);
         let (file, partial) = partial.tempfile_in(directory)?.into_parts();
+        // Some network file systems have no locks.
+        let _ = file.try_lock();
         Ok(Self {
             file,
             partial,
             path,
+            may_replace: true,
         })
+    }
+
+    /// Makes the commit fail if the name exists by then.
+    pub(crate) fn replacing_nothing(self) -> Self {
+        Self {
+            may_replace: false,
+            ..self
+        }
     }
 }
 
@@ -60,7 +72,15 @@ impl Write for NewFile {
 impl Upload for NewFile {
     fn commit(self: Box<Self>) -> io::Result<()> {
         self.file.sync_all()?;
-        self.partial.persist(&self.path)?;
+        match self.may_replace {
+            true => self.partial.persist(&self.path)?,
+            false => match self.partial.persist_noclobber(&self.path) {
+                // The file system has neither exclusive renames nor hard links, as many FUSE mounts.
+                Err(failed) if !self.path.try_exists()? => failed.path.persist(&self.path)?,
+                Err(_) => return Err(io::ErrorKind::AlreadyExists.into()),
+                Ok(()) => {}
+            },
+        }
         File::open(directory_of(&self.path))?.sync_all()
     }
 }
@@ -84,6 +104,8 @@ fn remove_abandoned(directory: &Path) -> io::Result<()> {
         let modified = || entry.metadata().and_then(|metadata| metadata.modified());
         if entry.file_name().to_str().is_some_and(is_partial)
             && modified().is_ok_and(|it| it + ABANDONED_AFTER < wall_clock())
+            && File::open(entry.path())
+                .is_ok_and(|it| !matches!(it.try_lock_shared(), Err(TryLockError::WouldBlock)))
         {
             // It may belong to another user.
             let _ = fs::remove_file(entry.path());

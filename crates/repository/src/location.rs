@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Write};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::NewFile;
@@ -62,12 +64,19 @@ impl Location {
             Place::Directory(directory) => {
                 let mut files = BTreeMap::new();
                 for entry in fs::read_dir(Path::new(".").join(directory))? {
-                    if let Ok(name) = entry?.file_name().into_string()
-                        && is_wanted(&name)
-                        // Another job may have removed it meanwhile.
-                        && let Ok(metadata) = fs::metadata(directory.join(&name))
-                    {
-                        files.insert(name, metadata.len());
+                    let Some(name) = entry?
+                        .file_name()
+                        .into_string()
+                        .ok()
+                        .filter(|it| is_wanted(it))
+                    else {
+                        continue;
+                    };
+                    match fs::metadata(directory.join(&name)) {
+                        Ok(metadata) => drop(files.insert(name, metadata.len())),
+                        // Another job has removed it meanwhile.
+                        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                        Err(error) => return Err(io::Error::other(format!("{name}: {error}"))),
                     }
                 }
                 Ok(files)
@@ -95,15 +104,35 @@ impl Location {
         }
     }
 
-    /// Begins a file of about `bytes` bytes at most.
+    pub(crate) fn read_range(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
+        match &self.0 {
+            Place::Directory(directory) => {
+                let mut bytes = vec![0; (range.end - range.start) as usize];
+                File::open(directory.join(name))?.read_exact_at(&mut bytes, range.start)?;
+                Ok(bytes)
+            }
+            Place::Bucket(bucket) => bucket.read_range(name, range),
+        }
+    }
+
+    /// Begins a file of about `bytes` bytes at most. If another job takes the name meanwhile, the commit fails with
+    /// [`io::ErrorKind::AlreadyExists`].
     ///
     /// # Errors
     /// The place cannot be written.
     pub fn create(&self, name: &str, bytes: u64) -> io::Result<Box<dyn Upload>> {
         Ok(match &self.0 {
-            Place::Directory(directory) => Box::new(NewFile::create(&directory.join(name))?),
+            Place::Directory(directory) => {
+                Box::new(NewFile::create(&directory.join(name))?.replacing_nothing())
+            }
             Place::Bucket(bucket) => Box::new(bucket.create(name, bytes)?),
         })
+    }
+
+    /// Whether the place is known to keep this file after its removal, as a bucket with versioning does.
+    #[must_use]
+    pub fn keeps_versions(&self, name: &str) -> bool {
+        matches!(&self.0, Place::Bucket(bucket) if bucket.has_version(name))
     }
 
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {

@@ -1,8 +1,9 @@
-//! The unencrypted file beside a backup. It is written last, and lets a job without the private key continue the chain. A restore does not
-//! need it.
+//! The unencrypted file beside a backup. It is written last, and lets a job without the private key identify the backup and continue its
+//! chain. A restore does not need it.
 
-use std::io::{self, Read as _};
+use std::io;
 
+use magpie_backup::Name;
 use serde::{Deserialize, Serialize};
 
 use crate::Location;
@@ -38,10 +39,15 @@ pub struct Sidecar {
     pub full_indexes: Vec<u64>,
 }
 
+/// The name of a backup's sidecar.
+pub(crate) fn sidecar_of(backup: Name) -> String {
+    format!("{backup}{SUFFIX}")
+}
+
 impl Sidecar {
-    pub(crate) fn read(location: &Location, backup: &str) -> io::Result<Self> {
-        let (file, _) = location.read(&format!("{backup}{SUFFIX}"))?;
-        Ok(serde_json::from_reader(file.take(BYTES_MAX))?)
+    pub(crate) fn read(location: &Location, file: &str, size: u64) -> io::Result<Self> {
+        let bytes = location.read_range(file, 0..size.min(BYTES_MAX))?;
+        Ok(serde_json::from_slice(&bytes)?)
     }
 
     /// Stores it beside its backup.

@@ -1,18 +1,25 @@
-//! The choice of a base, the removal of old chains, and encryption, in a directory. `tests/outer/backups` has S3 and the `age` tool.
+//! Backups in a directory. `tests/outer/backups` has S3 and the `age` tool.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::io::Read as _;
-use std::num::NonZeroUsize;
+mod lineage;
+mod pruning;
+
+use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
+use age::armor::{ArmoredWriter, Format};
 use age::secrecy::ExposeSecret as _;
 use jiff::{SignedDuration, Timestamp};
-use magpie_backup::Name;
-use magpie_state::ClusterId;
+use magpie_backup::{Base, Group, Header, Name, Section, Writer, preamble};
+use magpie_state::{ClusterId, Version};
+use tempfile::TempDir;
 
 use super::*;
 
 const CLUSTER: ClusterId = ClusterId(1 << 127);
+/// Restored from the same cluster as [`CLUSTER`], or from it.
+const RELATED: ClusterId = ClusterId(CLUSTER.0 + (1 << 40));
+const UNRELATED: ClusterId = ClusterId(5);
 
 fn at(hour: i64) -> Timestamp {
     Timestamp::from_second(1_800_000_000 + hour * 3600).unwrap()
@@ -26,110 +33,224 @@ fn name(hour: i64, is_incremental: bool) -> Name {
     }
 }
 
-/// Stores a chain, whose first hour is that of the full backup.
-fn store(location: &Location, cluster: ClusterId, hours: &[i64]) {
-    for (increments, hour) in hours.iter().enumerate() {
-        let name = name(*hour, increments > 0).to_string();
-        let mut output = Output::new(location.create(&name, 0).unwrap(), &[]).unwrap();
-        output.write(b"abc").unwrap();
-        let (bytes, sha256) = output.commit().unwrap();
-        assert!(sha256.starts_with("ba7816bf"));
-        let sidecar = Sidecar {
+/// A backup of one empty partition.
+#[derive(Debug, Clone, Copy)]
+struct Backup {
+    cluster: ClusterId,
+    name: Name,
+    base: Option<Name>,
+    index: u64,
+    has_sidecar: bool,
+}
+
+struct Directory {
+    location: Location,
+    _dir: TempDir,
+}
+
+impl Directory {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        Self {
+            location: Location::open(dir.path()).unwrap(),
+            _dir: dir,
+        }
+    }
+
+    fn store(&self, backup: Backup) {
+        let Backup {
+            cluster,
             name,
+            index,
+            ..
+        } = backup;
+        let (started_ms, base) = (
+            name.time.as_millisecond().unsigned_abs(),
+            backup.base.map(|it| it.to_string()),
+        );
+        let header = Header {
+            release: String::new(),
+            data_format: Version::FIFTH,
+            cluster,
+            partitions: 1,
+            started_ms,
+            omits_history: false,
+            base: base.clone().map(|name| Base {
+                name,
+                indexes: Vec::new(),
+            }),
+        };
+        let mut writer = Writer::new(preamble(), &header).unwrap();
+        for group in Group::all(1) {
+            writer
+                .section(Section {
+                    group,
+                    index,
+                    term: 1,
+                })
+                .unwrap();
+        }
+        let mut bytes = writer.finish().unwrap();
+        if name.is_encrypted {
+            bytes.splice(..0, *b"age-encryption.org/v1\n");
+        }
+        let sidecar = Sidecar {
+            name: name.to_string(),
             cluster_id: cluster.to_string(),
-            started_ms: 0,
-            bytes,
-            sha256,
+            started_ms,
+            bytes: bytes.len() as u64,
+            sha256: String::new(),
             recipients: Vec::new(),
             omits_history: false,
-            base: None,
-            increments,
-            indexes: Vec::new(),
+            base,
+            increments: 0,
+            indexes: vec![index],
             full_indexes: Vec::new(),
         };
-        sidecar.write(location).unwrap();
-    }
-}
-
-fn base(location: &Location, hour: i64, recipients: &[String]) -> String {
-    let wanted = Wanted {
-        now: at(hour),
-        full_every: Duration::from_secs(24 * 3600),
-        recipients,
-        omits_history: false,
-    };
-    Listing::of(location)
-        .unwrap()
-        .base(&wanted)
-        .map_or_else(|why| why, |it| it.name)
-}
-
-#[test]
-fn only_a_complete_and_recent_chain_is_continued() {
-    let dir = tempfile::tempdir().unwrap();
-    let location = Location::open(dir.path()).unwrap();
-    assert_eq!(base(&location, 0, &[]), "there is no earlier backup");
-    store(&location, CLUSTER, &[0, 1]);
-    store(&location, CLUSTER, &[2, 3, 4]);
-    assert_eq!(base(&location, 25, &[]), name(4, true).to_string());
-    assert!(base(&location, 26, &[]).contains("--full-every"));
-    assert!(base(&location, 5, &["age1".to_owned()]).contains("--encrypt-to"));
-    for lost in [name(2, false), name(3, true), name(4, true)] {
-        let files = [lost.to_string(), format!("{lost}.json")];
-        for file in files {
-            std::fs::remove_file(location.path(&file)).unwrap();
-            let expected = if lost == name(4, true) && file.ends_with("json") {
-                name(3, true).to_string()
-            } else {
-                "is incomplete".to_owned()
-            };
-            assert!(base(&location, 5, &[]).ends_with(&expected), "{file}");
+        std::fs::write(self.location.path(&sidecar.name), bytes).unwrap();
+        if backup.has_sidecar {
+            let file = self.location.path(&format!("{name}.json"));
+            std::fs::write(file, serde_json::to_vec(&sidecar).unwrap()).unwrap();
         }
-        store(&location, CLUSTER, &[2, 3, 4]);
     }
-    std::fs::write(location.path(&name(4, true).to_string()), "ab").unwrap();
-    assert!(base(&location, 5, &[]).ends_with("is incomplete"));
+
+    /// Stores a chain, whose first hour is that of the full backup, and whose log indexes count from `index`.
+    fn store_chain(&self, cluster: ClusterId, index: u64, hours: &[i64]) {
+        let mut base = None;
+        for (index, hour) in (index..).zip(hours) {
+            let name = name(*hour, base.is_some());
+            self.store(Backup {
+                cluster,
+                name,
+                base: base.replace(name),
+                index,
+                has_sidecar: true,
+            });
+        }
+    }
+
+    fn catalog(&self, hour: i64) -> Catalog {
+        Catalog::read(
+            &Listing::of(&self.location).unwrap(),
+            &Identities::default(),
+            at(hour),
+        )
+    }
+
+    /// The name of the base, or the reason why there is none.
+    fn base(&self, hour: i64, recipients: &[String]) -> String {
+        let wanted = Wanted {
+            cluster: Some(CLUSTER),
+            now: at(hour),
+            full_every: Duration::from_secs(24 * 3600),
+            recipients,
+            omits_history: false,
+        };
+        self.catalog(hour)
+            .base(&wanted)
+            .map_or_else(|why| why, |it| it.name)
+    }
 }
 
 #[test]
-fn a_new_name_follows_the_newest() {
-    let dir = tempfile::tempdir().unwrap();
-    let location = Location::open(dir.path()).unwrap();
-    store(&location, CLUSTER, &[2]);
-    let (listing, minute) = (
-        Listing::of(&location).unwrap(),
-        SignedDuration::from_mins(1),
-    );
-    let following = at(2) + SignedDuration::from_secs(1);
-    assert_eq!(listing.next_time(at(3), minute), at(3));
-    assert_eq!(listing.next_time(at(2), minute), following);
-    assert_eq!(listing.next_time(at(1), minute), at(1));
-    assert_eq!(listing.next_time(at(1), SignedDuration::MAX), following);
+fn only_a_complete_and_recent_chain_of_this_cluster_is_continued() {
+    let dir = Directory::new();
+    assert_eq!(dir.base(0, &[]), "there is no earlier backup");
+    dir.store_chain(RELATED, 100, &[5, 7]);
+    assert!(dir.base(8, &[]).contains("of another cluster"));
+    dir.store_chain(CLUSTER, 0, &[0, 1]);
+    dir.store_chain(CLUSTER, 2, &[2, 4, 6]);
+    assert_eq!(dir.base(25, &[]), name(6, true).to_string());
+    assert!(dir.base(26, &[]).contains("--full-every"));
+    assert!(dir.base(8, &["age1".to_owned()]).contains("--encrypt-to"));
+    for lost in [name(2, false), name(4, true), name(6, true)] {
+        for file in [lost.to_string(), format!("{lost}.json")] {
+            std::fs::remove_file(dir.location.path(&file)).unwrap();
+            let expected = match lost == name(6, true) && file.ends_with("json") {
+                true => name(4, true).to_string(),
+                false => "is incomplete".to_owned(),
+            };
+            assert!(dir.base(8, &[]).ends_with(&expected), "{file}");
+        }
+        dir.store_chain(CLUSTER, 2, &[2, 4, 6]);
+    }
+    std::fs::write(dir.location.path(&name(4, true).to_string()), "ab").unwrap();
+    assert!(dir.base(8, &[]).ends_with("is incomplete"));
 }
 
 #[test]
-fn keep_counts_the_chains_of_this_cluster_and_of_its_predecessors() {
-    let dir = tempfile::tempdir().unwrap();
-    let location = Location::open(dir.path()).unwrap();
-    store(&location, ClusterId(5), &[0, 1]);
-    store(&location, ClusterId(CLUSTER.0 + 1), &[2, 3]);
-    store(&location, CLUSTER, &[4, 5, 6]);
-    store(&location, CLUSTER, &[7, 8]);
-    std::fs::write(location.path("magpie-notes.txt"), "").unwrap();
-    let foreign = Listing::of(&location).unwrap().prune(
-        name(8, true),
-        CLUSTER,
-        NonZeroUsize::new(2).unwrap(),
+fn a_backup_from_the_future_costs_one_full_backup() {
+    // The cluster may have been idle since.
+    for index in [1, 2] {
+        let dir = Directory::new();
+        dir.store_chain(CLUSTER, 1, &[9000]);
+        assert!(dir.base(1, &[]).contains("after this machine's clock"));
+        dir.store_chain(CLUSTER, index, &[1]);
+        assert_eq!(dir.base(2, &[]), name(1, false).to_string());
+        assert_eq!(
+            dir.catalog(2).choose(None, None).unwrap().name,
+            name(1, false)
+        );
+    }
+}
+
+#[test]
+fn a_new_backup_replaces_no_other() {
+    let dir = Directory::new();
+    dir.store_chain(CLUSTER, 0, &[2]);
+    let listing = Listing::of(&dir.location).unwrap();
+    assert_eq!(listing.next_time(at(1)), at(1));
+    assert_eq!(
+        listing.next_time(at(2)),
+        at(2) + SignedDuration::from_secs(1)
     );
-    assert_eq!(foreign.unwrap(), [name(0, false)]);
-    let left = Listing::of(&location)
-        .unwrap()
-        .backups()
-        .iter()
-        .map(|it| it.time)
-        .collect::<Vec<_>>();
-    assert_eq!(left, [0, 1, 4, 5, 6, 7, 8].map(at));
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 15);
+
+    let file = name(3, false).to_string();
+    let slower = dir.location.create(&file, 0).unwrap();
+    dir.store_chain(UNRELATED, 0, &[3]);
+    assert_eq!(
+        slower.commit().unwrap_err().kind(),
+        std::io::ErrorKind::AlreadyExists
+    );
+    assert!(dir.catalog(4).of(UNRELATED)[0].is_complete);
+}
+
+#[test]
+fn the_partial_file_of_a_running_job_stays_whatever_its_age() {
+    let dir = Directory::new();
+    let running = dir.location.create("slow", 0).unwrap();
+    for file in std::fs::read_dir(dir.location.path("")).unwrap() {
+        let file = std::fs::File::open(file.unwrap().path()).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+    drop(dir.location.create("other", 0).unwrap());
+    running.commit().unwrap();
+}
+
+#[test]
+fn an_armored_file_is_decrypted_as_people_save_it() {
+    let key = age::x25519::Identity::generate();
+    let encryptor = age::Encryptor::with_recipients([&key.to_public() as _].into_iter()).unwrap();
+    let armor = ArmoredWriter::wrap_output(Vec::new(), Format::AsciiArmor).unwrap();
+    let mut output = encryptor.wrap_output(armor).unwrap();
+    output.write_all(b"secret").unwrap();
+    let text = String::from_utf8(output.finish().unwrap().finish().unwrap()).unwrap();
+    let mut identities = Identities::default();
+    identities.add(key.to_string().expose_secret()).unwrap();
+    for text in [
+        format!("\u{feff}\n{text}\n"),
+        text.replace('\n', "\r\n"),
+        text,
+    ] {
+        let mut plain = String::new();
+        let input = Box::new(std::io::Cursor::new(text));
+        identities
+            .decrypt(input)
+            .unwrap()
+            .read_to_string(&mut plain)
+            .unwrap();
+        assert_eq!(plain, "secret");
+    }
 }
 
 #[test]

@@ -65,40 +65,43 @@ impl BackupFile {
         Ok((this, erasures.expect("the newest link was visited")))
     }
 
-    /// The erasures in the newest later backup that is beside this one, and is of this cluster or of one restored from it. Also returns why
-    /// a still newer one cannot be read.
-    pub(crate) fn later_erasures(&self) -> (Option<ErasureList>, Option<Error>) {
-        let Some(own) = Name::parse(&self.links[0].name) else {
-            return (None, None);
+    /// The erasures in the later backups beside this one: the newest that can be read of this cluster, and of each that descends from it and
+    /// has replaced it. Also returns why a still newer one cannot be read.
+    pub(crate) fn later_erasures(&self) -> (Vec<ErasureList>, Option<Error>) {
+        let later = match self.repository.later() {
+            Ok(later) => later,
+            Err(error) => return (Vec::new(), Some(Error::io(self.repository.path(""))(error))),
         };
-        let names = match self.repository.list() {
-            Ok(names) => names,
-            Err(error) => return (None, Some(Error::io(self.repository.path(""))(error))),
-        };
-        let mut failure = None;
-        for name in names
-            .iter()
-            .rev()
-            .take_while(|it| it.time > own.time)
-            .map(Name::to_string)
-        {
-            let path = self.repository.path(&name);
-            let found = read(&*self.repository, &name).and_then(|mut reader| {
-                let is_related = reader.header().cluster.is_related_to(self.header.cluster);
-                let list = is_related.then(|| {
-                    reader
-                        .check_data_format()
-                        .and_then(|()| ErasureList::of_backup(path.clone(), &mut reader))
-                });
-                list.transpose().map_err(|error| invalid(&path, error))
-            });
-            match found {
-                Ok(None) => {}
-                Ok(list) => return (list, failure),
-                Err(error) => failure = failure.or(Some(error)),
+        let (mut lists, mut failure) = (Vec::new(), None);
+        for names in later {
+            for name in names {
+                match self.erasures_in(&name.to_string()) {
+                    Ok(list) => {
+                        lists.extend(list);
+                        break;
+                    }
+                    Err(error) => failure = failure.or(Some(error)),
+                }
             }
         }
-        (None, failure)
+        (lists, failure)
+    }
+
+    /// Returns `None` if the backup is of a cluster that does not descend from this one, such as another restore of the same ancestor.
+    fn erasures_in(&self, name: &str) -> Result<Option<ErasureList>, Error> {
+        let (path, own) = (self.repository.path(name), self.header.cluster);
+        let mut reader = read(&*self.repository, name)?;
+        let mut list = || {
+            reader.check_data_format()?;
+            reader.next_section()?;
+            if reader.header().cluster != own
+                && !reader.load::<ControlState>()?.replaced().contains(&own)
+            {
+                return Ok(None);
+            }
+            ErasureList::of_backup(path.clone(), &mut reader).map(Some)
+        };
+        list().map_err(|error| invalid(&path, error))
     }
 
     /// The number of files in the chain.

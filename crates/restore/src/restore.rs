@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use magpie_backup::{Contents, Group};
+use magpie_backup::{Contents, Group, index_by_clock};
 use magpie_cluster::StoredIdentity;
 use magpie_failpoint::{fail_point, wall_ms};
 use magpie_raft::StoredRow;
@@ -22,12 +22,6 @@ use crate::plan::{choose, common_cluster};
 use crate::target::{NewGroup, Target};
 use crate::{BackupSource, Choice, ErasureList, Error, Plan};
 
-/// The start of 2020, in milliseconds since 1970.
-const EPOCH_MS: u64 = 1_577_836_800_000;
-/// More entries than any partition commits in a second. At this rate, the 48 bits of an index last until 2156.
-const INDEXES_PER_S: u64 = 1 << 16;
-/// A later index comes from a wrong clock, and would leave the log too little of its 48 bits.
-const INDEX_MAX: u64 = 7 << 45;
 /// The distance above the sources' indexes if the clock is of no use.
 const INDEX_JUMP: u64 = 1 << 36;
 
@@ -209,7 +203,7 @@ impl Loader {
             .map(|it| it.source.clone())
             .collect();
         let mut erasures = Vec::from_iter((0..found).map(|_| KnownErasures::default()));
-        for list in [of_backup, later, sources.erasures].into_iter().flatten() {
+        for list in of_backup.into_iter().chain(later).chain(sources.erasures) {
             list.add_to(&mut erasures);
         }
         let fenced = directories.iter();
@@ -385,15 +379,6 @@ fn chosen<'a>(
     directory.map_or(Ok(None), |it| it.replica(group))
 }
 
-/// The index after which the new logs begin, unless the clock is evidently wrong.
-///
-/// It grows faster than any log. So it is also above what the old cluster wrote after the sources were made, and above everything in an
-/// earlier restore of the same sources.
-fn index_by_clock(now_ms: u64, highest: u64) -> Option<u64> {
-    let index = now_ms.checked_sub(EPOCH_MS)?.checked_mul(INDEXES_PER_S)? / 1000;
-    (highest < index && index < INDEX_MAX).then_some(index)
-}
-
 /// Refuses a new directory within a source, before anything is created there.
 fn refuse_inside(data_dir: &Path, sources: &[PathBuf]) -> Result<(), Error> {
     let absolute = std::path::absolute(data_dir).map_err(Error::io(data_dir))?;
@@ -404,20 +389,4 @@ fn refuse_inside(data_dir: &Path, sources: &[PathBuf]) -> Result<(), Error> {
     };
     let outer = sources.iter().find(contains);
     outer.map_or(Ok(()), |source| Err(Error::InsideSource(source.clone())))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_clock_gives_the_first_index_only_if_that_is_plausible() {
-        const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
-        let now_ms = EPOCH_MS + 7 * YEAR_MS;
-        let first = index_by_clock(now_ms, 1 << 30).expect("a good clock");
-        assert_eq!(index_by_clock(now_ms + 1000, first), Some(first + 65_536));
-        assert_eq!(index_by_clock(now_ms - 1000, first), None);
-        assert_eq!(index_by_clock(0, 0), None);
-        assert_eq!(index_by_clock(EPOCH_MS + 130 * YEAR_MS, 0), None);
-    }
 }

@@ -14,6 +14,7 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import chains
 import mistakes
+import strict_s3
 from report import Suite
 from rig import Operator
 from s3 import serving
@@ -28,7 +29,7 @@ def main() -> int:
     suite = Suite("backups", options.seed)
     with serving() as s3, tempfile.TemporaryDirectory(prefix="magpie-backups-") as home:
         operator = Operator(options.magpie.resolve(), Path(home), s3.environment)
-        for name, case in (chains.CASES | mistakes.CASES).items():
+        for name, case in (chains.CASES | mistakes.CASES | strict_s3.CASES).items():
             if options.only in name:
                 suite.step(name, case, operator, s3)
     return suite.end()

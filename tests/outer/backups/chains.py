@@ -121,7 +121,7 @@ def chains_end(operator: Operator, s3: S3) -> None:
         check("does not reach back" in operator.backup(node, place, "--no-history")["notes"], "a chain with unknown erased messages was continued")
     with operator.cluster(1) as cluster:
         notes = operator.backup(cluster.nodes[0], place, "--keep", "1")["notes"]
-        check("--keep does not remove it" in notes and taken[2]["name"] in s3.names("ending"), f"an empty cluster has removed the backups: {notes}")
+        check("--keep does not remove the backups of cluster" in notes and taken[2]["name"] in s3.names("ending"), f"an empty cluster has removed the backups: {notes}")
 
 
 def decayed_files(operator: Operator, _: S3) -> None:

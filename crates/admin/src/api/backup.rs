@@ -1,5 +1,6 @@
 //! `/backup`: streams a backup of the cluster, and records when one was stored.
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -32,6 +33,10 @@ pub(super) fn routes() -> Vec<Route> {
             .file("The backup file, which `magpie inspect` verifies.")
             .response(409, "Another backup is running.")
             .response(507, "This node has too little free disk space to collect a backup."),
+        Route::get("/backup/last", last)
+            .scopes(&[Backup])
+            .doc("getLastBackup", "Show the time of the newest recorded backup, and the cluster id, by which a job finds its own chain")
+            .response(200, "The cluster id and the time."),
         Route::put("/backup/last", record)
             .scopes(&[Backup]).audited("backup.record")
             .doc("recordBackup", "Record that a backup was stored. This sets the metric and `last_backup_ms` in `/status`.")
@@ -46,6 +51,16 @@ pub(super) fn routes() -> Vec<Route> {
 #[serde(deny_unknown_fields)]
 pub struct StoredBackup {
     /// When the backup began, in milliseconds since the Unix epoch. The default is now.
+    pub started_ms: Option<u64>,
+}
+
+/// The cluster, as a backup job sees it.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct LastBackup {
+    /// The id that the cluster's backups have.
+    pub cluster_id: String,
+    /// When the newest recorded backup began, in milliseconds since the Unix epoch.
     pub started_ms: Option<u64>,
 }
 
@@ -145,6 +160,14 @@ async fn take(
         (CACHE_CONTROL, "no-store"),
     ];
     Ok((headers, Body::from_stream(chunks.chain(outcome))).into_response())
+}
+
+async fn last(State(state): State<SharedState>) -> Result<Json<LastBackup>, ApiError> {
+    let cluster = state.formed_cluster()?;
+    Ok(Json(LastBackup {
+        cluster_id: cluster.status().cluster_id.unwrap_or_default(),
+        started_ms: cluster.backup_status().last_ms,
+    }))
 }
 
 async fn record(

@@ -2,8 +2,10 @@
 
 mod destination;
 mod download;
+mod prune;
 mod transfer;
 
+use std::io;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -11,23 +13,25 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow};
 use bytesize::ByteSize;
 use clap::Args;
-use jiff::{SignedDuration, Timestamp};
-use magpie_admin::api::backup::{BaseBackup, StoredBackup};
+use magpie_admin::api::backup::{BaseBackup, LastBackup, StoredBackup};
 use magpie_backup::Name;
-use magpie_failpoint::wall_ms;
-use magpie_repository::{Listing, Location, Output, Recipient, Sidecar, Upload, Wanted};
+use magpie_repository::{
+    Catalog, Identities, Listing, Location, Output, Recipient, Sidecar, Upload, Wanted, is_misdated,
+};
+use magpie_state::ClusterId;
 use serde_json::json;
 
 use crate::interrupt::Interrupt;
 use crate::node_http::{Method, NodeHttp};
+use crate::stored_backup::now;
 use destination::{Destination, cannot_write};
 use download::Download;
 use transfer::Stored;
 
 /// After a signal, the command has this long to remove its partial file.
 const CLEAN_UP_WITHIN: Duration = Duration::from_secs(3);
-/// How far the newest name may be ahead of the clock without being taken for a mistake.
-const AHEAD_MAX: SignedDuration = SignedDuration::from_mins(1);
+/// How often a backup is taken again because another job has taken its name.
+const COLLISIONS_MAX: usize = 3;
 
 /// Where the backup goes, and what it holds.
 #[derive(Args, Debug)]
@@ -36,10 +40,10 @@ pub(super) struct BackupArgs {
     /// S3 takes the usual AWS_* variables
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// In a directory or S3: keep the newest COUNT full backups, each with its incremental ones, and remove older ones
+    /// In a directory or S3: keep this cluster's newest COUNT full backups, each with its incremental ones, and remove its older ones
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
-    /// In a directory or S3: leave out the history that the newest backup there has. Takes a full backup if that cannot be continued
+    /// In a directory or S3: leave out the history that this cluster's newest backup there has. Takes a full backup if that cannot be continued
     #[arg(long)]
     incremental: bool,
     /// With --incremental: take a full backup when the last one is this old
@@ -100,38 +104,67 @@ impl Job<'_> {
     }
 
     fn take_dated(&self, location: &Location) -> anyhow::Result<()> {
+        // Two clusters with the same schedule choose the same name.
+        let is_collision = |error: &anyhow::Error| {
+            (error.downcast_ref::<io::Error>())
+                .is_some_and(|it| it.kind() == io::ErrorKind::AlreadyExists)
+        };
+        let mut collisions = 0;
+        let (name, cluster) = loop {
+            match self.add_to(location) {
+                Err(error) if is_collision(&error) && collisions < COLLISIONS_MAX => {
+                    eprintln!(
+                        "magpie: another job has written a backup of the same name, so this one starts again"
+                    );
+                    collisions += 1;
+                }
+                added => break added?,
+            }
+        };
+        let Some(keep) = self.args.keep else {
+            return Ok(());
+        };
+        prune::run(location, &self.args.file, cluster, keep, name)
+            .context("the backup is complete, but older ones cannot be removed")
+    }
+
+    /// Takes a backup, and returns its name and its cluster.
+    fn add_to(&self, location: &Location) -> anyhow::Result<(Name, ClusterId)> {
         let args = self.args;
         let listing = Listing::of(location)
             .with_context(|| format!("{} cannot be listed", args.file.display()))?;
-        let now = Timestamp::from_second((wall_ms() / 1000).cast_signed())?;
+        let now = now();
         let mut recipients = Vec::from_iter(self.recipients.iter().map(Recipient::to_string));
         recipients.sort_unstable();
-        let wanted = Wanted {
-            now,
-            full_every: args.full_every,
-            recipients: &recipients,
-            omits_history: args.no_history,
+        let base = match args.incremental {
+            true => {
+                let last = self.node.get_if_supported::<LastBackup>("/backup/last")?;
+                let wanted = Wanted {
+                    cluster: last.and_then(|it| ClusterId::parse(&it.cluster_id)),
+                    now,
+                    full_every: args.full_every,
+                    recipients: &recipients,
+                    omits_history: args.no_history,
+                };
+                Some(Catalog::read(&listing, &Identities::default(), now).base(&wanted))
+            }
+            false => None,
         };
-        let base = args.incremental.then(|| listing.base(&wanted));
         // Scripts that were written for plain backups expect no other files in their directory.
         let has_sidecar = args.incremental
             || !recipients.is_empty()
             || Location::is_url(&args.file)
             || listing.has_sidecars();
-        // The names of a chain must be in order, whatever the clock says.
-        let time = listing.next_time(
-            now,
-            if has_sidecar {
-                SignedDuration::MAX
-            } else {
-                AHEAD_MAX
-            },
-        );
-        if time.duration_since(now) > AHEAD_MAX {
+        if let Some(last) = listing
+            .backups()
+            .last()
+            .filter(|it| is_misdated(it.time, now))
+        {
             eprintln!(
-                "magpie: warning: the newest backup is dated after this machine's clock, so this one is named {time}. Correct the clock, or move the misdated backups away"
+                "magpie: warning: {last} is dated after this machine's clock. If this clock is wrong, correct it: `restore --at` goes by these dates"
             );
         }
+        let time = listing.next_time(now);
         let name = |is_incremental| Name {
             time,
             is_incremental,
@@ -151,7 +184,7 @@ impl Job<'_> {
             let written = stored
                 .sidecar(name, recipients.clone(), continued)
                 .write(location);
-            written.with_context(|| format!("the backup is complete, but the next one cannot continue it: {}.json cannot be written", stored.path.display()))?;
+            written.map_err(|error| anyhow!("the backup is complete, but the next one cannot continue it: {}.json cannot be written: {error}", stored.path.display()))?;
         }
         if let (Some(base), None) = (&base, continued) {
             eprintln!(
@@ -161,20 +194,7 @@ impl Job<'_> {
             );
         }
         println!("{}", self.report(&stored));
-        if let Some(keep) = args.keep {
-            let foreign =
-                Listing::of(location).and_then(|it| it.prune(name, stored.header.cluster, keep));
-            if let Some(first) = foreign
-                .context("the backup is complete, but older ones cannot be removed")?
-                .first()
-            {
-                eprintln!(
-                    "magpie: warning: {} is of another cluster, so --keep does not remove it. Give each cluster a place of its own",
-                    location.path(&first.to_string()).display()
-                );
-            }
-        }
-        Ok(())
+        Ok((name, stored.header.cluster))
     }
 
     fn download(&self, base: Option<&Sidecar>) -> Download {
@@ -194,7 +214,7 @@ impl Job<'_> {
 
     fn output(
         &self,
-        upload: std::io::Result<Box<dyn Upload>>,
+        upload: io::Result<Box<dyn Upload>>,
         path: PathBuf,
     ) -> anyhow::Result<(Output, PathBuf)> {
         let output = upload.and_then(|it| Output::new(it, &self.recipients));

@@ -1,5 +1,7 @@
 //! `ctl backup` and `inspect`, as an operator uses them.
 
+mod clusters;
+
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -104,6 +106,9 @@ fn a_backup_is_written_verified_recorded_and_pruned() {
     ] {
         let file = File::create(directory.join(name)).unwrap();
         file.set_modified(UNIX_EPOCH).unwrap();
+    }
+    for name in [oldest, older] {
+        ok(&format!("magpie ctl backup backups/{name}"));
     }
     let written = parsed("magpie ctl --json backup backups --keep 2");
     let newest = written["file"].as_str().unwrap().strip_prefix("backups/");

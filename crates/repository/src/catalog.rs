@@ -1,0 +1,189 @@
+//! What is known about each backup of a location. The evidence is its sidecar, or else its own header and manifest. A backup without
+//! either is *unidentified*, and nothing is concluded from it.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use jiff::Timestamp;
+use magpie_backup::{Group, Manifest, Name, Reader};
+use magpie_state::ClusterId;
+
+use crate::sidecar::sidecar_of;
+use crate::{Identities, Listing, Sidecar, is_misdated};
+
+/// The files that are read at once. Two weeks of hourly backups have 336 sidecars.
+const READERS: usize = 8;
+
+/// The backups of a location, by cluster.
+pub struct Catalog {
+    /// Each cluster has at least one backup. They are in [order](Entry::order).
+    pub(crate) clusters: BTreeMap<ClusterId, Vec<Entry>>,
+    unidentified: Vec<Unidentified>,
+}
+
+/// A backup whose cluster is known.
+#[derive(Debug)]
+pub struct Entry {
+    /// Its name in the location.
+    pub name: Name,
+    /// The cluster that it is from.
+    pub cluster: ClusterId,
+    /// When it began, by the cluster's clock, in Unix milliseconds.
+    pub started_ms: u64,
+    /// The size of its file; 0 if that is missing.
+    pub bytes: u64,
+    /// Whether its file is known to be there to its end. Only a restore or `inspect` finds other damage.
+    pub is_complete: bool,
+    /// The backup that it continues.
+    pub(crate) base: Option<Name>,
+    /// For each partition, the log index at which it ends.
+    pub(crate) indexes: Vec<u64>,
+    pub(crate) sidecar: Option<Sidecar>,
+    is_misdated: bool,
+}
+
+/// A file that has the name of a backup.
+#[derive(Debug)]
+pub struct Unidentified {
+    /// That name.
+    pub name: Name,
+    /// Why neither its sidecar nor its header can be used.
+    pub why: String,
+}
+
+impl Catalog {
+    /// Reads the evidence for each backup. A failed read makes that backup unidentified.
+    #[must_use]
+    pub fn read(listing: &Listing<'_>, identities: &Identities, now: Timestamp) -> Self {
+        let identify = |&name: &Name| {
+            from_sidecar(listing, name).or_else(|of_sidecar| {
+                from_header(listing, name, identities).map_err(|of_header| Unidentified {
+                    name,
+                    why: format!("{of_sidecar}, and {of_header}"),
+                })
+            })
+        };
+        let names = listing.backups();
+        let found: Vec<_> = std::thread::scope(|scope| {
+            let readers: Vec<_> = names
+                .chunks(names.len().div_ceil(READERS).max(1))
+                .map(|names| scope.spawn(move || Vec::from_iter(names.iter().map(identify))))
+                .collect();
+            let results = readers.into_iter().map(|it| it.join());
+            results
+                .flat_map(|it| it.expect("a reader does not panic"))
+                .collect()
+        });
+        let (mut clusters, mut unidentified) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        for found in found {
+            match found {
+                Ok(mut entry) => {
+                    entry.is_misdated = is_misdated(entry.started(), now);
+                    clusters.entry(entry.cluster).or_default().push(entry);
+                }
+                Err(unknown) => unidentified.push(unknown),
+            }
+        }
+        for entries in clusters.values_mut() {
+            entries.sort_by_key(Entry::order);
+        }
+        Self {
+            clusters,
+            unidentified,
+        }
+    }
+
+    /// The backups of a cluster, oldest first.
+    #[must_use]
+    pub fn of(&self, cluster: ClusterId) -> &[Entry] {
+        self.clusters.get(&cluster).map_or(&[], Vec::as_slice)
+    }
+
+    /// The backups whose cluster is known.
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.clusters.values().flatten()
+    }
+
+    /// The others, in the order of their names.
+    #[must_use]
+    pub fn unidentified(&self) -> &[Unidentified] {
+        &self.unidentified
+    }
+}
+
+impl Entry {
+    /// When it began, by the cluster's clock.
+    #[must_use]
+    pub fn started(&self) -> Timestamp {
+        let started_ms = i64::try_from(self.started_ms).unwrap_or(i64::MAX);
+        Timestamp::from_millisecond(started_ms).unwrap_or(Timestamp::MAX)
+    }
+
+    /// Orders the backups of one cluster. Log indexes only grow, whatever any clock says, so times decide only while the cluster is idle.
+    pub(crate) fn order(&self) -> (u128, Option<u64>, Name) {
+        let position = self.indexes.iter().map(|it| u128::from(*it)).sum();
+        let started_ms = (!self.is_misdated).then_some(self.started_ms);
+        (position, started_ms, self.name)
+    }
+}
+
+fn from_sidecar(listing: &Listing<'_>, name: Name) -> Result<Entry, String> {
+    let file = sidecar_of(name);
+    let size = listing
+        .size(&file)
+        .ok_or_else(|| format!("{file} is missing"))?;
+    let sidecar = Sidecar::read(listing.location, &file, size);
+    let sidecar = sidecar.map_err(|error| format!("{file} cannot be read ({error})"))?;
+    let bytes = listing.size(&name.to_string());
+    // The file may have been replaced by that of another cluster.
+    if bytes.is_some_and(|it| it != sidecar.bytes) {
+        return Err(format!("{file} has another size for it"));
+    }
+    let cluster = ClusterId::parse(&sidecar.cluster_id);
+    Ok(Entry {
+        name,
+        cluster: cluster.ok_or_else(|| format!("{file} has no valid cluster_id"))?,
+        started_ms: sidecar.started_ms,
+        bytes: bytes.unwrap_or(0),
+        is_complete: bytes.is_some(),
+        base: sidecar.base.as_deref().and_then(Name::parse),
+        indexes: sidecar.indexes.clone(),
+        sidecar: Some(sidecar),
+        is_misdated: false,
+    })
+}
+
+fn from_header(listing: &Listing<'_>, name: Name, keys: &Identities) -> Result<Entry, String> {
+    if name.is_encrypted && keys.is_empty() {
+        return Err("the backup is encrypted".to_owned());
+    }
+    let read = || {
+        let file = name.to_string();
+        let (input, bytes) = listing.location.read(&file)?;
+        let mut reader = Reader::open(keys.decrypt(input)?).map_err(io::Error::other)?;
+        let end = bytes.saturating_sub(Manifest::FRAME_BYTES_MAX)..bytes;
+        let manifest = Manifest::at_end_of(&listing.location.read_range(&file, end)?);
+        let mut indexes = manifest.as_ref().map_or_else(Vec::new, Manifest::indexes);
+        while manifest.is_none()
+            && let Some(section) = reader.next_section().map_err(io::Error::other)?
+        {
+            indexes.extend((section.group != Group::Control).then_some(section.index));
+            if indexes.len() == usize::from(reader.header().partitions) {
+                break;
+            }
+        }
+        let header = reader.header();
+        Ok(Entry {
+            name,
+            cluster: header.cluster,
+            started_ms: header.started_ms,
+            bytes,
+            is_complete: manifest.is_some(),
+            base: header.base.as_ref().and_then(|it| Name::parse(&it.name)),
+            indexes,
+            sidecar: None,
+            is_misdated: false,
+        })
+    };
+    read().map_err(|error: io::Error| format!("the backup cannot be read ({error})"))
+}
