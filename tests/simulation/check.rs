@@ -57,6 +57,7 @@ pub(crate) fn safety(record: &Record) -> Vec<Violation> {
     order::is_the_same_for_all(record, &mut found);
     push::names_only_recipients(record, &mut found);
     workers::share_exactly_once(record, &mut found);
+    workers::sink_gives_up_nothing_else(record, &mut found);
     found.0
 }
 

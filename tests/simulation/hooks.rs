@@ -8,7 +8,7 @@ use crate::os::{lock, threads};
 use crate::story::count;
 
 /// The groups of sizes in the source.
-pub(crate) const SIZES: [&str; 12] = [
+pub(crate) const SIZES: [&str; 13] = [
     "cache",
     "history file",
     "history page",
@@ -20,6 +20,7 @@ pub(crate) const SIZES: [&str; 12] = [
     "replay step",
     "retained page",
     "sink page",
+    "suspect message",
     "trim",
 ];
 

@@ -56,6 +56,11 @@ pub(crate) struct Plan {
     pub(crate) sink: Option<Sink>,
     /// If set, the sink is a bridge and not a webhook.
     pub(crate) bridge: Option<Bridge>,
+    #[serde(default)]
+    pub(crate) bridge_outage: Outage,
+    /// The sink's limit of messages a second.
+    #[serde(default)]
+    pub(crate) sink_rate: Option<u32>,
     pub(crate) share_group: ShareGroup,
     pub(crate) devices: Vec<Profile>,
     /// If set, all is deleted at the end, and after this many seconds nothing may be left.
@@ -79,10 +84,22 @@ pub(crate) enum Sink {
     Rejecting,
 }
 
+/// What the broker of a bridge does during [`Fault::FailReceiver`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Outage {
+    /// It answers that the bridge is not authorized.
+    #[default]
+    Refuses,
+    /// It closes the connection on each message.
+    Closes,
+    /// It allows one connection, so that each new one displaces the others.
+    LimitsSessions,
+}
+
 /// The broker that a bridge publishes to.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Bridge {
-    /// It refuses MQTT 5, and cannot reject a message.
+    /// It refuses MQTT 5, and can refuse a message only by closing the connection.
     V3,
     /// It may refuse a message and accept the next.
     V5,

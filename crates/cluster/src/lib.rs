@@ -90,6 +90,7 @@ pub use topics::retained::read::{RetainedItem, RetainedPage};
 pub use topics::retained::write_behind::{RetainedCapacity, RetainedSlot, RetainedWrite};
 
 pub use share::{AssignedMessage, AssignmentTail};
+pub use sinks::blocked::BlockingMessage;
 pub use sinks::status::SinkStatus;
 pub use tail::{Tail, TailBatch, TailLost, Tailed};
 pub use topics::scheduled::list::{ScheduledAt, ScheduledPage, ScheduledQuery};

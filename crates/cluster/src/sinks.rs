@@ -5,11 +5,15 @@
 //! |---|---|---|
 //! | `outlet` | every node | holds one sender for each running sink |
 //! | `deliver` | a partition's leader | sends, retries, and commits the cursor |
+//! | `batch_limit` | a partition's leader | shrinks batches to find a message that fails |
+//! | `blocked` | a partition's leader | reports that message, and skips it on request |
 //! | `page` | a partition's leader | reads the messages that follow a cursor |
 //! | `dead_letter` | a partition's leader | composes the copy of a rejected message |
 //! | `status` | a partition's leader | reports the lag and the skipped messages |
 //! | `budget` | the control group's leader | suspends sinks, and sets the gauges |
 
+mod batch_limit;
+pub(crate) mod blocked;
 mod budget;
 mod dead_letter;
 mod deliver;
@@ -22,6 +26,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use magpie_sink::Origin;
 use magpie_state::control::ControlState;
 use magpie_state::partition::{PartitionCommand, PartitionState, SinkCommand};
 use magpie_state::{ClusterId, PartitionId};
@@ -114,6 +119,15 @@ impl Sinks {
             outlet.sleep(RETRY_AFTER).await;
         }
         outlet.sink.id
+    }
+}
+
+/// Describes a sink of this cluster to its sender.
+pub(crate) fn origin(control: &ControlPlane, sink: &str) -> Origin {
+    Origin {
+        sink: sink.to_owned(),
+        cluster: bridge_name(control),
+        partitions: control.state(|state| state.settings().partitions),
     }
 }
 

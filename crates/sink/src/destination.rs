@@ -4,6 +4,7 @@ mod choices;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
@@ -64,6 +65,9 @@ pub struct Destination {
     /// MQTT: the protocol version.
     #[serde(skip_serializing_if = "is_default")]
     pub mqtt_version: MqttVersion,
+    /// The most messages a second on each connection. It needs data format 6.
+    #[serde(skip_serializing_if = "is_default")]
+    pub rate: Option<NonZeroU32>,
 }
 
 /// A [`Destination`] without its secrets.
@@ -99,6 +103,8 @@ pub struct Redacted {
     pub username: Option<String>,
     /// As [`Destination::mqtt_version`], for MQTT.
     pub mqtt_version: Option<MqttVersion>,
+    /// As [`Destination::rate`].
+    pub rate: Option<NonZeroU32>,
 }
 
 /// Why a destination is unusable. It quotes no secret.
@@ -139,6 +145,7 @@ impl Destination {
             topic_prefix: self.topic_prefix.clone(),
             username: self.username.clone(),
             mqtt_version: is(Kind::Mqtt).then_some(self.mqtt_version),
+            rate: self.rate,
         }
     }
 

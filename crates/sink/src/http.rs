@@ -193,5 +193,8 @@ fn judge(result: Result<Answer, NoAnswer>, timeout: Duration) -> Result<(), Fail
         let causes = std::iter::successors(error.source(), |&cause| cause.source());
         Vec::from_iter(causes.map(ToString::to_string)).join(": ")
     });
-    Err(FailureKind::Temporary.because(format!("{what}: {why}")))
+    Err(Failure {
+        may_concern_message: !error.is_connect(),
+        ..FailureKind::Temporary.because(format!("{what}: {why}"))
+    })
 }

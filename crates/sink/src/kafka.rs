@@ -24,7 +24,7 @@ use futures::future::join_all;
 use kafka_protocol::ResponseError;
 use kafka_protocol::records::Record;
 
-use self::brokers::Brokers;
+use self::brokers::{Brokers, Leaders};
 pub(crate) use self::record::record;
 pub(crate) use self::target::Target;
 use crate::outcome::{Accepted, within};
@@ -70,10 +70,8 @@ impl Producer {
         let leaders = self.brokers.leaders(timeout).await?;
         let mut by_partition = BTreeMap::<usize, VecDeque<_>>::new();
         for (at, event) in events.iter().enumerate() {
-            let key = event.message.topic.as_str().as_bytes();
-            let partition = partitioner::partition(key, leaders.addresses.len());
             by_partition
-                .entry(partition)
+                .entry(partition_of(event, &leaders))
                 .or_default()
                 .push_back((at, record(event)));
         }
@@ -117,6 +115,25 @@ impl Producer {
         self.brokers.lease(leader, timeout).await.map(drop)
     }
 
+    pub(crate) async fn discover(&self, timeout: Duration) {
+        // The first send reports a failure.
+        let _ = self.brokers.leaders(timeout).await;
+    }
+
+    /// Keeps those of `others` that go to the same broker as `event`.
+    pub(crate) async fn retain_same_broker(
+        &self,
+        event: &Event,
+        others: &mut Vec<&Event>,
+        timeout: Duration,
+    ) {
+        let Ok(leaders) = self.brokers.leaders(timeout).await else {
+            return others.clear();
+        };
+        let broker = |it| &leaders.addresses[partition_of(it, &leaders)];
+        others.retain(|it| broker(it) == broker(event));
+    }
+
     /// Sends requests to one broker until each of its queues is empty or has failed.
     async fn write(
         &self,
@@ -138,7 +155,11 @@ impl Producer {
             });
             let batches = batches.collect();
             // The timeout begins after the wait for the connection. A request that is given up may have been written, and is repeated.
-            let mut lease = self.brokers.lease(leader, timeout).await?;
+            let mut lease = self
+                .brokers
+                .lease(leader, timeout)
+                .await
+                .map_err(Failure::before_sending)?;
             let request = lease
                 .connection
                 .produce(self.brokers.topic(), batches, timeout);
@@ -176,8 +197,13 @@ fn next_request(queues: &[Queue]) -> Vec<usize> {
     queues.iter().map(count).collect()
 }
 
+fn partition_of(event: &Event, leaders: &Leaders) -> usize {
+    let key = event.message.topic.as_str().as_bytes();
+    partitioner::partition(key, leaders.addresses.len())
+}
+
 fn no_leader() -> Failure {
-    failure::of(ResponseError::LeaderNotAvailable)
+    failure::of(ResponseError::LeaderNotAvailable).before_sending()
 }
 
 pub(crate) fn suspicion(event: &Event) -> Option<&'static str> {

@@ -11,6 +11,7 @@ mod kafka;
 mod link;
 mod mqtt;
 mod outcome;
+mod pace;
 mod protocol;
 mod sender;
 mod signature;
@@ -27,4 +28,4 @@ pub use destination::{
 pub use event::Event;
 pub use link::Link;
 pub use outcome::{Failure, FailureKind, Outcome};
-pub use sender::{BATCH_BYTES, Sender};
+pub use sender::{BATCH_BYTES, Origin, Sender};

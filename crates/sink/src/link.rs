@@ -1,20 +1,28 @@
 //! Sends the batches of one partition, and remembers what a retry must not repeat.
 
+mod suspect;
+
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_codec::MessageId;
+use parking_lot::Mutex;
 
+use self::suspect::Case;
 use crate::http::Webhook;
 use crate::kafka::{self, Producer};
 use crate::mqtt::{self, Session};
 use crate::outcome::Accepted;
-use crate::sender::Client;
+use crate::pace::Pace;
 use crate::{Event, Failure, FailureKind, Outcome};
 
-/// When the receiver has closed this many connections in a row on one event, it has rejected that event if it is suspect, and else the sink.
+/// When the receiver has closed this many connections in a row on one event, it refuses the sink, unless that event can be examined.
 const CLOSES_MAX: u32 = 3;
+/// The most witnesses that are remembered until their turn comes. An older one is sent again.
+const WITNESSES_MAX: usize = 1024;
+const CLOSES: &str = "the receiver closes each connection without a reason";
 
 /// The way from one partition to a receiver.
 pub struct Link {
@@ -22,30 +30,28 @@ pub struct Link {
     timeout: Duration,
     /// The accepted events that follow one which is not accepted yet.
     ahead: Accepted,
-    /// The next event, and the number of connections in a row that were closed on it.
-    closes: Option<(MessageId, u32)>,
-    /// A connection was closed, so suspect events are sent alone.
-    is_wary: bool,
+    /// Those of them that were sent as witnesses, which may be from a later page.
+    witnesses: VecDeque<MessageId>,
+    /// Set while connections are closed on the next event.
+    case: Option<Case>,
 }
 
-enum Route {
-    Http(Arc<Webhook>),
-    Kafka(Arc<Producer>),
+pub(crate) enum Route {
+    Http(Arc<Webhook>, Mutex<Pace>),
+    /// The partitions of a node share its connections, and so its pace.
+    Kafka(Arc<Producer>, Arc<Mutex<Pace>>),
+    /// It paces single messages, within its pipeline.
     Mqtt(Box<Session>),
 }
 
 impl Link {
-    pub(crate) fn new(client: Client, partition: u16, timeout: Duration) -> Self {
+    pub(crate) fn new(route: Route, timeout: Duration) -> Self {
         Self {
-            route: match client {
-                Client::Http(webhook) => Route::Http(webhook),
-                Client::Kafka(producer) => Route::Kafka(producer),
-                Client::Mqtt(bridge) => Route::Mqtt(Box::new(Session::new(bridge, partition))),
-            },
+            route,
             timeout,
             ahead: Accepted::new(),
-            closes: None,
-            is_wary: false,
+            witnesses: VecDeque::new(),
+            case: None,
         }
     }
 
@@ -54,48 +60,50 @@ impl Link {
     /// The caller continues with the first event that was not accepted, or with the one after it if that was rejected. Later events that the
     /// receiver has accepted meanwhile are not sent again.
     pub async fn send(&mut self, events: &[Event]) -> Outcome {
-        let mut due: Vec<_> = (events.iter())
-            .filter(|it| !self.ahead.contains(&it.id))
-            .collect();
-        // A closed connection then points at the suspect, and costs no other event its answer.
-        let suspicion = due.first().and_then(|it| self.suspicion(it));
-        let alone = suspicion.map(|_| 1);
-        let end = alone.or_else(|| due.iter().position(|it| self.suspicion(it).is_some()));
-        due.truncate(end.unwrap_or(usize::MAX));
-
-        let (ahead, timeout) = (&mut self.ahead, self.timeout);
-        let result = match &mut self.route {
-            _ if due.is_empty() => Ok(()),
-            Route::Http(webhook) => Box::pin(webhook.send(&due, ahead, timeout)).await,
-            Route::Kafka(producer) => Box::pin(producer.send(&due, ahead, timeout)).await,
-            Route::Mqtt(session) => Box::pin(session.send(&due, ahead, timeout)).await,
-        };
-        let earlier = self.closes.take();
+        let due = Vec::from_iter(events.iter().filter(|it| !self.ahead.contains(&it.id)));
+        let mut failure = self.attempt(&due).await.err();
         let next = due.iter().find(|it| !self.ahead.contains(&it.id));
-        let failure = result.err().map(|failure| match next {
-            Some(next) if failure.kind == FailureKind::Closed => {
-                let count = earlier
-                    .filter(|it| it.0 == next.id)
-                    .map_or(1, |it| it.1 + 1);
-                (self.closes, self.is_wary) = (Some((next.id, count)), true);
-                match count < CLOSES_MAX {
-                    true => failure,
-                    false => closes_on(next, suspicion),
-                }
+        let case = self.case.take();
+        if let (Some(next), Some(failure)) = (next, &mut failure) {
+            let case = case.filter(|it| it.id == next.id);
+            let case = self.case.insert(case.unwrap_or(Case::new(next.id)));
+            case.closes += u32::from(failure.kind == FailureKind::Closed);
+            if failure.kind == FailureKind::Closed
+                && case.closes >= CLOSES_MAX
+                && !self.suspects(next)
+            {
+                *failure = FailureKind::Refused.because(format!(
+                    "{CLOSES}; check its log, its limits, and the sink's permissions"
+                ));
             }
-            _ => failure,
-        });
-        let accepted = events.iter().take_while(|it| self.ahead.remove(&it.id));
-        Outcome {
-            accepted: accepted.count(),
-            failure,
         }
+        self.outcome(events, failure)
+    }
+
+    /// Whether the receiver keeps closing connections on this event, and may never accept it. Then call [`examine`](Self::examine).
+    #[must_use]
+    pub fn suspects(&self, event: &Event) -> bool {
+        let case = self.case.as_ref().filter(|it| it.id == event.id);
+        case.is_some_and(|it| it.closes >= CLOSES_MAX) && self.route.suspicion(event).is_some()
+    }
+
+    /// Makes one attempt to deliver the [suspect](Self::suspects) `backlog[0]`, and may first send one of the other events, which must follow
+    /// it without a gap. The future may be dropped at any time.
+    ///
+    /// [`FailureKind::Closed`] means that the evidence has grown, and that the next attempt needs no pause. That happens only a few times in
+    /// a row.
+    pub async fn examine(&mut self, backlog: &[Event]) -> Outcome {
+        let suspect = &backlog[0];
+        let mut case = self.case.take().unwrap_or(Case::new(suspect.id));
+        let failure = self.next_trial(&mut case, backlog).await.err();
+        self.case = failure.is_some().then_some(case);
+        self.outcome(&backlog[..1], failure)
     }
 
     /// Call it when all events that were passed to [`send`](Self::send) are done with. Some may have expired before their turn came.
     pub fn forget(&mut self) {
-        self.ahead.clear();
-        self.is_wary = false;
+        self.witnesses.retain(|it| self.ahead.contains(it));
+        self.ahead = self.witnesses.iter().copied().collect();
     }
 
     /// Keeps an idle connection open. It never resolves, and may be dropped at any time.
@@ -106,24 +114,103 @@ impl Link {
         std::future::pending().await
     }
 
-    /// Why some receivers of this kind close the connection on the event, and give no reason.
-    fn suspicion(&self, event: &Event) -> Option<&'static str> {
-        match self.route {
-            _ if !self.is_wary => None,
-            Route::Http(_) => None,
-            Route::Kafka(_) => kafka::suspicion(event),
-            Route::Mqtt(_) => mqtt::suspicion(event),
+    async fn next_trial(&mut self, case: &mut Case, backlog: &[Event]) -> Result<(), Failure> {
+        let suspect = &backlog[0];
+        let defect = self.route.suspicion(suspect).unwrap_or_default();
+        let counts = !case.needs_witness() || self.send_witness(case, backlog).await;
+        match self.attempt(&[suspect]).await {
+            Err(failure) if failure.kind == FailureKind::Closed && counts => case.fail_trial(),
+            Err(failure) if failure.kind == FailureKind::Closed => {
+                return Err(FailureKind::Refused.because(format!(
+                    "{CLOSES}. The message {defect}, but it is given up only if the receiver accepts others meanwhile"
+                )));
+            }
+            other => return other,
+        }
+        if !case.is_proven() {
+            return Err(FailureKind::Closed.because(CLOSES));
+        }
+        if let Route::Mqtt(session) = &mut self.route {
+            // The connections of other partitions may have closed this one.
+            let checked = Box::pin(session.rule_out_takeovers(self.timeout)).await;
+            checked.inspect_err(|_| case.lose_witness())?;
+        }
+        Err(FailureKind::RejectedEvent.because(format!(
+            "the receiver accepts other messages, and closes the connection on this one, which {defect}"
+        )))
+    }
+
+    /// Returns whether the receiver has accepted a witness on the connection that the suspect will use.
+    async fn send_witness(&mut self, case: &mut Case, backlog: &[Event]) -> bool {
+        let candidates = suspect::candidates(backlog, |it| self.ahead.contains(&it.id));
+        let mut candidates = Vec::from_iter(candidates);
+        if let Route::Kafka(producer, _) = &self.route {
+            Box::pin(producer.retain_same_broker(&backlog[0], &mut candidates, self.timeout)).await;
+        }
+        candidates.sort_by_cached_key(|it| self.route.suspicion(it).is_some());
+        let Some(witness) = case.choose(&candidates) else {
+            return false;
+        };
+        if self.attempt(&[witness]).await.is_err() {
+            case.lose_witness();
+            return false;
+        }
+        self.witnesses.push_back(witness.id);
+        if self.witnesses.len() > WITNESSES_MAX {
+            self.witnesses.pop_front();
+        }
+        match &mut self.route {
+            Route::Mqtt(session) => session.has_proven_connection(),
+            Route::Http(..) | Route::Kafka(..) => true,
+        }
+    }
+
+    /// Without a failure, the receiver has accepted at least the first event.
+    async fn attempt(&mut self, due: &[&Event]) -> Result<(), Failure> {
+        let (ahead, timeout) = (&mut self.ahead, self.timeout);
+        match &mut self.route {
+            _ if due.is_empty() => Ok(()),
+            Route::Http(webhook, pace) => {
+                Box::pin(webhook.send(paced(due, pace).await, ahead, timeout)).await
+            }
+            Route::Kafka(producer, pace) => {
+                Box::pin(producer.send(paced(due, pace).await, ahead, timeout)).await
+            }
+            Route::Mqtt(session) => Box::pin(session.send(due, ahead, timeout)).await,
+        }
+    }
+
+    fn outcome(&mut self, events: &[Event], failure: Option<Failure>) -> Outcome {
+        let accepted = events.iter().take_while(|it| self.ahead.remove(&it.id));
+        Outcome {
+            accepted: accepted.count(),
+            failure,
         }
     }
 }
 
-fn closes_on(event: &Event, suspicion: Option<&str>) -> Failure {
-    match suspicion {
-        Some(why) => FailureKind::RejectedEvent.because(format!("the receiver closes the connection on a message that {why}")),
-        None => FailureKind::Refused.because(format!(
-            "the receiver closes each connection on the batch that begins with message {}; check its log, and the sink's permissions",
-            event.id
-        )),
+impl Route {
+    /// Why some receivers of this kind close the connection on the event, and give no reason.
+    fn suspicion(&self, event: &Event) -> Option<&'static str> {
+        match self {
+            Self::Http(..) => None,
+            Self::Kafka(..) => kafka::suspicion(event),
+            Self::Mqtt(_) => mqtt::suspicion(event),
+        }
+    }
+}
+
+/// Waits until at least one event may be sent, and returns those that may.
+async fn paced<'a>(due: &'a [&'a Event], pace: &Mutex<Pace>) -> &'a [&'a Event] {
+    loop {
+        let (count, next) = {
+            let mut pace = pace.lock();
+            (pace.take(due.len()), pace.next())
+        };
+        if count > 0 {
+            return &due[..count];
+        }
+        tokio::time::sleep_until(next).await;
     }
 }
 

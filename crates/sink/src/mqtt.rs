@@ -6,25 +6,36 @@
 //! | `connection` | connects, frames packets, and pings |
 //! | `message` | rewrites a message for the other broker, and detects loops |
 //! | `pipeline` | keeps as many messages in flight as their order allows |
+//! | `sessions` | finds out whether the broker allows a login several connections |
 //! | `failure` | classifies reason codes |
 
 mod connection;
 mod failure;
 mod message;
 mod pipeline;
+mod sessions;
 mod target;
 
-use std::sync::Arc;
+use std::num::NonZeroU32;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magpie_codec::{ProtocolVersion, Text};
+use tokio::time::Instant;
 
-use self::connection::Connection;
+use self::connection::{Connection, Greeting};
 pub(crate) use self::message::suspicion;
+use self::sessions::Evidence;
 pub(crate) use self::target::Target;
 use crate::outcome::{Accepted, within};
+use crate::pace::Pace;
 use crate::stream::Dialer;
-use crate::{Destination, Event, Failure, FailureKind, Invalid, MqttVersion};
+use crate::{Destination, Event, Failure, FailureKind, Invalid, MqttVersion, Origin};
+
+/// A rate is spread over this many bursts a second, for brokers that allow only a small burst.
+const BURSTS: u32 = 20;
+/// A second failure within this time suggests that the partitions displace each other.
+const LOSSES_WITHIN: Duration = Duration::from_secs(30);
 
 /// An MQTT broker as a receiver.
 pub(crate) struct Bridge {
@@ -34,6 +45,11 @@ pub(crate) struct Bridge {
     cluster: Text,
     /// The beginning of the client ids, which no other sink or cluster has.
     client_id_prefix: String,
+    /// Whether more than one partition has a connection.
+    needs_sessions: bool,
+    sessions: Evidence,
+    /// Whether the broker accepts user properties in CONNECT, once that is known.
+    takes_properties: OnceLock<bool>,
 }
 
 /// One partition's use of a bridge.
@@ -43,21 +59,31 @@ pub(crate) struct Session {
     /// Counts through the bridge's servers.
     server: usize,
     connection: Option<Connection>,
+    pace: Pace,
+    /// When a connection was last lost or refused.
+    lost_at: Option<Instant>,
 }
 
 impl Bridge {
     pub(crate) fn new(
-        sink_name: &str,
-        cluster: &str,
+        origin: &Origin,
         target: Target,
         destination: &Destination,
     ) -> Result<Self, Invalid> {
+        let Origin {
+            sink,
+            cluster,
+            partitions,
+        } = origin;
         Ok(Self {
             target,
             dialer: Dialer::new(destination)?,
-            cluster: Text::try_from(cluster).expect("a cluster's name is a short text"),
+            cluster: Text::try_from(cluster.as_str()).expect("a cluster's name is a short text"),
             // NATS allows no dot in a client id.
-            client_id_prefix: format!("magpie-{cluster}-{}-", sink_name.replace('.', "_")),
+            client_id_prefix: format!("magpie-{cluster}-{}-", sink.replace('.', "_")),
+            needs_sessions: *partitions > 1,
+            sessions: Evidence::default(),
+            takes_properties: OnceLock::new(),
         })
     }
 
@@ -72,7 +98,9 @@ impl Bridge {
             };
             result = within(share, probing).await;
             if result.is_ok() {
-                break;
+                self.test_sessions(server, ["probe", "probe-2"], timeout)
+                    .await;
+                return self.sessions.failure().map_or(Ok(()), Err);
             }
         }
         result
@@ -88,23 +116,67 @@ impl Bridge {
             MqttVersion::V3_1_1 => &[ProtocolVersion::V3_1_1],
         };
         for version in versions {
-            let stream = self.dialer.connect(server).await?;
-            let opened = Connection::open(stream, *version, &client_id, &self.target).await;
+            let opened = self.negotiate(server, *version, &client_id).await;
             if let Some(connection) = opened.map_err(Failure::before_sending)? {
                 return Ok(connection);
             }
         }
         Err(FailureKind::Refused.because("the broker does not support the sink's --mqtt-version"))
     }
+
+    /// Asks in a user property whether the broker is a MagpieMQ cluster, unless it refuses such a CONNECT, as Azure Event Grid does.
+    async fn negotiate(
+        &self,
+        server: &str,
+        version: ProtocolVersion,
+        client_id: &Text,
+    ) -> Result<Option<Connection>, Failure> {
+        let open = async |asks_name| {
+            let stream = self
+                .dialer
+                .connect(server)
+                .await
+                .map_err(|it| (it, false))?;
+            let greeting = Greeting {
+                version,
+                client_id,
+                asks_name,
+            };
+            Connection::open(stream, greeting, &self.target).await
+        };
+        let known = self.takes_properties.get().copied();
+        let mut opened = open(known != Some(false)).await;
+        if known.is_none() && version.has_properties() {
+            // One failure may be an outage. A cluster that is not asked for its name gets its own messages back, so it takes two.
+            if let Err((_, true)) = opened
+                && let Ok(Some(plain)) = open(false).await
+            {
+                plain.disconnect().await;
+                opened = open(true).await;
+                if let Err((_, true)) = opened
+                    && let Ok(Some(plain)) = open(false).await
+                {
+                    let _ = self.takes_properties.set(false);
+                    return Ok(Some(plain));
+                }
+            }
+            if let Ok(Some(_)) = opened {
+                let _ = self.takes_properties.set(true);
+            }
+        }
+        opened.map_err(|it| it.0)
+    }
 }
 
 impl Session {
-    pub(crate) fn new(bridge: Arc<Bridge>, partition: u16) -> Self {
+    pub(crate) fn new(bridge: Arc<Bridge>, partition: u16, rate: Option<NonZeroU32>) -> Self {
         Self {
             bridge,
             partition,
             server: partition.into(),
             connection: None,
+            pace: Pace::new(rate, BURSTS),
+            lost_at: None,
         }
     }
 
@@ -114,24 +186,78 @@ impl Session {
         accepted: &mut Accepted,
         timeout: Duration,
     ) -> Result<(), Failure> {
+        let failure = match self.publish(events, accepted, timeout).await {
+            Ok(refusal) => return refusal.map_or(Ok(()), Err),
+            Err(failure) => failure,
+        };
+        let is_repeated =
+            (self.lost_at.replace(Instant::now())).is_some_and(|it| it.elapsed() < LOSSES_WITHIN);
+        let is_rejection = matches!(
+            failure.kind,
+            FailureKind::RejectedBatch | FailureKind::RejectedEvent
+        );
+        if is_repeated && !is_rejection && self.bridge.sessions.is_due() {
+            self.test_sessions(timeout).await;
+        }
+        self.server += 1;
+        Err((self.bridge.sessions.failure().filter(|_| !is_rejection)).unwrap_or(failure))
+    }
+
+    /// Whether the connection is open, and the broker has accepted a message on it.
+    pub(crate) fn has_proven_connection(&mut self) -> bool {
+        self.connection = self.connection.take().and_then(Connection::if_usable);
+        self.connection.as_ref().is_some_and(|it| it.has_delivered)
+    }
+
+    /// Succeeds if the broker keeps two connections of the sink open right now.
+    pub(crate) async fn rule_out_takeovers(&self, timeout: Duration) -> Result<(), Failure> {
+        if self.test_sessions(timeout).await {
+            return Ok(());
+        }
+        Err(self.bridge.sessions.failure().unwrap_or_else(|| {
+            FailureKind::Refused.because(
+                "the receiver closes each connection on the message, and a further connection does not last either; check its log and its limits",
+            )
+        }))
+    }
+
+    /// Returns the broker's refusal, if any. After an error, there is no connection.
+    async fn publish(
+        &mut self,
+        events: &[&Event],
+        accepted: &mut Accepted,
+        timeout: Duration,
+    ) -> Result<Option<Failure>, Failure> {
         // The connection is put back only when no acknowledgement is outstanding.
         let mut connection = match self.connection.take().and_then(Connection::if_usable) {
             Some(connection) => connection,
             None => {
-                let (servers, suffix) = (&self.bridge.target.servers, self.partition.to_string());
-                let server = &servers[self.server % servers.len()];
-                let connected = within(timeout, self.bridge.connect(server, &suffix)).await;
-                connected.inspect_err(|_| self.server += 1)?
+                let suffix = self.partition.to_string();
+                let connected = within(timeout, self.bridge.connect(self.server(), &suffix)).await;
+                connected.map_err(Failure::before_sending)?
             }
         };
-        let published =
-            pipeline::publish(&self.bridge, &mut connection, events, accepted, timeout).await;
-        let refusal = published.inspect_err(|_| self.server += 1)?;
+        let (bridge, pace) = (&self.bridge, &mut self.pace);
+        let refusal =
+            pipeline::publish(bridge, &mut connection, pace, events, accepted, timeout).await?;
         // A MagpieMQ cluster accepts nothing more on a connection on which it has refused a message.
         if refusal.is_none() || connection.terms.cluster.is_none() {
             self.connection = Some(connection);
         }
-        refusal.map_or(Ok(()), Err)
+        Ok(refusal)
+    }
+
+    /// Call it only without a connection, because it uses this partition's client id.
+    async fn test_sessions(&self, timeout: Duration) -> bool {
+        let own = self.partition.to_string();
+        self.bridge
+            .test_sessions(self.server(), [&own, "probe"], timeout)
+            .await
+    }
+
+    fn server(&self) -> &str {
+        let servers = &self.bridge.target.servers;
+        &servers[self.server % servers.len()]
     }
 
     /// Resolves when there is no connection. It may be dropped at any time.

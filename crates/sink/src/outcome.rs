@@ -30,6 +30,8 @@ pub struct Failure {
     pub reason: String,
     /// The time for which the receiver has asked all senders to wait, at most an hour.
     pub retry_after: Option<Duration>,
+    /// False if no message can be the cause, as for a failed login or a rate limit.
+    pub may_concern_message: bool,
 }
 
 /// The meaning of a [`Failure`] for the sink.
@@ -55,6 +57,7 @@ impl FailureKind {
             kind: self,
             reason: one_line(reason.as_ref()),
             retry_after: None,
+            may_concern_message: true,
         }
     }
 }
@@ -72,6 +75,7 @@ impl Failure {
             FailureKind::RejectedBatch | FailureKind::RejectedEvent => FailureKind::Refused,
             other => other,
         };
+        self.may_concern_message = false;
         self
     }
 }

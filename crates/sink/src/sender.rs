@@ -1,12 +1,17 @@
 //! One destination on one node.
 
 use std::fmt;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use crate::http::Webhook;
 use crate::kafka::Producer;
-use crate::mqtt::Bridge;
+use crate::link::Route;
+use crate::mqtt::{Bridge, Session};
+use crate::pace::Pace;
 use crate::protocol::Protocol;
 use crate::{Destination, Invalid, Link};
 
@@ -23,33 +28,48 @@ pub struct Sender {
     client: Client,
     batch_max: usize,
     timeout: Duration,
+    rate: Option<NonZeroU32>,
+}
+
+/// The sink that a sender works for.
+#[derive(Debug, Clone)]
+pub struct Origin {
+    /// Its name.
+    pub sink: String,
+    /// The name by which bridges know its cluster.
+    pub cluster: String,
+    /// The number of partitions in that cluster, each of which has a link.
+    pub partitions: u16,
 }
 
 #[derive(Clone)]
-pub(crate) enum Client {
+enum Client {
     Http(Arc<Webhook>),
-    Kafka(Arc<Producer>),
+    Kafka(Arc<Producer>, Arc<Mutex<Pace>>),
     Mqtt(Arc<Bridge>),
 }
 
 impl Sender {
     /// Validates the destination, and connects at the first use. With TLS and no CA of its own, it reads the system's CA certificates from disk.
-    /// `cluster` is the name by which bridges know this cluster.
     ///
     /// # Errors
     /// As [`Destination::validate`], or the system has no CA certificates.
-    pub fn new(sink_name: &str, cluster: &str, destination: &Destination) -> Result<Self, Invalid> {
+    pub fn new(origin: &Origin, destination: &Destination) -> Result<Self, Invalid> {
         let (client, batch_default) = match destination.parse()? {
             Protocol::Http(target) => {
-                let webhook = Webhook::new(sink_name, target, destination)?;
+                let webhook = Webhook::new(&origin.sink, target, destination)?;
                 (Client::Http(Arc::new(webhook)), 1)
             }
             Protocol::Kafka(target) => {
                 let producer = Producer::new(target, destination)?;
-                (Client::Kafka(Arc::new(producer)), BATCH_DEFAULT)
+                let pace = Mutex::new(Pace::new(destination.rate, 1));
+                (
+                    Client::Kafka(Arc::new(producer), Arc::new(pace)),
+                    BATCH_DEFAULT,
+                )
             }
             Protocol::Mqtt(target) => {
-                let bridge = Bridge::new(sink_name, cluster, target, destination)?;
+                let bridge = Bridge::new(origin, target, destination)?;
                 (Client::Mqtt(Arc::new(bridge)), BATCH_DEFAULT)
             }
         };
@@ -57,6 +77,7 @@ impl Sender {
             client,
             batch_max: destination.batch.unwrap_or(batch_default) as usize,
             timeout: Duration::from_millis(destination.effective_timeout_ms().into()),
+            rate: destination.rate,
         })
     }
 
@@ -69,11 +90,25 @@ impl Sender {
     /// The link for the messages of one of the cluster's partitions.
     #[must_use]
     pub fn link(&self, partition: u16) -> Link {
-        Link::new(self.client.clone(), partition, self.timeout)
+        let route = match self.client.clone() {
+            Client::Http(webhook) => Route::Http(webhook, Mutex::new(Pace::new(self.rate, 1))),
+            Client::Kafka(producer, pace) => Route::Kafka(producer, pace),
+            Client::Mqtt(bridge) => {
+                Route::Mqtt(Box::new(Session::new(bridge, partition, self.rate)))
+            }
+        };
+        Link::new(route, self.timeout)
+    }
+
+    /// Learns Kafka's brokers before the first message is due, by when the servers of the URL may be down.
+    pub async fn prepare(&self) {
+        if let Client::Kafka(producer, _) = &self.client {
+            Box::pin(producer.discover(self.timeout)).await;
+        }
     }
 
     /// Checks the destination without delivering a message. An HTTP receiver gets an empty batch, Kafka is asked for the topic and a leader, and
-    /// an MQTT broker gets a CONNECT.
+    /// an MQTT broker gets two connections.
     ///
     /// # Errors
     /// A description of the problem, for the operator.
@@ -81,7 +116,7 @@ impl Sender {
         let timeout = self.timeout.min(PROBE_TIMEOUT_MAX);
         let result = match &self.client {
             Client::Http(webhook) => Box::pin(webhook.probe(timeout)).await,
-            Client::Kafka(producer) => Box::pin(producer.probe(timeout)).await,
+            Client::Kafka(producer, _) => Box::pin(producer.probe(timeout)).await,
             Client::Mqtt(bridge) => Box::pin(bridge.probe(timeout)).await,
         };
         result.map_err(|failure| failure.reason)

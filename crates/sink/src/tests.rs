@@ -9,6 +9,7 @@ mod kafka;
 mod kafka_server;
 mod mqtt;
 mod mqtt_server;
+mod suspects;
 mod tls;
 mod web_server;
 
@@ -21,7 +22,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use crate::stream::Stream;
-use crate::{Destination, Event, Failure, FailureKind, Link, Sender};
+use crate::{Destination, Event, Failure, FailureKind, Link, Origin, Sender};
 
 const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 
@@ -73,18 +74,37 @@ fn destination(url: &str) -> Destination {
 }
 
 fn sender(destination: &Destination) -> Sender {
-    Sender::new("orders", "ours", destination).unwrap()
+    let origin = Origin {
+        sink: "orders".to_owned(),
+        cluster: "ours".to_owned(),
+        partitions: 8,
+    };
+    Sender::new(&origin, destination).unwrap()
 }
 
 /// Sends `events` until all are accepted or an attempt fails. The accepted ones are removed.
 async fn deliver(link: &mut Link, events: &mut &[Event]) -> Result<(), Failure> {
     while !events.is_empty() {
-        let outcome = link.send(events).await;
+        let outcome = match link.suspects(&events[0]) {
+            true => link.examine(events).await,
+            false => link.send(events).await,
+        };
         *events = &events[outcome.accepted..];
         outcome.failure.map_or(Ok(()), Err)?;
         assert!(outcome.accepted > 0);
     }
     Ok(())
+}
+
+/// Delivers as a sink does, until an attempt ends in something else than a closed connection.
+async fn insist(link: &mut Link, events: &mut &[Event]) -> Result<(), Failure> {
+    for _ in 0..30 {
+        match deliver(link, events).await {
+            Err(failure) if failure.kind == FailureKind::Closed => {}
+            result => return result,
+        }
+    }
+    panic!("the link comes to no result");
 }
 
 impl Sender {

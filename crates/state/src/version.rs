@@ -47,7 +47,7 @@ impl Version {
     /// deletes, and scheduled messages.
     pub const FIFTH: Self = Self(5);
 
-    /// Release 0.5.0. It enables nothing beyond the fifth yet.
+    /// Release 0.5.0. It adds the rate limit of a sink.
     pub const SIXTH: Self = Self(6);
 
     /// The newest format that this release reads and writes.

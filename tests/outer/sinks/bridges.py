@@ -22,6 +22,8 @@ def run(suite, magpie, only, is_long):
         "bridge: nodes on both sides are killed": (under_faults, 100_000 if is_long else 20_000),
         "bridge: two clusters that bridge to each other do not loop": (both_ways,),
         "bridge: Mosquitto with a client certificate, a login, an ACL and a size limit": (strict_mosquitto,),
+        "bridge: Mosquitto with one connection per login is named, and loses nothing": (one_connection,),
+        "bridge: the messages on which Mosquitto closes an MQTT 3.1.1 connection are named and skipped": (blocking_messages,),
     }
     for name, (case, *arguments) in cases.items():
         if only in name:
@@ -135,8 +137,44 @@ def strict_mosquitto(magpie):
             # Mosquitto takes neither the first nor the last.
             for topic, payload in [("allowed/a", b"x" * 2000), ("allowed/a", b"x"), ("allowed/\x01", b"x")]:
                 client.publish(topic, payload, 1)
-            wait_until("two dead letters", WITHIN_S, lambda: [operator.status("cloud")[name] for name in ("delivered", "dead_letters")] == [1, 2], every=0.2)
+            # It only closes the connection on the last, so messages of other topics must show that it works.
+            for number in range(50):
+                client.publish(f"allowed/{number}", b"x", 1)
+            wait_until("two dead letters", WITHIN_S, lambda: [operator.status("cloud")[name] for name in ("delivered", "dead_letters")] == [51, 2], every=0.2)
             client.publish("denied", b"x", 1)
             wait_until("the refusal is shown", WITHIN_S, lambda: operator.status("cloud")["refused"], every=0.2)
             shown = operator.sink("list") + operator.sink("list", "--json") + cluster.nodes[0].log.read_text()
             check("NotAuthorized" in shown and "hunter2" not in shown and "PRIVATE KEY" not in shown, shown)
+
+
+def one_connection(magpie):
+    with Cluster(magpie, count=1) as cluster, contextlib.closing(Paho(cluster.nodes[0].mqtt, 5)) as client:
+        operator = Operator(magpie, cluster)
+        with servers.mosquitto(cluster.home, "use_username_as_clientid true") as port:
+            add = ("add", "cloud", "--filter", "#", "--url", f"mqtt://127.0.0.1:{port}", "--username", "ann")
+            operator.refused("use_username_as_clientid", *add)
+            operator.sink(*add, "--no-probe")
+            operator.sink("pause", "cloud")
+            for number in range(400):
+                client.publish(f"chat/u{number % 40}@example.com", b"x", 1)
+            operator.sink("resume", "cloud")
+            wait_until("the cause is named", WITHIN_S, lambda: "only one connection" in (operator.status("cloud")["last_error"] or ""), every=0.2)
+            wait_until("all are delivered", WITHIN_S, lambda: operator.status("cloud")["lag_messages"] == 0, every=0.2)
+            check(operator.status("cloud")["delivered"] == 400, f"messages were given up: {operator.status('cloud')}")
+
+
+def blocking_messages(magpie):
+    with Cluster(magpie, count=1) as cluster, contextlib.closing(Paho(cluster.nodes[0].mqtt, 5)) as client:
+        operator = Operator(magpie, cluster)
+        with servers.mosquitto(cluster.home, "max_packet_size 1000", "retain_available false") as port:
+            operator.sink("add", "cloud", "--filter", "#", "--url", f"mqtt://127.0.0.1:{port}", "--mqtt-version", "3.1.1")
+            for delivered, (topic, payload, retain) in enumerate([("large", b"x" * 2000, False), ("retained", b"x", True)]):
+                operator.sink("pause", "cloud")
+                for number in range(41):
+                    client.publish(topic, *((payload, 1, retain) if number == 20 else (b"x", 1)))
+                operator.sink("resume", "cloud")
+                wait_until("the sink is refused", WITHIN_S, lambda: (it := operator.status("cloud"))["refused"] and it["blocking"] and it["lag_messages"] == 21, every=0.2)
+                [blocking] = operator.status("cloud")["blocking"]
+                check(blocking["topic"] == topic, f"{blocking} is blamed")
+                operator.sink("skip", "cloud", blocking["id"])
+                wait_until("the rest is delivered", WITHIN_S, lambda total=40 * (delivered + 1): operator.status("cloud")["delivered"] == total, every=0.2)

@@ -68,3 +68,17 @@ pub(super) fn sink_gets_all(record: &Record, found: &mut Found) {
         }
     }
 }
+
+/// A receiver that merely fails, or closes connections, loses no message.
+pub(super) fn sink_gives_up_nothing_else(record: &Record, found: &mut Found) {
+    for id in record
+        .dead_letters
+        .iter()
+        .filter(|it| !rejects(&record.plan, **it))
+    {
+        found.add(
+            "a sink gives up no message that its receiver would take",
+            id,
+        );
+    }
+}

@@ -9,8 +9,8 @@ use fastrand::Rng;
 
 use super::{
     Action, Bridge, CHAT, CHATS, Call, Change, EXPIRE_WITHIN, GROUPS, LIVE, Leave, Mark,
-    OPEN_CHATS, Plan, Profile, QUEUE_LIMIT, Right, Role, Rule, STATE, ShareGroup, Sink, Step,
-    USERS,
+    OPEN_CHATS, Outage, Plan, Profile, QUEUE_LIMIT, Right, Role, Rule, STATE, ShareGroup, Sink,
+    Step, USERS,
 };
 use crate::hooks::SIZES;
 use crate::workload::moderator;
@@ -253,6 +253,11 @@ impl Generator {
                     Some(Bridge::Cluster),
                 ],
             ),
+            bridge_outage: pick(
+                &mut rng,
+                &[Outage::Refuses, Outage::Closes, Outage::LimitsSessions],
+            ),
+            sink_rate: pick(&mut rng, &[None, None, Some(20)]),
             share_group: pick(&mut rng, &groups),
             // Idempotency keys are kept for up to 20 minutes.
             empty_within_s: match rng.u8(..100) {

@@ -45,7 +45,7 @@ pub(crate) async fn set_up(world: &World) {
             Some(_) => (format!("mqtt://{CLIENTS}:{}", other_broker::PORT), 8),
             None => (format!("http://{CLIENTS}:{}/", receiver::PORT), 3),
         };
-        let sink = json!({"url": url, "filters": [CHATS], "batch": batch, "probe": false});
+        let sink = json!({"url": url, "filters": [CHATS], "batch": batch, "rate": plan.sink_rate, "probe": false});
         Request::new("POST", "sinks/archive")
             .with(sink)
             .insist(world)

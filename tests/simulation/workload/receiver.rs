@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use turmoil::net::TcpListener;
 
-use crate::plan::{Bridge, Plan, Sink};
+use crate::plan::{Bridge, Outage, Plan, Sink};
 use crate::record::MessageId;
 use crate::story::{count, tell};
 use crate::world::World;
@@ -21,7 +21,8 @@ use crate::world::World;
 pub(super) const PORT: u16 = 80;
 
 pub(crate) fn rejects(plan: &Plan, message: MessageId) -> bool {
-    plan.sink == Some(Sink::Rejecting) && plan.bridge != Some(Bridge::V3) && message.0 % 11 == 5
+    let can_reject = plan.bridge != Some(Bridge::V3) || plan.bridge_outage != Outage::Refuses;
+    plan.sink == Some(Sink::Rejecting) && can_reject && message.0 % 11 == 5
 }
 
 pub(crate) async fn serve(world: Rc<World>) {

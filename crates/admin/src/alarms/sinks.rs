@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use magpie_cluster::{Cluster, SinkStatus, Status};
+use magpie_cluster::{BlockingMessage, Cluster, SinkStatus, Status};
+use magpie_failpoint::wall_ms;
 use magpie_state::{Sink, SinkPause};
 
 use super::{Alarm, Severity};
@@ -11,6 +12,8 @@ use super::{Alarm, Severity};
 const REPORTS_WITHIN: Duration = Duration::from_millis(2200);
 /// The age of a backlog that raises a warning.
 const LAG_MS_MAX: u64 = 300_000;
+/// The same for the time that one message fails, if its failures look temporary.
+const BLOCKED_MS_MAX: u64 = 30_000;
 
 pub(crate) async fn of_sinks(cluster: &Cluster, status: &Status) -> Vec<Alarm> {
     if !status
@@ -47,7 +50,25 @@ fn of_sink(sink: &Sink, report: Option<&SinkStatus>) -> Vec<Alarm> {
     let refusal = report
         .filter(|it| it.is_refused)
         .and_then(|it| it.last_error.as_ref());
+    let blocking = report.and_then(|it| it.blocking.first());
+    let blocking = blocking
+        .filter(|it| refusal.is_some() || wall_ms().saturating_sub(it.since_ms) > BLOCKED_MS_MAX);
     match &sink.pause {
+        None if let Some(BlockingMessage {
+            id, topic, error, ..
+        }) = blocking =>
+        {
+            raise(
+                if refusal.is_some() {
+                    Severity::Critical
+                } else {
+                    Severity::Warning
+                },
+                format!(
+                    "is refused by its receiver at message {id} on topic {topic:?} ({error}): it keeps retrying. If the receiver will never take that message, run magpie ctl sink skip {name} {id}"
+                ),
+            )
+        }
         None if let Some((_, why)) = refusal => raise(
             Severity::Critical,
             format!(
@@ -116,6 +137,7 @@ mod tests {
             is_failing: false,
             is_refused: false,
             last_error: None,
+            blocking: Vec::new(),
         };
         change(&mut status);
         let alarms = of_sink(&status.sink, Some(&status));
@@ -131,6 +153,19 @@ mod tests {
         );
         let refused = texts(|it| (it.is_refused, it.last_error) = (true, Some((0, "404".into()))));
         assert!(refused[0].starts_with("Sink db is refused by its receiver (404)"));
+        let blocked_for = |ms| {
+            texts(|it| {
+                it.blocking.push(BlockingMessage {
+                    partition: 0,
+                    id: "7".into(),
+                    topic: "a\nb".into(),
+                    since_ms: wall_ms() - ms,
+                    error: "500".into(),
+                });
+            })
+        };
+        assert!(blocked_for(0).is_empty());
+        assert!(blocked_for(60_000)[0].contains(r#"at message 7 on topic "a\nb" (500)"#));
         let both = texts(|it| {
             (it.sink.pause, it.sink.is_suspended) = (Some(SinkPause::Failed("401".into())), true)
         });

@@ -64,6 +64,14 @@ pub(super) fn routes() -> Vec<Route> {
             .parameter("name", NAME)
             .response(204, "The sink collects and sends messages.")
             .response(404, ABSENT),
+        Route::post("/sinks/{name}/skip", skip)
+            .scopes(&[Admin])
+            .audited("sink.skip")
+            .doc("skipSinkMessage", "Give up a message that blocks a sink, as a dead letter")
+            .parameter("name", NAME)
+            .response(204, "The message is a dead letter, and the sink continues behind it.")
+            .response(404, ABSENT)
+            .response(409, "The message does not block the sink at present."),
         Route::delete("/sinks/{name}", remove)
             .scopes(&[Admin])
             .audited("sink.remove")
@@ -119,6 +127,8 @@ pub struct Sink {
     pub username: Option<String>,
     /// `auto`, `5` or `3.1.1` for MQTT; otherwise null.
     pub mqtt_version: Option<String>,
+    /// The most messages a second on each connection; null without a limit.
+    pub rate: Option<u32>,
     /// The timeout of one attempt, in milliseconds.
     pub timeout_ms: u32,
     /// The budget of one copy of its backlog.
@@ -148,7 +158,7 @@ pub struct Sink {
     pub backlog_bytes: u64,
     /// The messages that the receiver has accepted.
     pub delivered: u64,
-    /// The messages that the receiver has rejected.
+    /// The messages that the receiver has rejected, or an operator has skipped.
     pub dead_letters: u64,
     /// The messages that it has missed while it was suspended.
     pub missed: u64,
@@ -161,6 +171,32 @@ pub struct Sink {
     pub last_error_ms: Option<u64>,
     /// Reasons why the sink may not get the intended messages.
     pub warnings: Vec<String>,
+    /// The messages that have failed when they were sent alone: at most one for each partition, the longest waiting first.
+    #[serde(default)]
+    pub blocking: Vec<BlockingMessage>,
+}
+
+/// A message behind which a partition's backlog waits, until the receiver accepts it or an operator skips it.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct BlockingMessage {
+    /// The message id.
+    pub id: String,
+    /// Its topic, up to 256 bytes of it.
+    pub topic: String,
+    /// When the partition's present leader first failed on it, as Unix time in milliseconds.
+    pub since_ms: u64,
+    /// The last failure.
+    pub error: String,
+}
+
+/// The message to give up.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Skip {
+    /// An id from the sink's `blocking`.
+    pub message_id: String,
 }
 
 async fn list(State(state): State<SharedState>) -> Result<Json<SinkList>, ApiError> {
@@ -239,6 +275,22 @@ async fn resume(
     no_content(&name, cluster.resume_sink(&name).await)
 }
 
+async fn skip(
+    State(state): State<SharedState>,
+    Path(name): Path<String>,
+    Body(Skip { message_id }): Body<Skip>,
+) -> Result<(StatusCode, Extension<Details>), ApiError> {
+    let what = "this is not a message id; magpie ctl sink list shows those that block the sink";
+    let id = message_id.trim().parse();
+    let id = id.map_err(|_| ApiError::bad_request(&what).field("message_id"))?;
+    let cluster = state.current_cluster().await?;
+    let status = no_content(&name, cluster.skip_message(&name, id).await)?;
+    Ok((
+        status,
+        Extension(Details(json!({ "message_id": id.to_string() }))),
+    ))
+}
+
 async fn remove(
     State(state): State<SharedState>,
     Path(name): Path<String>,
@@ -249,11 +301,9 @@ async fn remove(
 
 /// Tries the destination from this node.
 async fn probe(cluster: &Cluster, name: &str, destination: &Destination) -> Result<(), ApiError> {
-    let (name, cluster, destination) =
-        (name.to_owned(), cluster.bridge_name(), destination.clone());
+    let (origin, destination) = (cluster.sink_origin(name), destination.clone());
     // This may read the system's CA files.
-    let sender =
-        tokio::task::spawn_blocking(move || Sender::new(&name, &cluster, &destination)).await;
+    let sender = tokio::task::spawn_blocking(move || Sender::new(&origin, &destination)).await;
     let sender = sender.map_err(|error| ApiError::unavailable(&error))??;
     sender.probe().await.map_err(|why| {
         let what = format!(
@@ -290,6 +340,9 @@ fn refusal(name: &str, error: SinkError) -> ApiError {
             ApiError::bad_request(&error).field(field)
         }
         SinkError::Exists => ApiError::new(StatusCode::CONFLICT, error.to_string()).field("name"),
+        SinkError::NotBlocking => {
+            ApiError::new(StatusCode::CONFLICT, error.to_string()).field("message_id")
+        }
         SinkError::NotFound => ApiError::not_found(format!("there is no sink \"{name}\"")),
         SinkError::Cluster(error) => error.into(),
     }
@@ -355,6 +408,7 @@ fn describe(cluster: &Cluster, status: SinkStatus, skipped: u64) -> Sink {
         topic_prefix: destination.topic_prefix,
         username: destination.username,
         mqtt_version: name_of(destination.mqtt_version),
+        rate: destination.rate.map(Into::into),
         timeout_ms: destination.timeout_ms,
         bytes_max: sink.bytes_max,
         dead_letter_topic: sink.dead_letter_topic,
@@ -375,5 +429,11 @@ fn describe(cluster: &Cluster, status: SinkStatus, skipped: u64) -> Sink {
         last_error,
         last_error_ms,
         warnings,
+        blocking: Vec::from_iter(status.blocking.into_iter().map(|it| BlockingMessage {
+            id: it.id,
+            topic: it.topic,
+            since_ms: it.since_ms,
+            error: it.error,
+        })),
     }
 }

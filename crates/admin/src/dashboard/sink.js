@@ -54,6 +54,7 @@ export function edit(sink = NEW_SINK) {
       time,
       make('details', {}, make('summary', {}, 'More options'),
         field('Batch size', { name: 'batch', type: 'number', value: sink.batch, hint: 'Without it, an HTTP request holds one event instead of an array.' }),
+        field('Rate limit', { name: 'rate', type: 'number', value: sink.rate, hint: 'The most messages a second on each connection.' }),
         amount('Backlog budget', 'budget', sink.bytes_max, SIZES),
         field('Timeout in seconds', { name: 'timeout', type: 'number', step: 'any', value: sink.timeout_ms / 1000 }),
         isNew && field('Dead-letter topic', { name: 'dead_letter_topic', placeholder: '$events/dead-letters/NAME' }),
@@ -108,6 +109,8 @@ function settings(given, sink) {
     // The URL that is shown lacks its query.
     url: given.url === sink.url ? undefined : given.url.trim(),
     batch: Number(given.batch),
+    // A node of an earlier release does not know this field.
+    rate: given.rate || sink.rate ? Number(given.rate) : undefined,
     bytes_max: amountOf(given, 'budget'),
     timeout_ms: given.timeout ? Math.round(given.timeout * 1000) : undefined,
     ca: given.ca.trim() || undefined,

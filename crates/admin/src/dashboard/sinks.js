@@ -1,4 +1,4 @@
-// Sinks: the list with lag and errors, and pausing, resuming and removing a sink.
+// Sinks: the list with lag and errors, and pausing, resuming, unblocking and removing a sink.
 
 import { ask, every, one } from './api.js';
 import { dialog } from './dialog.js';
@@ -34,6 +34,7 @@ export function show(main, { query, signal }) {
       { title: '', is: 'do', cell: (sink) => [
         sink.pause_reason === null && offer('Pause', pause, sink),
         (sink.pause_reason !== null || sink.suspended) && offer('Resume', resume, sink),
+        sink.blocking.length > 0 && offer('Skip a message', skip, sink),
         offer('Edit', edit, sink),
         offer('Remove', remove, sink, 'quiet danger'),
       ] },
@@ -60,6 +61,7 @@ function state(sink) {
     sink.pause_reason !== null && `Reason: ${sink.pause_reason}`,
     sink.suspended && 'Its budget is used up: it misses new messages until it is resumed.',
     sink.refused && 'The receiver refuses it. It keeps retrying.',
+    sink.blocking.length > 0 && `It waits for message ${sink.blocking[0].id} on topic ${sink.blocking[0].topic}.`,
     sink.skipped > 0 && `It has skipped ${some(sink.skipped, 'message')} with QoS 0 or a direct topic.`,
     sink.missed > 0 && `It has missed ${some(sink.missed, 'message')}.`,
     sink.reading_history && 'It is sending history, which the lag does not count.',
@@ -90,6 +92,18 @@ function resume(sink) {
     text: `It sends its backlog of ${some(sink.lag_messages, 'message')} and all new messages to ${sink.url}.`,
     yes: 'Resume',
     submit: () => ask(`${one('sinks', sink.name)}/resume`, { method: 'POST' }),
+  });
+}
+
+/** @param {Sink} sink */
+function skip(sink) {
+  const [{ id, topic, error }] = sink.blocking;
+  return dialog({
+    title: `Skip message ${id}?`,
+    text: `${sink.name} cannot deliver it on topic ${topic}: ${error}. It becomes a dead letter, which is kept only if something takes ${sink.dead_letter_topic}.`,
+    yes: 'Skip',
+    isDangerous: true,
+    submit: () => ask(`${one('sinks', sink.name)}/skip`, { method: 'POST', body: { message_id: id } }),
   });
 }
 

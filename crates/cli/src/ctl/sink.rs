@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use bytesize::ByteSize;
 use clap::{ArgGroup, Args, Subcommand};
-use magpie_admin::api::sinks::{Sink, SinkList};
+use magpie_admin::api::sinks::{BlockingMessage, Sink, SinkList, Skip};
 use magpie_audit::escape;
 use serde_json::{Value, json};
 
@@ -20,6 +20,7 @@ use options::{Options, Setting};
 
 /// Covers the test of the destination, and the wait for all partitions.
 const CHANGE_WITHIN: Duration = Duration::from_secs(40);
+const BLOCKING_SHOWN_MAX: usize = 8;
 
 /// The sink command to run.
 #[derive(Args, Debug)]
@@ -71,6 +72,13 @@ enum Command {
         /// The name of the sink
         name: String,
     },
+    /// Give up a message that blocks a sink, as a dead letter
+    Skip {
+        /// The name of the sink
+        name: String,
+        /// The id of the message, as `sink list` shows it
+        message_id: String,
+    },
     /// Remove a sink, and delete its backlog; on a terminal, the command asks first
     Remove {
         /// The name of the sink
@@ -115,6 +123,7 @@ impl SinkArgs {
                 node.post(&format!("{}/resume", path(name)))?;
                 (name, "resumed")
             }
+            Command::Skip { name, message_id } => return skip(node, name, message_id, json),
             Command::Remove { name, yes } => {
                 remove(node, name, *yes)?;
                 (name, "removed")
@@ -207,6 +216,22 @@ fn print_notes(sink: &Sink) {
     if sink.refused && sink.pause_reason.is_none() {
         println!("{name} is refused by its receiver, and keeps retrying");
     }
+    for BlockingMessage {
+        id, topic, error, ..
+    } in sink.blocking.iter().take(BLOCKING_SHOWN_MAX)
+    {
+        println!(
+            "{name} waits for message {id} on topic {}: {}. If the receiver will never take it, run `magpie ctl sink skip {name} {id}`",
+            escape(topic),
+            escape(error)
+        );
+    }
+    if let more @ 1.. = sink.blocking.len().saturating_sub(BLOCKING_SHOWN_MAX) {
+        println!("{name} waits for {more} more messages in other partitions, which --json shows");
+    }
+    if let Some(rate) = sink.rate {
+        println!("{name} sends at most {rate} messages a second on each connection");
+    }
     if sink.skipped > 0 {
         println!(
             "{name} has skipped {} matching messages, because they had QoS 0 or a topic in direct_filters",
@@ -224,6 +249,20 @@ fn print_notes(sink: &Sink) {
     if !sink.complete {
         println!("the figures of {name} are too low, because a partition did not respond");
     }
+}
+
+fn skip(node: &NodeHttp, name: &str, message_id: &str, json: bool) -> anyhow::Result<()> {
+    let body = Skip {
+        message_id: message_id.to_owned(),
+    };
+    node.send(Method::POST, &format!("{}/skip", path(name)), &body)?;
+    match json {
+        true => println!("{:#}", json!({ "sink": name, "skipped": message_id })),
+        false => {
+            println!("message {message_id} is a dead letter now, and the sink {name} continues")
+        }
+    }
+    Ok(())
 }
 
 fn remove(node: &NodeHttp, name: &str, yes: bool) -> anyhow::Result<()> {

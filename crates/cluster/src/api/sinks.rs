@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use futures::future::{BoxFuture, join_all};
-use magpie_codec::{TopicFilter, TopicName};
+use magpie_codec::{MessageId, TopicFilter, TopicName};
 use magpie_failpoint::wall_ms;
-use magpie_sink::Destination;
+use magpie_sink::{Destination, Origin};
 use magpie_state::control::{ControlCommand, Requirement};
 use magpie_state::{
     SINK_BYTES_DEFAULT, SINK_BYTES_MIN, SINK_FILTERS_MAX, Sink, SinkChange, SinkDestination,
@@ -64,6 +64,11 @@ pub enum SinkError {
     /// No sink has this name.
     #[error("there is no sink of this name")]
     NotFound,
+    /// The message is not among those that [block](SinkStatus::blocking) the sink.
+    #[error(
+        "this message does not block the sink at present, so it was not skipped; magpie ctl sink list shows those that do"
+    )]
+    NotBlocking,
     /// After [`Error::Unknown`], the change may still take effect.
     #[error(transparent)]
     Cluster(#[from] Error),
@@ -103,6 +108,12 @@ impl Cluster {
         sinks::bridge_name(&self.inner.control)
     }
 
+    /// Describes a sink of this name to a sender, for a probe.
+    #[must_use]
+    pub fn sink_origin(&self, name: &str) -> Origin {
+        sinks::origin(&self.inner.control, name)
+    }
+
     /// Checks that a destination is valid, and that all nodes can use it.
     ///
     /// # Errors
@@ -110,10 +121,16 @@ impl Cluster {
     pub fn check_destination(&self, destination: &Destination) -> Result<(), SinkError> {
         let checked = destination.validate();
         checked.map_err(|error| invalid(error.field, error.to_string()))?;
-        match destination.needs_format_5() && !self.allows(Requirement::BRIDGES.version) {
-            true => Err(Error::TooNew(Requirement::BRIDGES).into()),
-            false => Ok(()),
-        }
+        let requirements = [
+            (destination.needs_format_5(), Requirement::BRIDGES),
+            (destination.rate.is_some(), Requirement::SINK_RATE),
+        ];
+        let mut unmet = requirements
+            .into_iter()
+            .filter(|it| it.0 && !self.allows(it.1.version));
+        unmet
+            .next()
+            .map_or(Ok(()), |it| Err(Error::TooNew(it.1).into()))
     }
 
     /// Checks a sink as [`add_sink`](Self::add_sink) does, without any request.
@@ -205,6 +222,28 @@ impl Cluster {
     /// See [`SinkError`].
     pub fn resume_sink<'a>(&'a self, name: &'a str) -> Changed<'a> {
         self.change_sink(name, SinkChange::Resume)
+    }
+
+    /// Makes a message that blocks a sink a dead letter.
+    ///
+    /// # Errors
+    /// See [`SinkError`].
+    pub fn skip_message<'a>(&'a self, name: &'a str, id: MessageId) -> Changed<'a> {
+        Box::pin(async move {
+            let control = &self.inner.control;
+            let mut sinks = status::collect(control).await.into_iter();
+            let status = sinks
+                .find(|it| it.sink.name == name)
+                .ok_or(SinkError::NotFound)?;
+            let blocking = status
+                .blocking
+                .into_iter()
+                .find(|it| it.id == id.to_string());
+            let skipping = blocking
+                .ok_or(SinkError::NotBlocking)?
+                .skip(control, status.sink.id);
+            skipping.await?.then_some(()).ok_or(SinkError::NotBlocking)
+        })
     }
 
     /// Removes a sink with its backlog.

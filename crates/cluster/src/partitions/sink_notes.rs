@@ -1,6 +1,8 @@
 //! What a partition's leader remembers of a sink between two reports. It is not replicated.
 
+use magpie_codec::MessageId;
 use magpie_state::partition::SinkCursor;
+use tokio_util::sync::CancellationToken;
 
 #[derive(Clone, Default)]
 pub(crate) struct SinkNotes {
@@ -10,8 +12,23 @@ pub(crate) struct SinkNotes {
     pub(crate) is_refused: bool,
     /// Its time in Unix milliseconds, and its text.
     pub(crate) last_error: Option<(u64, String)>,
+    pub(crate) blocked: Option<Blocked>,
     /// The last result, with the cursor and the size of the series for which it holds.
     pub(crate) measured: Option<((SinkCursor, u64), Backlog)>,
+}
+
+/// The next message, which has failed when it was sent alone.
+#[derive(Clone)]
+pub(crate) struct Blocked {
+    pub(crate) id: MessageId,
+    /// Shortened if it is very long.
+    pub(crate) topic: String,
+    pub(crate) since_ms: u64,
+    pub(crate) error: String,
+    /// An operator has ordered the delivery to give it up.
+    pub(crate) skip: CancellationToken,
+    /// Its dead letter is committed.
+    pub(crate) skipped: CancellationToken,
 }
 
 /// The messages behind a sink's cursor.

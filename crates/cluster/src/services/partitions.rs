@@ -162,6 +162,13 @@ impl proto::partitions_server::Partitions for PartitionService {
         self.answer(request).await
     }
 
+    async fn skip_message(
+        &self,
+        request: Request<proto::SkipMessageRequest>,
+    ) -> Result<Response<proto::SkipMessageReply>, Status> {
+        self.answer(request).await
+    }
+
     async fn erasure_record(
         &self,
         request: Request<proto::ErasureRecordRequest>,

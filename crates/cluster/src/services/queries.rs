@@ -40,6 +40,7 @@ questions! {
     HistoryExportRequest -> HistoryExportReply: history_export, crate::history::export::serve;
     HistoryStatusRequest -> HistoryStatusReply: history_status, crate::history::serve_status;
     SinkStatusRequest -> SinkStatusReply: sink_status, crate::sinks::status::serve;
+    SkipMessageRequest -> SkipMessageReply: skip_message, crate::sinks::blocked::serve_skip;
     SinkSkipsRequest -> SinkSkipsReply: sink_skips, crate::sinks::status::serve_skips;
     ErasureStatusRequest -> ErasureStatusReply: erasure_status, crate::erasure::lead::serve_status;
     ErasureRecordRequest -> ErasureRecordReply: erasure_record, crate::erasure::record::serve;

@@ -17,13 +17,14 @@ use magpie_state::partition::{
 use magpie_state::{PartitionId, SinkChange};
 use tokio::time::Instant;
 
+use super::batch_limit::BatchLimit;
 use super::outlet::Outlet;
 use super::page::{Page, PageReader};
 use super::{RETRY_AFTER, Sinks, dead_letter, status};
 use crate::history::blocking;
 use crate::partitions::archive::Archive;
 use crate::partitions::replica_task::{Partition, propose};
-use crate::partitions::sink_notes::SinkNotes;
+use crate::partitions::sink_notes::{Blocked, SinkNotes};
 
 /// The least interval between commits of the cursor. A new leader repeats the messages of about this time.
 const COMMIT_EVERY: Duration = Duration::from_millis(200);
@@ -35,8 +36,8 @@ const READ_PAUSE: Duration = Duration::from_millis(10);
 const BATCH_PAUSE: Duration = Duration::from_millis(20);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// A batch that was halved doubles after this many accepted requests.
-const GROW_AFTER: u32 = 4;
+/// The pages behind the present one in which a link may look for a witness.
+const PAGES_AHEAD: usize = 4;
 /// This many rejected messages in a row pause the sink.
 const REJECTIONS_MAX: u32 = 100;
 
@@ -55,10 +56,8 @@ pub(super) struct Delivery<'a> {
     /// Whether any message lies between them.
     has_passed_messages: bool,
     committed_at: Instant,
-    /// The present limit of a batch, which a rejection halves.
-    batch: usize,
-    /// The number of requests accepted since that limit changed.
-    accepted: u32,
+    batch: BatchLimit,
+    blocked: Option<Blocked>,
     backoff: Duration,
 }
 
@@ -96,8 +95,8 @@ impl<'a> Delivery<'a> {
             delivered: 0,
             has_passed_messages: false,
             committed_at: Instant::now(),
-            batch: usize::MAX,
-            accepted: 0,
+            batch: BatchLimit::NONE,
+            blocked: None,
             backoff: Duration::ZERO,
         };
         // Prometheus sees the first increase only if the counter was 0 before.
@@ -148,32 +147,65 @@ impl<'a> Delivery<'a> {
     async fn deliver_page(&mut self, link: &mut Link, batch_max: usize, upto: u64) -> Option<Next> {
         let outlet = self.outlet;
         let _permit = outlet.senders.acquire().await.ok()?;
-        let page = match self.read(upto, batch_max).await {
+        let page = match self
+            .read(self.cursor.clone(), self.window_end, upto, batch_max)
+            .await
+        {
             Ok(page) => page,
             Err(error) => return Some(Next::Retry(format!("cannot read the backlog: {error}"))),
         };
         self.window_end = page.window_end();
         let (read_at, mut done) = (Instant::now(), 0);
         while done < page.len() {
-            if let Some(rest) = outlet.held_for() {
-                return Some(Next::Hold(rest));
-            }
             if outlet.is_closed() || (done > 0 && read_at.elapsed() > PAGE_LIFETIME) {
                 return Some(Next::Continue);
             }
-            let count = self.batch.min(batch_max).min(page.len() - done);
+            let count = self.batch.get().min(batch_max).min(page.len() - done);
             let Some(events) = page.events(&self.archive, done..done + count) else {
                 return Some(Next::Continue);
             };
-            let Outcome { accepted, failure } = link.send(events).await;
+            // The blocking message may have expired or been erased.
+            if self
+                .blocked
+                .as_ref()
+                .is_some_and(|it| it.id != events[0].id)
+            {
+                self.unblock();
+            }
+            if let Some(blocked) = self.blocked.clone().filter(|it| it.skip.is_cancelled()) {
+                let reason = format!("an operator skipped it: {}", blocked.error);
+                self.reject(&events[0], reason, page.cursor_after(done))
+                    .await?;
+                blocked.skipped.cancel();
+                done += 1;
+                continue;
+            }
+            if let Some(rest) = outlet.held_for() {
+                return Some(Next::Hold(rest));
+            }
+            let is_examined = link.suspects(&events[0]);
+            let count = if is_examined { 1 } else { count };
+            let sending = async {
+                match is_examined {
+                    true => {
+                        link.examine(&self.backlog(&page, done, &events[0], upto).await)
+                            .await
+                    }
+                    false => link.send(events).await,
+                }
+            };
+            let Some(Outcome { accepted, failure }) = self.unless_skipped(sending).await else {
+                continue;
+            };
             if accepted > 0 {
                 done += accepted;
                 self.accept(accepted as u64, page.cursor_after(done - 1));
             }
             let Some(Failure {
                 kind,
-                reason,
+                mut reason,
                 retry_after,
+                may_concern_message,
             }) = failure
             else {
                 self.commit_if_due().await?;
@@ -182,12 +214,25 @@ impl<'a> Delivery<'a> {
             if let Some(duration) = retry_after {
                 outlet.hold(duration);
             }
+            let is_retried = matches!(
+                kind,
+                FailureKind::Temporary | FailureKind::Closed | FailureKind::Refused
+            );
+            if is_retried
+                && may_concern_message
+                && accepted < count
+                && self.batch.fail(count - accepted)
+                && count == 1
+            {
+                reason = self.block(&events[0], reason);
+            }
             match kind {
+                FailureKind::Closed if is_examined => return Some(Next::Continue),
                 FailureKind::Temporary | FailureKind::Closed => return Some(Next::Retry(reason)),
                 FailureKind::Refused => return Some(Next::Refused(reason)),
                 FailureKind::Gone => return Some(Next::Pause(reason)),
                 FailureKind::RejectedBatch if count - accepted > 1 => {
-                    (self.batch, self.accepted) = ((count - accepted) / 2, 0);
+                    self.batch.halve(count - accepted);
                 }
                 FailureKind::RejectedBatch | FailureKind::RejectedEvent => {
                     if outlet.rejections.fetch_add(1, Ordering::Relaxed) >= REJECTIONS_MAX {
@@ -213,15 +258,39 @@ impl<'a> Delivery<'a> {
         })
     }
 
-    async fn read(&self, upto: u64, batch_max: usize) -> Result<Page, magpie_history::Error> {
+    /// The `next` message, which is the page's event `done`, and some that follow it without a gap.
+    async fn backlog(&self, page: &Page, done: usize, next: &Event, upto: u64) -> Vec<Event> {
+        let (mut later, mut cursor) = (Vec::new(), page.end.clone());
+        while cursor.done < upto
+            && later.len() < PAGES_AHEAD
+            && let Ok(page) = self.read(cursor, 0, upto, 1).await
+        {
+            cursor = page.end.clone();
+            later.push(page);
+        }
+        let rest = std::iter::once((page, done + 1)).chain(later.iter().map(|it| (it, 0)));
+        let rest = rest.map_while(|(page, from)| page.events(&self.archive, from..page.len()));
+        std::iter::once(next)
+            .chain(rest.flatten())
+            .cloned()
+            .collect()
+    }
+
+    async fn read(
+        &self,
+        cursor: SinkCursor,
+        window_end: u64,
+        upto: u64,
+        batch_max: usize,
+    ) -> Result<Page, magpie_history::Error> {
         self.archive.follow(upto).await?;
         let reader = PageReader {
             archive: Arc::clone(&self.archive),
             outlet: Arc::clone(self.outlet),
             partition: self.partition,
             mark: self.sinks.control.mark(),
-            cursor: self.cursor.clone(),
-            window_end: self.window_end,
+            cursor,
+            window_end,
             batch_max,
         };
         blocking(move || reader.read()).await
@@ -230,10 +299,7 @@ impl<'a> Delivery<'a> {
     fn accept(&mut self, count: u64, cursor: SinkCursor) {
         (self.cursor, self.has_passed_messages) = (cursor, true);
         self.delivered += count;
-        self.accepted += 1;
-        if self.accepted == GROW_AFTER {
-            (self.batch, self.accepted) = (self.batch.saturating_mul(2), 0);
-        }
+        self.batch.advance();
         self.outlet.rejections.store(0, Ordering::Relaxed);
         self.recover();
     }
@@ -256,9 +322,36 @@ impl<'a> Delivery<'a> {
         (self.cursor, self.has_passed_messages) = (cursor, true);
         self.commit(1, letter.map(Arc::new)).await?;
         self.count("magpie_sink_dead_letters_total", 1);
+        self.batch.advance();
         self.recover();
         self.note_error(format!("message {} was rejected: {reason}", event.id));
         Some(())
+    }
+
+    /// Shows the message to the operator. Returns the reason with its id and topic.
+    fn block(&mut self, event: &Event, reason: String) -> String {
+        let blocked = self.blocked.get_or_insert_with(|| Blocked::by(event));
+        let named = format!(
+            "message {} on topic {:?} waits: {reason}",
+            blocked.id, blocked.topic
+        );
+        blocked.error = reason;
+        self.note(|notes| notes.blocked.clone_from(&self.blocked));
+        named
+    }
+
+    fn unblock(&mut self) {
+        if self.blocked.take().is_some() {
+            self.note(|notes| notes.blocked = None);
+        }
+    }
+
+    /// Returns `None` as soon as an operator skips the blocking message.
+    async fn unless_skipped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        match &self.blocked {
+            Some(blocked) => blocked.skip.run_until_cancelled(work).await,
+            None => Some(work.await),
+        }
     }
 
     async fn back_off(&mut self, reason: String) -> Option<()> {
@@ -276,7 +369,7 @@ impl<'a> Delivery<'a> {
 
     async fn wait(&mut self, duration: Duration) -> Option<()> {
         self.commit_messages().await?;
-        self.outlet.sleep(duration).await;
+        self.unless_skipped(self.outlet.sleep(duration)).await;
         // A partitioned leader does not learn of its successor, and must not retry for ever.
         self.archive.group.read_index().await.ok().map(drop)
     }
@@ -340,6 +433,7 @@ impl<'a> Delivery<'a> {
 
     /// Ends a series of failures.
     fn recover(&mut self) {
+        self.unblock();
         if !std::mem::take(&mut self.backoff).is_zero() {
             self.note(|notes| (notes.is_failing, notes.is_refused) = (false, false));
         }

@@ -5,14 +5,13 @@ use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use magpie_codec::TopicFilter;
-use magpie_sink::{Destination, Sender};
+use magpie_sink::{Destination, Origin, Sender};
 use magpie_state::Sink;
 use magpie_state::partition::SinkRules;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::bridge_name;
 use crate::control::ControlPlane;
 use crate::partitions::groups::Groups;
 
@@ -44,18 +43,22 @@ pub(super) struct Outlet {
 }
 
 impl Outlet {
-    async fn open(sink: Sink, cluster: String) -> Self {
-        let (name, destination) = (sink.name.clone(), sink.destination.clone());
+    async fn open(sink: Sink, origin: Origin) -> Self {
+        let destination = sink.destination.clone();
         // This may read the system's CA files.
         let sender = magpie_task::spawn_blocking(move || {
-            let sender = Destination::from_bytes(&destination.0)
-                .and_then(|it| Sender::new(&name, &cluster, &it));
+            let sender =
+                Destination::from_bytes(&destination.0).and_then(|it| Sender::new(&origin, &it));
             sender.map_err(|invalid| invalid.to_string())
         });
         // The task fails only when the runtime is shutting down, which must not pause the sink.
         let Ok(sender) = sender.await else {
             return std::future::pending().await;
         };
+        if let Ok(sender) = sender.clone() {
+            // It ends within the sink's timeout.
+            magpie_task::spawn(async move { sender.prepare().await });
+        }
         Self {
             filters: sink.topic_filters().collect(),
             sink,
@@ -103,7 +106,7 @@ pub(super) async fn follow(
         });
         if let Some(sinks) = changed {
             groups.sink_skips().follow(&sinks.sinks);
-            let (rules, cluster) = (sinks.rules(), bridge_name(control));
+            let rules = sinks.rules();
             let mut running = Vec::new();
             for sink in sinks.sinks.into_iter().filter(|it| it.pause.is_none()) {
                 let same = known
@@ -112,7 +115,10 @@ pub(super) async fn follow(
                     .find(|it| it.sink.revision == sink.revision);
                 running.push(match same {
                     Some(same) => Arc::clone(same),
-                    None => Arc::new(Outlet::open(sink, cluster.clone()).await),
+                    None => {
+                        let origin = super::origin(control, &sink.name);
+                        Arc::new(Outlet::open(sink, origin).await)
+                    }
                 });
             }
             for old in &known.running {

@@ -18,7 +18,7 @@ use crate::partitions::archive::Archive;
 use crate::partitions::groups::Groups;
 use crate::partitions::query::unavailable;
 use crate::partitions::sink_notes::{Backlog, SinkNotes};
-use crate::proto;
+use crate::{BlockingMessage, proto};
 
 /// The timeout of one leader's report.
 const REPORT_WITHIN: Duration = Duration::from_secs(2);
@@ -54,6 +54,8 @@ pub struct SinkStatus {
     pub is_refused: bool,
     /// The latest error that a present leader has met, with its time in Unix milliseconds.
     pub last_error: Option<(u64, String)>,
+    /// The message that each blocked partition waits for, the longest waiting first.
+    pub blocking: Vec<BlockingMessage>,
 }
 
 /// Asks the leader of a partition once.
@@ -88,7 +90,14 @@ pub(crate) async fn collect(control: &ControlPlane) -> Vec<SinkStatus> {
             .iter()
             .filter_map(|it| Some((it.error_ms, it.error.clone()?)));
         let complete_partitions = parts.iter().filter(|it| it.is_complete).count();
+        let blocking = (0..).zip(&replies).filter_map(|(partition, reply)| {
+            let report = reply.as_ref()?.sinks.iter().find(|it| it.id == sink.id)?;
+            Some(BlockingMessage::of(partition, report.blocking.clone()?))
+        });
+        let mut blocking = Vec::from_iter(blocking);
+        blocking.sort_by_key(|it| it.since_ms);
         SinkStatus {
+            blocking,
             is_complete: complete_partitions == replies.len(),
             complete_partitions,
             lag_messages: sum(|it| it.messages),
@@ -197,6 +206,7 @@ fn report_on(archive: &Archive, sink: &SinkProgress) -> proto::SinkReport {
         missed: sink.missed,
         is_failing: notes.is_failing,
         is_refused: notes.is_refused,
+        blocking: notes.blocked.map(Into::into),
         error,
         error_ms: error_ms.unwrap_or(0),
     }

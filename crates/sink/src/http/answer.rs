@@ -49,6 +49,7 @@ impl Answer {
         let name = name.map(|it| format!(" {it}")).unwrap_or_default();
         Err(Failure {
             retry_after: self.retry_after,
+            may_concern_message: code != 429,
             ..kind.because(format!("the receiver answered {code}{name}{advice}"))
         })
     }

@@ -19,11 +19,14 @@ use crate::{Destination, Failure, FailureKind, Invalid, Sasl};
 
 /// The leaders are looked up again at this age, which finds new partitions.
 const LEADERS_AGE_MAX: Duration = Duration::from_secs(180);
-/// The next bootstrap server is asked too, if the previous ones have not answered within this time.
+/// The next server is asked too, if the previous ones have not answered within this time.
 const NEXT_SERVER_AFTER: Duration = Duration::from_millis(250);
+/// The most brokers that are asked for metadata beside the bootstrap servers.
+const LEARNED_MAX: usize = 16;
 
 pub(super) struct Brokers {
     topic: String,
+    bootstrap: Vec<String>,
     dialer: Dialer,
     sasl: Option<Sasl>,
     /// The lock is held during a look-up, so that concurrent sends share it.
@@ -33,7 +36,7 @@ pub(super) struct Brokers {
 }
 
 struct Discovery {
-    /// The bootstrap servers, beginning with the one that answered last.
+    /// The bootstrap servers and the brokers that the last response named, beginning with the one that gave it.
     servers: Vec<String>,
     leaders: Option<Arc<Leaders>>,
 }
@@ -61,6 +64,7 @@ impl Brokers {
     pub(super) fn new(target: Target, destination: &Destination) -> Result<Self, Invalid> {
         Ok(Self {
             topic: target.topic,
+            bootstrap: target.servers.clone(),
             dialer: Dialer::new(destination)?,
             sasl: destination.sasl.clone(),
             discovery: Mutex::new(Discovery {
@@ -89,8 +93,18 @@ impl Brokers {
                     Ok::<_, Failure>((at, self.ask(server, timeout).await?))
                 })
             });
-            let (at, addresses) = select_ok(lookups).await?.0;
-            discovery.servers.swap(0, at as usize);
+            let (at, (brokers, addresses)) = select_ok(lookups).await?.0;
+            let answering = discovery.servers.swap_remove(at as usize);
+            discovery.servers = vec![answering];
+            for server in self
+                .bootstrap
+                .iter()
+                .chain(brokers.iter().take(LEARNED_MAX))
+            {
+                if !discovery.servers.contains(server) {
+                    discovery.servers.push(server.clone());
+                }
+            }
             self.slots.lock().retain(|address, _| {
                 discovery.servers.contains(address)
                     || addresses.iter().flatten().any(|it| it == address)
@@ -133,11 +147,16 @@ impl Brokers {
         Ok(Lease { connection, slot })
     }
 
-    async fn ask(&self, server: &str, timeout: Duration) -> Result<Vec<Option<String>>, Failure> {
+    /// Returns the addresses of all brokers, and those of the leaders.
+    async fn ask(
+        &self,
+        server: &str,
+        timeout: Duration,
+    ) -> Result<(Vec<String>, Vec<Option<String>>), Failure> {
         let mut lease = self.lease(server, timeout).await?;
         let metadata = lease.connection.metadata(&self.topic).await?;
         lease.release(Duration::ZERO);
-        metadata.leaders(&self.topic)
+        Ok((metadata.brokers(), metadata.leaders(&self.topic)?))
     }
 }
 

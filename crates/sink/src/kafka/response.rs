@@ -118,6 +118,11 @@ pub(super) fn malformed() -> Failure {
 }
 
 impl Metadata {
+    /// The address of each broker.
+    pub(super) fn brokers(&self) -> Vec<String> {
+        self.brokers.values().cloned().collect()
+    }
+
     /// The address of each partition's leader.
     pub(super) fn leaders(self, topic: &str) -> Result<Vec<Option<String>>, Failure> {
         if let Some(error) = self

@@ -29,6 +29,8 @@ const CLUSTER_PROPERTY: &str = "magpie-cluster";
 
 pub(super) struct Connection {
     pub(super) terms: Terms,
+    /// Whether the broker has accepted a message.
+    pub(super) has_delivered: bool,
     reader: ReadHalf<Box<dyn Stream>>,
     writer: WriteHalf<Box<dyn Stream>>,
     decoder: Decoder,
@@ -53,14 +55,23 @@ pub(super) struct Terms {
     keep_alive: Duration,
 }
 
+/// The variable parts of CONNECT.
+#[derive(Clone, Copy)]
+pub(super) struct Greeting<'a> {
+    pub(super) version: ProtocolVersion,
+    pub(super) client_id: &'a Text,
+    /// Whether to send `magpie-want: bridge`.
+    pub(super) asks_name: bool,
+}
+
 impl Connection {
-    /// Returns `None` if the broker answers that it does not support the version.
+    /// Returns `None` if the broker answers that it does not support the version. A failure comes with whether a property may be its cause.
     pub(super) async fn open(
         stream: Box<dyn Stream>,
-        version: ProtocolVersion,
-        client_id: &Text,
+        greeting: Greeting<'_>,
         target: &Target,
-    ) -> Result<Option<Self>, Failure> {
+    ) -> Result<Option<Self>, (Failure, bool)> {
+        let version = greeting.version;
         let (reader, writer) = tokio::io::split(stream);
         let limits = Limits {
             packet_bytes_max: PACKET_BYTES_MAX,
@@ -68,6 +79,7 @@ impl Connection {
         };
         let mut this = Self {
             terms: Terms::new(version, None),
+            has_delivered: false,
             reader,
             writer,
             decoder: Decoder::client(version, limits),
@@ -78,26 +90,34 @@ impl Connection {
             awaits_ping: false,
             last_id: PacketId::MIN,
         };
-        this.queue(&connect(version, client_id, target));
+        this.queue(&connect(greeting, target));
         while this.unread.len() < 4 {
             let closed = "the broker closed the connection before CONNACK; check the port, whether it needs mqtts:// or a client certificate, and --mqtt-version";
             this.transfer()
                 .await
-                .map_err(|error| broken(&error, closed))?;
+                .map_err(|error| (broken(&error, closed), true))?;
         }
         // A broker without MQTT 5 answers in its own version.
         if let [0x20, 2 | 3, 0, 1, ..] = this.unread[..] {
             return Ok(None);
         }
-        let Packet::ConnAck(connack) = this.receive().await? else {
-            return Err(not_mqtt());
+        let Packet::ConnAck(connack) = this.receive().await.map_err(|it| (it, true))? else {
+            return Err((not_mqtt(), true));
         };
         let qos_max = connack.properties.as_ref().map(|it| it.maximum_qos);
         match connack.reason {
             ReasonCode::UnsupportedProtocolVersion => return Ok(None),
-            code if code.is_error() => return Err(failure::of_connack(code)),
+            code if code.is_error() => {
+                return Err((
+                    failure::of_connack(code),
+                    failure::may_concern_properties(code),
+                ));
+            }
             _ if qos_max == Some(QoS::AtMostOnce) => {
-                return Err(FailureKind::Refused.because("the broker does not support QoS 1"));
+                return Err((
+                    FailureKind::Refused.because("the broker does not support QoS 1"),
+                    false,
+                ));
             }
             _ => this.terms = Terms::new(version, Some(connack)),
         }
@@ -120,6 +140,17 @@ impl Connection {
             packet_id: Some(id),
             ..PublishHeader::default()
         };
+        // Such a cluster would close the connection with a reason code that also means overload.
+        let pairs = message
+            .properties
+            .as_ref()
+            .map_or(0, |it| it.user_properties.len());
+        let pairs_max = Limits::default().user_properties_max;
+        if self.terms.cluster.is_some() && pairs > pairs_max {
+            return Err(FailureKind::RejectedEvent.because(format!(
+                "with those of the bridge, the message has more than the {pairs_max} user properties that the other cluster accepts"
+            )));
+        }
         let max = self
             .terms
             .packet_bytes_max
@@ -139,9 +170,27 @@ impl Connection {
     /// The next PUBACK. It may be dropped at any time.
     pub(super) async fn acknowledgement(&mut self) -> Result<Ack, Failure> {
         loop {
+            if let Some(ack) = self.response().await? {
+                return Ok(ack);
+            }
+        }
+    }
+
+    /// Checks that the broker still serves a connection that has no message in flight.
+    pub(super) async fn ping(&mut self) -> Result<(), Failure> {
+        self.queue(&Packet::PingReq);
+        self.response().await.map(drop)
+    }
+
+    /// The next PUBACK, or `None` for a PINGRESP.
+    async fn response(&mut self) -> Result<Option<Ack>, Failure> {
+        loop {
             match self.receive().await? {
-                Packet::PubAck(ack) => return Ok(ack),
-                Packet::PingResp => self.awaits_ping = false,
+                Packet::PubAck(ack) => return Ok(Some(ack)),
+                Packet::PingResp => {
+                    self.awaits_ping = false;
+                    return Ok(None);
+                }
                 Packet::Disconnect(it) => return Err(failure::of_disconnect(it.reason)),
                 // Some brokers subscribe their clients to topics on their own.
                 Packet::Publish(_) => {}
@@ -247,7 +296,12 @@ impl Terms {
     }
 }
 
-fn connect(version: ProtocolVersion, client_id: &Text, target: &Target) -> Packet {
+fn connect(greeting: Greeting<'_>, target: &Target) -> Packet {
+    let Greeting {
+        version,
+        client_id,
+        asks_name,
+    } = greeting;
     let properties = ConnectProperties {
         user_properties: vec![(
             Text::from_static("magpie-want"),
@@ -264,7 +318,7 @@ fn connect(version: ProtocolVersion, client_id: &Text, target: &Target) -> Packe
         username: target.username.clone(),
         password: target.password.clone(),
         will: None,
-        properties: version.has_properties().then(|| Box::new(properties)),
+        properties: (asks_name && version.has_properties()).then(|| Box::new(properties)),
     }))
 }
 

@@ -30,6 +30,20 @@ pub(super) fn of_connack(code: ReasonCode) -> Failure {
     ))
 }
 
+/// False for the codes that name another cause. Repeating a wrong password, for one, may lock the login.
+pub(super) const fn may_concern_properties(code: ReasonCode) -> bool {
+    !matches!(
+        code,
+        BadUserNameOrPassword
+            | NotAuthorized
+            | Banned
+            | ServerUnavailable
+            | ServerBusy
+            | QuotaExceeded
+            | ConnectionRateExceeded
+    )
+}
+
 pub(super) fn of_puback(code: ReasonCode) -> Failure {
     let (kind, advice) = match code {
         // Mosquitto sends PacketTooLarge, which the specification does not list here.

@@ -3,7 +3,7 @@
 use magpie_codec::{
     ID_PROPERTY, Message, MessageProperties, SENDER_PROPERTY, TIME_PROPERTY, Text, TopicName,
 };
-use magpie_failpoint::wall_ms;
+use magpie_failpoint::{Size, wall_ms};
 
 use super::Bridge;
 use super::connection::Terms;
@@ -18,7 +18,7 @@ const VIA: &str = "magpie-via";
 /// bridge, and drop messages whose keys are equal.
 const LEFT_OUT: [&str; 4] = [ID_PROPERTY, TIME_PROPERTY, SENDER_PROPERTY, "magpie-key"];
 /// The payload limit of AWS IoT Core, which is the lowest of the well-known brokers.
-const SUSPECT_BYTES: usize = 128 << 10;
+const SUSPECT_BYTES: Size<usize> = Size::new(128 << 10, "suspect message", 1);
 
 /// Whether the message has come back to this cluster, or has come from the one that would receive it.
 pub(super) fn is_looping(event: &Event, bridge: &Bridge, terms: &Terms) -> bool {
@@ -63,7 +63,7 @@ pub(crate) fn suspicion(event: &Event) -> Option<&'static str> {
     if message.topic.as_str().contains([' ', '.']) {
         return Some("has a space or a dot in its topic, which NATS does not allow");
     }
-    (message.bytes() > SUSPECT_BYTES).then_some("is large, and probably exceeds its size limit")
+    (message.bytes() > SUSPECT_BYTES.get()).then_some("is large, and probably exceeds a size limit")
 }
 
 fn properties(event: &Event, bridge: &Bridge) -> Box<MessageProperties> {

@@ -8,11 +8,12 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use magpie_codec::PacketId;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::connection::{Connection, Terms, not_mqtt};
 use super::{Bridge, failure, message};
-use crate::outcome::{Accepted, within};
+use crate::outcome::Accepted;
+use crate::pace::Pace;
 use crate::{Event, Failure, FailureKind};
 
 /// No further message is sent after this time, so that the caller can commit its progress and look for erasures.
@@ -35,18 +36,37 @@ struct Pipeline<'a> {
 pub(super) async fn publish(
     bridge: &Bridge,
     connection: &mut Connection,
+    pace: &mut Pace,
     events: &[&Event],
     accepted: &mut Accepted,
     timeout: Duration,
 ) -> Result<Option<Failure>, Failure> {
-    let (mut pipeline, began) = (Pipeline::new(events), Instant::now());
-    pipeline.fill(bridge, connection, accepted);
-    while !pipeline.in_flight.is_empty() {
-        let ack = match within(timeout, connection.acknowledgement()).await {
+    let (mut pipeline, mut began, mut answered) = (Pipeline::new(events), None, Instant::now());
+    loop {
+        let may_send = pipeline.refusal.is_none()
+            && began.is_none_or(|it: Instant| it.elapsed() < SENDING_MAX);
+        if pipeline.in_flight.is_empty() {
+            answered = Instant::now();
+        }
+        let is_paced = may_send && pipeline.fill(bridge, connection, pace, accepted);
+        let is_waiting = !pipeline.in_flight.is_empty();
+        if is_waiting {
+            began.get_or_insert_with(Instant::now);
+        } else if !is_paced {
+            break;
+        }
+        let ack = tokio::select! {
+            biased;
+            ack = connection.acknowledgement(), if is_waiting => ack,
+            () = sleep_until(answered + timeout), if is_waiting => Err(unanswered(timeout)),
+            () = sleep_until(pace.next()), if is_paced => continue,
+        };
+        let ack = match ack {
             Ok(ack) => ack,
             // Some brokers disconnect after a refusal, which then is the better explanation.
             Err(failure) => return Err(pipeline.failure(accepted).unwrap_or(failure)),
         };
+        answered = Instant::now();
         let place = pipeline
             .in_flight
             .iter()
@@ -57,16 +77,21 @@ pub(super) async fn publish(
         if ack.reason.is_error() {
             pipeline.refuse(at, failure::of_puback(ack.reason));
         } else {
+            connection.has_delivered = true;
             accepted.insert(events[at].id);
             if can_be_overtaken(events[at], &connection.terms) {
                 pipeline.release_successor(at);
             }
         }
-        if pipeline.refusal.is_none() && began.elapsed() < SENDING_MAX {
-            pipeline.fill(bridge, connection, accepted);
-        }
     }
     Ok(pipeline.failure(accepted))
+}
+
+fn unanswered(timeout: Duration) -> Failure {
+    let reason = Failure::timed_out(timeout).reason;
+    FailureKind::Temporary.because(format!(
+        "{reason}; if it has a rate limit, set --rate below that"
+    ))
 }
 
 /// A MagpieMQ cluster refuses a retained message at its limit, and accepts the following ones.
@@ -94,7 +119,14 @@ impl<'a> Pipeline<'a> {
         }
     }
 
-    fn fill(&mut self, bridge: &Bridge, connection: &mut Connection, accepted: &mut Accepted) {
+    /// Returns whether an event waits only for the pace.
+    fn fill(
+        &mut self,
+        bridge: &Bridge,
+        connection: &mut Connection,
+        pace: &mut Pace,
+        accepted: &mut Accepted,
+    ) -> bool {
         while self.in_flight.len() < connection.terms.window
             && let Some(at) = self.ready.pop_front()
         {
@@ -103,6 +135,10 @@ impl<'a> Pipeline<'a> {
                 accepted.insert(event.id);
                 self.release_successor(at);
                 continue;
+            }
+            if pace.take(1) == 0 {
+                self.ready.push_front(at);
+                return true;
             }
             let too_long = || {
                 FailureKind::RejectedEvent.because("the topic is too long with the sink's prefix")
@@ -118,6 +154,7 @@ impl<'a> Pipeline<'a> {
                 Err(failure) => self.refuse(at, failure),
             }
         }
+        false
     }
 
     /// Early events go first, because the caller can commit only those that have no gap before them.

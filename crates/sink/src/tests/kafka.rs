@@ -2,8 +2,8 @@
 
 use super::kafka_server::start;
 use super::{
-    assert_failure, certificate, closed_port, deliver, destination, event, full_event, listener,
-    sender,
+    assert_failure, certificate, closed_port, deliver, destination, event, full_event, insist,
+    listener, sender,
 };
 use crate::FailureKind::{Closed, Refused, RejectedEvent, Temporary};
 use crate::kafka::record;
@@ -151,26 +151,36 @@ async fn a_record_on_which_event_hubs_closes_the_connection_is_rejected() {
         event(1, "a", vec![0; 1_040_000]),
         event(2, "a", vec![0; 1_046_400]),
         escaped,
-        event(4, "a", ""),
     ];
+    let events = Vec::from_iter(
+        events
+            .into_iter()
+            .chain((4..8).map(|it| event(it, "b", ""))),
+    );
     let rest = &mut &events[..];
-    for expected in [3, 2] {
-        for (kind, part) in [
-            (Closed, ""),
-            (Closed, ""),
-            (RejectedEvent, "1,046,528 bytes"),
-        ] {
-            assert_failure(&deliver(&mut link, rest).await, kind, part);
-        }
+    for expected in [6, 5] {
+        assert_failure(
+            &insist(&mut link, rest).await,
+            RejectedEvent,
+            "1,046,528 bytes",
+        );
         assert_eq!(rest.len(), expected);
         *rest = &rest[1..];
     }
     assert_eq!(deliver(&mut link, rest).await, Ok(()));
-    assert_eq!(records(&state.lock().batches), 2);
+    assert_eq!(records(&state.lock().batches), 5);
+
+    // Nothing shows that Kafka works, so this may be an outage.
+    let alone = [event(9, "a", vec![0; 1_046_400])];
+    assert_failure(
+        &insist(&mut link, &mut &alone[..]).await,
+        Refused,
+        "accepts others",
+    );
 
     state.lock().request_bytes_max = Some(1000);
     for kind in [Closed, Closed, Refused, Refused] {
-        let result = deliver(&mut link, &mut &[event(5, "a", vec![0; 2000])][..]).await;
+        let result = deliver(&mut link, &mut &[event(10, "a", vec![0; 2000])][..]).await;
         assert_failure(&result, kind, "connection");
     }
 }
@@ -256,4 +266,18 @@ async fn tls_and_sasl_are_required_to_match() {
     assert_failure(&send(&ca, scram).await, Refused, "mechanism");
     assert!(state.lock().batches.is_empty());
     assert_eq!(send(&ca, right).await, Ok(()));
+}
+
+#[tokio::test]
+async fn the_other_brokers_are_asked_when_the_server_of_the_url_is_down() {
+    let ((bootstrap, first), (broker, second)) = (start(None).await, start(None).await);
+    first.lock().advertised = Some(broker);
+    let sender = sender(&at(bootstrap));
+    sender.prepare().await;
+    first.lock().request_bytes_max = Some(0);
+    // A failure makes the sink look the leaders up again.
+    second.lock().error = 6;
+    assert!(sender.send(&[event(1, "a", "")]).await.is_err());
+    second.lock().error = 0;
+    assert_eq!(sender.send(&[event(1, "a", "")]).await, Ok(()));
 }

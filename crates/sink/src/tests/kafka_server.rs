@@ -34,6 +34,8 @@ pub(super) struct State {
     /// A larger request closes the connection.
     pub(super) request_bytes_max: Option<usize>,
     pub(super) stalls: bool,
+    /// The port of the only broker that it names, if that is not itself.
+    pub(super) advertised: Option<u16>,
     /// The partition and the record count of each accepted batch.
     pub(super) batches: Vec<(i32, i32)>,
     pub(super) connections: usize,
@@ -92,7 +94,10 @@ async fn serve(mut stream: Box<dyn Stream>, port: u16, state: &Mutex<State>) -> 
                 out.put_i32(0);
             }
             _ if !is_authenticated => return None,
-            METADATA => metadata(port, state.lock().partitions, &mut out),
+            METADATA => {
+                let state = state.lock();
+                metadata(state.advertised.unwrap_or(port), state.partitions, &mut out);
+            }
             PRODUCE if state.lock().stalls => continue,
             PRODUCE => {
                 produce(request, &mut state.lock(), &mut out);

@@ -11,12 +11,12 @@ use super::{assert_failure, closed_port, deliver, destination, event, full_event
 use crate::FailureKind::{Closed, Refused, RejectedBatch, RejectedEvent, Temporary};
 use crate::{Destination, Event, MqttVersion};
 
-fn at(port: u16) -> Destination {
+pub(super) fn at(port: u16) -> Destination {
     destination(&format!("mqtt://127.0.0.1:{port}"))
 }
 
 /// Five events for each topic, with the payloads `a1` to `a5` and so on.
-fn numbered(topics: &[&str]) -> Vec<Event> {
+pub(super) fn numbered(topics: &[&str]) -> Vec<Event> {
     let pairs = topics
         .iter()
         .flat_map(|topic| (1..=5).map(move |number| (topic, number)));
@@ -186,38 +186,64 @@ async fn a_message_that_the_broker_never_takes_is_rejected() {
             (Reply::Refuse(ReasonCode::PayloadFormatInvalid), 9),
         ),
         ("deep", (Reply::Disconnect(ReasonCode::TopicNameInvalid), 9)),
-        ("close", (Reply::Close, 11)),
     ]);
-    // With another topic in flight, the first close hits that topic's next message.
-    let closing = [Closed, Closed, Closed, RejectedEvent];
-    for (poison, kinds, part) in [
-        (event(9, "b", "invalid"), &[RejectedEvent][..], "0x99"),
-        (event(9, "a", "deep"), &[RejectedBatch], "0x90"),
+    state.lock().properties.user_properties = vec![pair("magpie-cluster", "theirs")];
+    for (poison, kind, part) in [
+        (event(9, "b", "invalid"), RejectedEvent, "0x99"),
+        (event(9, "a", "deep"), RejectedBatch, "0x90"),
         (
             event(9, "a", vec![0; 200_000]),
-            &[RejectedEvent],
+            RejectedEvent,
             "Maximum Packet Size",
         ),
-        (event(9, "a\u{1}", "close"), &closing, "control characters"),
-        (event(9, "a b", "close"), &closing, "a space"),
         (
-            event(9, "a", "close".repeat(30_000)),
-            &closing[1..],
-            "size limit",
+            with_pairs(event(9, "a", ""), &[("a", "b"); 255]),
+            RejectedEvent,
+            "256 user properties",
         ),
     ] {
         let events = [numbered(&["a"]), vec![poison]].concat();
         let (mut link, rest) = (sender(&at(port)).link(0), &mut &events[..]);
-        for kind in kinds {
-            let part = if *kind == Closed { "closed" } else { part };
-            assert_failure(&deliver(&mut link, rest).await, *kind, part);
-        }
+        assert_failure(&deliver(&mut link, rest).await, kind, part);
         assert_eq!(
             (rest.len(), std::mem::take(&mut state.lock().accepted).len()),
             (1, 5),
             "{part}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_broker_that_refuses_user_properties_in_connect_gets_none() {
+    for reply in [
+        Reply::Refuse(ReasonCode::ImplementationSpecificError),
+        Reply::Close,
+    ] {
+        let (port, state) = start(None).await;
+        state.lock().on_user_properties = Some(reply);
+        assert_eq!(sender(&at(port)).probe().await, Ok(()));
+        assert_eq!(sender(&at(port)).send(&numbered(&["a"])).await, Ok(()));
+        assert_eq!(
+            pairs_of(&state.lock().accepted[0]).len(),
+            2,
+            "it is still MQTT 5"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_rate_holds_messages_back() {
+    let (port, state) = start(None).await;
+    let sender = sender(&Destination {
+        rate: NonZeroU32::new(20),
+        mqtt_version: MqttVersion::V3_1_1,
+        ..at(port)
+    });
+    let began = std::time::Instant::now();
+    assert_eq!(sender.send(&numbered(&["a", "b"])).await, Ok(()));
+    // A slow machine only takes longer.
+    assert!(began.elapsed() >= Duration::from_millis(450));
+    assert_eq!(state.lock().payloads("b"), ["b1", "b2", "b3", "b4", "b5"]);
 }
 
 #[tokio::test]
@@ -240,6 +266,9 @@ async fn an_idle_link_pings_within_the_brokers_keep_alive() {
 async fn the_probe_says_what_is_wrong() {
     let (port, state) = start(None).await;
     assert_eq!(sender(&at(port)).probe().await, Ok(()));
+    state.lock().has_one_session = true;
+    let reason = sender(&at(port)).probe().await.unwrap_err();
+    assert!(reason.contains("use_username_as_clientid"), "{reason}");
     state.lock().lacks_v5 = true;
     let wrong_password = Destination {
         username: Some("u".to_owned()),

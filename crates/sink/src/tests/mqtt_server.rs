@@ -24,6 +24,12 @@ pub(super) enum Reply {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) lacks_v5: bool,
+    /// The answer to a CONNECT with user properties.
+    pub(super) on_user_properties: Option<Reply>,
+    /// A connection ends at its next packet once a newer one has begun.
+    pub(super) has_one_session: bool,
+    /// It closes a connection on its second message.
+    pub(super) takes_one_message: bool,
     pub(super) properties: ConnAckProperties,
     /// By payload: the reply, and how many more times it is given.
     pub(super) replies: BTreeMap<&'static str, (Reply, usize)>,
@@ -50,7 +56,7 @@ pub(super) async fn start(tls: Option<TlsAcceptor>) -> (u16, Arc<Mutex<State>>) 
 /// Answers all packets of a read together.
 async fn serve(mut stream: Box<dyn Stream>, state: &Mutex<State>) -> Option<()> {
     let (mut decoder, mut unread) = (Decoder::server(Limits::default()), BytesMut::new());
-    let mut is_open = true;
+    let (mut is_open, mut number, mut messages) = (true, 0, 0);
     while is_open {
         unread.reserve(1 << 16);
         stream
@@ -64,6 +70,13 @@ async fn serve(mut stream: Box<dyn Stream>, state: &Mutex<State>) -> Option<()> 
             in_flight += usize::from(matches!(packet, Packet::Publish(_)));
             state.in_flight_max = state.in_flight_max.max(in_flight);
             let version = decoder.version().filter(|_| !state.lacks_v5);
+            match packet {
+                Packet::Connect(_) => number = state.connects.len() + 1,
+                _ if state.has_one_session && number < state.connects.len() => return None,
+                Packet::Publish(_) if state.takes_one_message && messages > 0 => return None,
+                Packet::Publish(_) => messages += 1,
+                _ => {}
+            }
             let answer = state.answer(packet);
             is_open = !matches!(answer, None | Some(Packet::Disconnect(_)));
             if let Some(answer) = answer {
@@ -90,7 +103,17 @@ impl State {
     fn answer(&mut self, packet: Packet) -> Option<Packet> {
         match packet {
             Packet::Connect(connect) => {
+                let has_pairs = connect
+                    .properties
+                    .iter()
+                    .any(|it| !it.user_properties.is_empty());
                 let reason = match (connect.version, connect.password.as_deref()) {
+                    _ if let Some(reply) = self.on_user_properties.filter(|_| has_pairs) => {
+                        match reply {
+                            Reply::Refuse(code) | Reply::Disconnect(code) => code,
+                            Reply::Close => return None,
+                        }
+                    }
                     (ProtocolVersion::V5, _) if self.lacks_v5 => {
                         ReasonCode::UnsupportedProtocolVersion
                     }

@@ -1,6 +1,7 @@
 //! The body that adds or changes a sink. It holds secrets, so it has no `Debug`, and no error quotes it.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use magpie_broker::history::parse_time_ms;
 use magpie_failpoint::wall_ms;
@@ -59,6 +60,8 @@ pub(super) struct SinkSettings {
     /// MQTT: `5`, `3.1.1`, or `auto` (the default), which uses 3.1.1 if the broker refuses 5.
     #[cfg_attr(test, schemars(with = "Option<String>"))]
     mqtt_version: Option<MqttVersion>,
+    /// The most messages a second on each connection; 0 removes the limit. It needs data format 6.
+    rate: Option<u32>,
     /// The timeout of one attempt: 100 to 120,000 milliseconds, by default 15,000.
     timeout_ms: Option<u32>,
     /// The budget of one copy of the backlog: at least 64 KiB, by default 1 GiB.
@@ -152,6 +155,7 @@ impl SinkSettings {
                 self.password.as_ref(),
             ),
             mqtt_version: self.mqtt_version.unwrap_or(known.mqtt_version),
+            rate: self.rate.map_or(known.rate, NonZeroU32::new),
         };
         destination.validate()?;
         Ok(destination)

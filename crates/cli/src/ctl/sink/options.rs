@@ -31,6 +31,9 @@ pub(super) struct Options {
     /// The most messages in one request; without it, an HTTP request holds one event instead of an array
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     batch: Option<u32>,
+    /// The most messages a second on each connection: one for each partition, or with Kafka for each node
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
     /// Disk space for one copy of the backlog, such as 5GiB; by default 1GiB
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     bytes: Option<u64>,
@@ -87,6 +90,7 @@ pub(super) enum Setting {
     Tls,
     Sasl,
     Batch,
+    Rate,
     ClientCert,
     TopicPrefix,
     Login,
@@ -103,6 +107,7 @@ impl Options {
             "secrets": secrets.map(|lines| lines.map(|(_, line)| line).collect::<Vec<_>>()),
             "headers": self.header_file.as_deref().map(read_headers).transpose()?,
             "batch": self.batch,
+            "rate": self.rate,
             "bytes_max": self.bytes,
             "timeout_ms": self.timeout.map(|it| u32::try_from(it.as_millis()).unwrap_or(u32::MAX)),
             "ca": self.receiver_ca.as_deref().map(read_pem).transpose()?,
@@ -132,6 +137,7 @@ impl Options {
                 Setting::Tls => ("tls", json!(false)),
                 Setting::Sasl => ("sasl_mechanism", json!("")),
                 Setting::Batch => ("batch", json!(0)),
+                Setting::Rate => ("rate", json!(0)),
                 Setting::ClientCert => ("client_certificate", json!("")),
                 Setting::TopicPrefix => ("topic_prefix", json!("")),
                 Setting::Login => ("username", json!("")),

@@ -17,7 +17,10 @@ const EXPECTED: [(&str, &[&str]); 8] = [
         &["GET /whoami", "GET /openapi.json"],
     ),
     ("publish backend admin", &["POST /publish"]),
-    ("backup admin", &["POST /backup", "PUT /backup/last"]),
+    (
+        "backup admin",
+        &["POST /backup", "GET /backup/last", "PUT /backup/last"],
+    ),
     ("backend backup admin", &["GET /erasures/record"]),
     (
         "read admin",
@@ -102,6 +105,7 @@ const EXPECTED: [(&str, &[&str]); 8] = [
             "DELETE /sinks/{name}",
             "POST /sinks/{name}/pause",
             "POST /sinks/{name}/resume",
+            "POST /sinks/{name}/skip",
             "POST /acl",
             "DELETE /acl/{id}",
             "POST /acl/preview",

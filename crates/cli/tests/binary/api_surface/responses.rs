@@ -305,9 +305,30 @@ fn sinks(api: &mut Api) {
     api.call("POST /sinks/a", &sink, 409);
     api.call("PUT /sinks/a", &json!({ "batch": 10 }), 422);
     api.call("PUT /sinks/a", &json!({ "bytes_max": 1 << 20 }), 200);
+    api.call("POST /sinks/a/skip", &json!({ "message_id": "7" }), 400);
+    api.call(
+        "POST /sinks/a/skip",
+        &json!({ "message_id": "000000000w004003nf6y" }),
+        409,
+    );
     api.call("POST /sinks/a/pause", &NO_BODY, 204);
     api.list("GET /sinks", "sinks");
     api.call("POST /sinks/a/resume", &NO_BODY, 204);
+    // This receiver never answers.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/", silent.local_addr().unwrap());
+    api.call(
+        "PUT /sinks/a",
+        &json!({ "url": url, "timeout_ms": 100, "probe": false }),
+        200,
+    );
+    let message = json!({ "topic": "sent/a", "payload": "x", "qos": 1 });
+    let id = api.http.expect("POST /publish", message, 200)["id"].take();
+    until("it blocks", || {
+        api.http.get("/sinks")["sinks"][0]["blocking"][0]["id"] == id
+    });
+    api.list("GET /sinks", "sinks");
+    api.call("POST /sinks/a/skip", &json!({ "message_id": id }), 204);
     api.delete("/sinks/a", 204);
     api.call("PUT /sinks/a", &json!({}), 404);
 }
@@ -395,6 +416,7 @@ fn nodes(api: &mut Api, cluster: &mut Cluster) {
     }
     api.call("POST /reload", &NO_BODY, 200);
     api.call("POST /backup", &NO_BODY, 200);
+    api.call("GET /backup/last", &NO_BODY, 200);
     api.call("PUT /backup/last", &json!({ "started_ms": 1 }), 204);
     api.call(
         "PUT /backup/last",

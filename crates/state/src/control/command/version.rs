@@ -25,6 +25,8 @@ impl Requirement {
     pub const SINKS: Self = Self::new(Version::FOURTH, None, "sinks need data format {}: run `magpie ctl upgrade` once all nodes have this version");
     /// The requirement of the destinations that release 0.3.0 cannot use. This crate does not read destinations, so the proposer checks it.
     pub const BRIDGES: Self = Self::new(Version::FIFTH, None, "bridges, and a sink's client certificate, content type and compression, need data format {}: run `magpie ctl upgrade` once all nodes have this release");
+    /// The requirement of a sink's rate limit.
+    pub const SINK_RATE: Self = Self::new(Version::SIXTH, Some("rate"), "a sink's rate needs data format {}: run `magpie ctl upgrade` once all nodes have this release");
     /// The requirement of read markers, receipts and chat lists.
     pub const CHATS: Self = Self::new(Version::FIFTH, None, "chats and receipts need data format {}: run `magpie ctl upgrade` once all nodes have this release");
     const ZONES: Self = Self::new(Version::FOURTH, None, "zones need data format {}");
