@@ -11,6 +11,7 @@
 //! | `completeness` | any complete replica | works out which messages a reader may miss |
 //! | `export` | any complete replica | serves backups |
 
+mod clock;
 pub(crate) mod completeness;
 mod expiry;
 pub(crate) mod export;
@@ -45,6 +46,7 @@ pub(crate) struct HistoryTasks {
     pub(crate) control: ControlPlane,
     /// One merge, copy or scrub runs at a time on a node, which bounds their disk space and their effect on the log's writes.
     pub(crate) rewrites: Arc<Semaphore>,
+    pub(crate) clock: Arc<parking_lot::Mutex<clock::ExpiryClock>>,
 }
 
 impl HistoryTasks {

@@ -507,6 +507,7 @@ async fn run(
         groups: parts.groups.clone(),
         control: parts.control.clone(),
         rewrites: Arc::new(tokio::sync::Semaphore::new(1)),
+        clock: Arc::default(),
     };
     let eraser = Eraser {
         config: Arc::clone(&parts.config),

@@ -43,6 +43,9 @@ pub struct Store {
     discarded: Mark,
 }
 
+const ERASED: &str = "erased-";
+const DISCARDED: &str = "discarded-";
+
 /// A position that only rises. An empty file has it in its name.
 struct Mark {
     prefix: &'static str,
@@ -80,6 +83,22 @@ impl StoreFiles {
         Ok(Self { dir, runs, names })
     }
 
+    /// Whether the directory is known not to exist.
+    #[must_use]
+    pub fn is_missing(&self) -> bool {
+        self.names.is_empty() && matches!(self.dir.try_exists(), Ok(false))
+    }
+
+    /// Whether it has messages, but no record of any erasure that it has completed or made up for.
+    #[must_use]
+    pub fn has_runs_without_mark(&self) -> bool {
+        let mut runs = self.runs.values().flatten();
+        runs.any(|it| it.summary.messages > 0)
+            && [ERASED, DISCARDED]
+                .iter()
+                .all(|it| Mark::find(it, &self.names).get() == 0)
+    }
+
     /// The store, without erased entries. `current` returns a test for whether an entry is erased, by the erasures that are known when it
     /// is called. Every [view](Series::view) and every write of a run begins with that call.
     pub fn filtered_by<F>(self, current: impl Fn() -> F + Send + Sync + 'static) -> Store
@@ -95,8 +114,8 @@ impl StoreFiles {
             dir,
             filter,
             expiry_of,
-            erased: Mark::find("erased-", &names),
-            discarded: Mark::find("discarded-", &names),
+            erased: Mark::find(ERASED, &names),
+            discarded: Mark::find(DISCARDED, &names),
         }
     }
 }

@@ -78,6 +78,15 @@ impl<M: StateMachine> RaftGroup<M> {
         Members::new(stored.membership(), index)
     }
 
+    /// Whether no other node is a member. Unlike [`members`](Self::members), it is accurate right after the start.
+    pub async fn is_alone(&self) -> bool {
+        let count = self
+            .inner
+            .raft
+            .with_raft_state(|state| state.membership_state.effective().nodes().count());
+        matches!(count.await, Ok(1))
+    }
+
     /// Bootstraps the group with these voters. Only one node may ever do so for a group. It has no effect on a replica that is already
     /// initialized.
     ///

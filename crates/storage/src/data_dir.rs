@@ -122,6 +122,12 @@ impl DataDir {
         self.has_log()?.then_some(()).ok_or_else(deleted)
     }
 
+    /// Whether the key-value store has any file.
+    #[must_use]
+    pub fn has_store(&self) -> bool {
+        std::fs::read_dir(self.db_dir()).is_ok_and(|mut files| files.next().is_some())
+    }
+
     /// Where the key-value store lives.
     #[must_use]
     pub fn db_dir(&self) -> PathBuf {

@@ -26,6 +26,7 @@ fn damage_is_named_with_what_to_do() {
     // The erasure moves the message from the log to a history file.
     node.ctl("history set chat/# --for 1d");
     node.prints("pub -q 1 -t chat/a -m x");
+    node.prints("pub -q 1 -t chat/b -m x");
     node.ctl("erasure topic chat/a --yes");
     node.ctl("erasure flush");
     drop(node);
@@ -43,11 +44,20 @@ fn damage_is_named_with_what_to_do() {
     // The timeout ends a node that starts although it should not.
     let start = || wrapped("timeout 60 \"$@\"", &copy.configured("start"));
     for (damage, named) in [
+        ("rm -r history", "the only copy of history"),
+        ("rm history/*/erased-*", "erased-* is missing"),
+    ] {
+        let output = after(home, damage, start(), 71);
+        assert!(output.contains(named), "{damage}: {output}");
+    }
+    for (damage, named) in [
         (
             "rm log/*.log",
             "copy/log: damaged: the files of the write-ahead log",
         ),
         ("rm node.json", "node.json"),
+        ("rm -r node.json log", "node.json"),
+        ("truncate -s 8192 log/*.log", "the segment is truncated"),
         (
             "echo overwritten >db/conf",
             "copy/db: damaged: a file of the key-value store",

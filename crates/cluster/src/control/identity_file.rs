@@ -99,10 +99,10 @@ impl IdentityFile {
                     path.display()
                 ))
             })?,
-            // This file is written before the log, so a log without it has lost its identity.
-            None if dir.has_log().map_err(cannot)? => {
+            // This file is written first, so a log or a store without it has lost its identity.
+            None if dir.has_log().map_err(cannot)? || dir.has_store() => {
                 return Err(StartError::DataDir(format!(
-                    "{}: the file is missing, although the data directory has a log",
+                    "{}: the file is missing, although the data directory has a log or a store",
                     path.display()
                 )));
             }

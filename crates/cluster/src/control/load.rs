@@ -36,7 +36,7 @@ pub struct Load {
     pub sessions_waiting: u64,
     /// Retained messages, in the partitions that the node leads.
     pub retained: u64,
-    /// A digest of the settings of the publish check and of chats, which must be equal on all nodes; 0 if none is set.
+    /// A digest of the settings of the publish check and of chats, which nodes of release 0.4.0 compare; 0 if none is set.
     pub settings_digest: u32,
 }
 

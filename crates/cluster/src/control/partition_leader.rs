@@ -238,7 +238,7 @@ impl ControlPlane {
     }
 
     /// The voters that must leave, while a wanted replica still lacks history. They stay until it is copied; otherwise a few moves in a
-    /// row would drop every copy. An unreachable one stays only while the leader lacks history too, since it may have the only copy.
+    /// row would drop every copy. An unreachable one stays unless the leader is known to have all history, since it may have the only copy.
     async fn history_donors(
         &self,
         partition: PartitionId,
@@ -246,7 +246,7 @@ impl ControlPlane {
         wanted: &BTreeSet<NodeId>,
     ) -> Option<Vec<NodeId>> {
         let archive = self.inner.groups.archive(partition);
-        let mut donors = if archive.is_some_and(|archive| archive.has_holes()) {
+        let mut donors = if archive.is_none_or(|archive| archive.has_holes()) {
             self.state(|state| state.members().keys().copied().collect())
         } else {
             [self.reachable_others(), vec![self.node()]].concat()

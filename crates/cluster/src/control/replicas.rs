@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::ControlPlane;
 use crate::interface::group_ids::{CONTROL, group_of};
-use crate::partitions::archive::history_dir;
+use crate::partitions::archive::{check_only_copy, history_dir};
 use crate::partitions::replica_task::until_stopped;
 use crate::{Config, Fatal};
 
@@ -78,6 +78,12 @@ impl ControlPlane {
         let (observer, hold) = (inner.feed_of)(partition);
         let starting = self.start_group(group_of(partition), observer, hold);
         let (group, access) = starting.await?;
+        if group.is_alone().await {
+            check_only_copy(&group, &history).map_err(|why| {
+                let dir = history_dir(&inner.config.data_dir, partition);
+                Fatal::Damaged(format!("{}: {why}", dir.display()))
+            })?;
+        }
         inner
             .groups
             .insert(partition, group.clone(), access, history);

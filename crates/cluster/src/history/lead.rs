@@ -159,6 +159,10 @@ impl HistoryTasks {
 
     /// The wall clock. A node whose clock is wrong is not ready, and must not expire anything.
     fn trusted_now_ms(&self) -> Option<u64> {
-        (*self.control.readiness().borrow() == Readiness::Ready).then(wall_ms)
+        let now_ms = self
+            .clock
+            .lock()
+            .now_ms(wall_ms(), tokio::time::Instant::now());
+        (*self.control.readiness().borrow() == Readiness::Ready).then_some(now_ms)
     }
 }

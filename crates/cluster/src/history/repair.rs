@@ -2,7 +2,8 @@
 //!
 //! A hole counts as lost only when every other member of the Raft group has answered that it lacks all of it. While one is unreachable, the
 //! hole stays, and other replicas serve the reads. A loss of history is committed as a gap before the hole is closed, so that readers are
-//! notified. Only the leader can do that; the others then copy what it has saved.
+//! notified. Only the leader can do that. A replica that has a damaged file there then closes the hole with its intact blocks, or else the
+//! leader with nothing, and the others copy the result.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use magpie_state::{NodeId, PartitionId, Position, Version};
 use tonic::Status;
 
 use super::{HistoryTasks, archive_of, blocking, follow};
-use crate::partitions::archive::{AnySeries, Archive};
+use crate::partitions::archive::{AnySeries, Archive, RuleSeries};
 use crate::partitions::groups::Groups;
 use crate::partitions::query::unavailable;
 use crate::partitions::replica_task::propose;
@@ -33,6 +34,8 @@ enum Copied {
     Piece,
     /// It has no part of the hole.
     Nothing,
+    /// It has only a damaged file.
+    Remains,
     Failed,
 }
 
@@ -52,6 +55,7 @@ impl HistoryTasks {
             // Otherwise an unresponsive member would cost a timeout for every piece.
             members.sort_by_key(|node| Some(*node) != last_donor);
             let mut is_lost = members.contains(&this);
+            let mut savers = Vec::from_iter(rule.series.has_remains(hole).then_some(this));
             for donor in members.into_iter().filter(|node| *node != this) {
                 match self.copy(partition, donor, archive, rule, hole).await? {
                     Copied::Piece => {
@@ -59,10 +63,18 @@ impl HistoryTasks {
                         continue 'holes;
                     }
                     Copied::Nothing => {}
+                    Copied::Remains => savers.push(donor),
                     Copied::Failed => is_lost = false,
                 }
             }
             if !is_lost || !self.record_gap(archive, rule, hole).await {
+                break;
+            }
+            let is_saver = match savers.into_iter().min() {
+                Some(saver) => saver == this,
+                None => archive.group.is_leader() || !self.needs_gap(rule),
+            };
+            if !is_saver {
                 break;
             }
             let permit = Arc::clone(&self.rewrites).acquire_owned().await;
@@ -75,11 +87,19 @@ impl HistoryTasks {
         Ok(())
     }
 
-    /// Commits the gap of a lost hole. Returns whether the hole may be closed.
+    /// A sink's destination cannot be notified; the alarm reports its loss.
+    fn needs_gap(&self, of: &AnySeries) -> bool {
+        SinkProgress::sink_of_series(of.spec.id).is_none() && self.control.allows(Version::FIFTH)
+    }
+
+    /// Commits the gap of a lost hole, if this node leads. Returns whether readers know of the loss.
     async fn record_gap(&self, archive: &Archive, of: &AnySeries, hole: Span) -> bool {
         let rule = of.spec.id;
-        // A sink's destination cannot be notified; the alarm reports its loss.
-        if SinkProgress::sink_of_series(rule).is_some() || !self.control.allows(Version::FIFTH) {
+        let is_recorded = |it: &RuleSeries| {
+            let covers = |gap: &HistoryGap| gap.above.0 <= hole.above && hole.upto <= gap.upto.0;
+            it.rule.id == rule && it.extent.gaps.iter().any(covers)
+        };
+        if !self.needs_gap(of) || archive.rules().iter().any(is_recorded) {
             return true;
         }
         let next_ms = of.series.view().earliest_ms_above(hole.upto);
@@ -125,7 +145,11 @@ impl HistoryTasks {
                 return Ok(Copied::Failed);
             }
             if piece.above >= piece.upto {
-                return Ok(Copied::Nothing);
+                return Ok(if reply.has_remains {
+                    Copied::Remains
+                } else {
+                    Copied::Nothing
+                });
             }
             (request.above, request.upto, request.after) = (piece.above, piece.upto, reply.next);
             metrics::counter!("magpie_history_repaired_bytes_total")
@@ -162,18 +186,20 @@ pub(crate) async fn serve(
         .all()
         .into_iter()
         .find(|it| it.spec.id == request.rule);
-    let view = rule
-        .map(|it| it.series.view())
-        .filter(|view| view.span().above <= request.above);
-    let view =
-        view.ok_or_else(|| Status::failed_precondition("that history has expired or was removed"))?;
+    let found = rule.map(|it| (it.series.view(), it.series));
+    let (view, series) = found
+        .filter(|it| it.0.span().above <= request.above)
+        .ok_or_else(|| Status::failed_precondition("that history has expired or was removed"))?;
     let span = Span {
         above: request.above,
         upto: request.upto,
     };
     // A merge may have joined the piece with its neighbours since the first page, but it cannot have shortened it.
     let Some(piece) = view.first_piece(span) else {
-        return Ok(proto::HistoryCopyReply::default());
+        return Ok(proto::HistoryCopyReply {
+            has_remains: series.has_remains(span),
+            ..proto::HistoryCopyReply::default()
+        });
     };
     let page = read_page(view, piece, request.after).await;
     let (entries, next) = page.map_err(unavailable)?;
@@ -182,6 +208,7 @@ pub(crate) async fn serve(
         upto: piece.upto,
         entries,
         next,
+        has_remains: false,
     })
 }
 

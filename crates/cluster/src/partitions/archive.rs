@@ -240,6 +240,24 @@ impl Archive {
     }
 }
 
+/// Refuses files that an incomplete copy or a missing volume may have left. Any other replica repairs itself from the rest of its group, but
+/// the only one would give its history up.
+pub(crate) fn check_only_copy(group: &Partition, files: &StoreFiles) -> Result<(), &'static str> {
+    let first = group.log_range().start;
+    group.with_state(|state| {
+        if files.is_missing() && state.series().iter().any(|it| it.floor + 1 < first) {
+            return Err("missing, although it has the only copy of history or of a sink's backlog: put it back. If it is lost, create it empty");
+        }
+        if files.has_runs_without_mark() && state.erasure_progress().forgotten.0 > 0 {
+            return Err(
+                "its empty file erased-* is missing, so it may have erased messages: put that file back. If it is lost, restore from a \
+                 backup, or empty the directory to give up its history",
+            );
+        }
+        Ok(())
+    })
+}
+
 /// The directory of a partition's history files.
 #[must_use]
 pub fn history_dir(data_dir: &Path, partition: PartitionId) -> PathBuf {

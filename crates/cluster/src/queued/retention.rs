@@ -208,8 +208,10 @@ impl Retention {
             config: Arc::clone(&self.config),
             began: Instant::now(),
         };
-        let held = enforce_hold_bytes(&evictor, &index, trimmed.is_none()).await;
-        let enforced = retention_rules::enforce(&evictor, &index, &mut round.ages).await;
+        // After a failed sweep, the excess may consist of delivered messages.
+        let is_swept = swept.is_some();
+        let held = enforce_hold_bytes(&evictor, &index, trimmed.is_none(), is_swept).await;
+        let enforced = retention_rules::enforce(&evictor, &index, &mut round.ages, is_swept).await;
         let size = index.size();
         let sizes = [size.young, size.kept, size.kept_bytes, size.memory];
         round.sizes.set(sizes);
@@ -256,6 +258,7 @@ async fn enforce_hold_bytes(
     evictor: &Eviction,
     index: &PartitionIndex,
     is_stuck: bool,
+    is_swept: bool,
 ) -> Option<()> {
     let limit = evictor.config.message_hold_bytes;
     let kept_bytes = index.kept_bytes_of(None).await.ok()?;
@@ -268,7 +271,7 @@ async fn enforce_hold_bytes(
         let mut topics = by_topic(&kept.await.ok()?);
         topics.extend(by_topic(&young));
         (Position::end_of(held), topics)
-    } else if let Some(excess) = excess(kept_bytes, limit) {
+    } else if let Some(excess) = excess(kept_bytes, limit).filter(|_| is_swept) {
         let oldest = index.kept_after(Position::START, usize::MAX, usize::MAX, excess);
         let oldest = oldest.await.ok()?;
         (oldest.messages.last()?.position, by_topic(&oldest))

@@ -47,11 +47,13 @@ impl Ages {
     }
 }
 
-/// Removes at most one batch of messages for each exceeded limit. Returns `None` if a read or a proposal fails.
+/// Removes at most one batch of messages for each exceeded limit, and for a size limit only if the delivered ones are swept.
+/// Returns `None` if a read or a proposal fails.
 pub(super) async fn enforce(
     evictor: &Eviction,
     index: &PartitionIndex,
     ages: &mut Ages,
+    is_swept: bool,
 ) -> Option<()> {
     let now_ms = ages.now_ms(index.newest_ms(), wall_ms(), Instant::now());
     for rule in rules(&evictor.config, evictor.partition, evictor.partitions) {
@@ -62,7 +64,7 @@ pub(super) async fn enforce(
             let old = index.oldest_kept_of(filter, upto, u64::MAX, MESSAGES_MAX, TOPICS_MAX);
             evict(evictor, &old.await.ok()?, Limit::Age).await?;
         }
-        if let Some(limit) = rule.bytes {
+        if let Some(limit) = rule.bytes.filter(|_| is_swept) {
             let kept = index.kept_bytes_of(filter).await.ok()?;
             if let Some(excess) = excess(kept, limit) {
                 let all = Position(u64::MAX);

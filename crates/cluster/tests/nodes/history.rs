@@ -236,6 +236,51 @@ async fn the_node_with_the_only_copy_of_some_history_is_removed_only_by_force() 
     }
 }
 
+#[tokio::test]
+async fn the_intact_blocks_of_a_damaged_file_survive_on_whichever_replica_it_is() {
+    let mut nodes = nodes(3).await;
+    set_rule(&nodes[0], "chat/#", 3600, 1 << 30).await;
+    publish(&nodes[0], "chat/1", &numbered(0..300)).await;
+    for node in &nodes {
+        until("a flush", async || has_on_disk(node, &numbered(0..300))).await;
+    }
+    // The log no longer has the messages then.
+    nodes[0].cluster.flush_erasures(PATIENCE).await.unwrap();
+    let leads = |node: &Node| {
+        node.cluster
+            .status()
+            .groups
+            .iter()
+            .any(|it| it.leading && it.group != "control")
+    };
+    nodes.sort_by_key(leads);
+    for node in &nodes {
+        node.cluster.stop().await;
+    }
+    nodes[1..]
+        .iter()
+        .flat_map(files)
+        .for_each(|it| std::fs::remove_file(it).unwrap());
+    for path in files(&nodes[0])
+        .iter()
+        .filter(|it| it.metadata().unwrap().len() > 3000)
+    {
+        let mut bytes = std::fs::read(path).unwrap();
+        bytes[1000..3000].fill(b'x');
+        std::fs::write(path, bytes).unwrap();
+    }
+    let nodes = futures::future::join_all(nodes.into_iter().map(restart)).await;
+    let all = [HistorySelection::new(TopicFilter::from_static("#"), 1000)];
+    for node in &nodes {
+        until("the loss is settled", async || {
+            node.cluster.read_history(PARTITION, &all).await.is_ok()
+        })
+        .await;
+        let saved = read(node, "chat/1", false).await;
+        assert!((1..300).contains(&saved.len()), "{}", saved.len());
+    }
+}
+
 /// Restarts a node as if it had never completed a scrub, like a new replica.
 async fn restart_unscrubbed(node: Node) -> Node {
     let dir = node.config.data_dir.join("history/0");

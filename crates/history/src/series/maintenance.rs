@@ -192,6 +192,15 @@ impl Series {
         })
     }
 
+    /// Whether a damaged run overlaps `hole`, so that [`salvage`](Self::salvage) may save entries.
+    #[must_use]
+    pub fn has_remains(&self, hole: Span) -> bool {
+        let contents = self.contents.lock();
+        let runs = contents.view.runs.iter().chain(&contents.damaged);
+        let mut damaged = runs.filter(|it| it.is_damaged()).map(|it| it.summary.span);
+        damaged.any(|it| it.above < hole.upto && hole.above < it.upto)
+    }
+
     /// Closes a hole that no replica can fill, with the intact blocks of the damaged runs. Returns the number of entries saved.
     ///
     /// # Errors

@@ -179,6 +179,10 @@ pub(super) fn replay(dir: &Path, segments: &[Arc<Segment>]) -> Result<Replay, Er
         let file = dir.join(segment::file_name(first_live));
         return Err(Error::damaged(file, "the segment is missing"));
     }
+    if let Some((last, _)) = replay.cut {
+        // Otherwise the records behind its end would pass for ones that were never written.
+        segments[last].check_length()?;
+    }
     Ok(replay)
 }
 

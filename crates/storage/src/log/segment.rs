@@ -64,6 +64,20 @@ impl Segment {
         self.file.sync().map_err(Error::io("sync", &self.path))
     }
 
+    /// A segment gets its name at its full length, so no crash shortens it.
+    pub(super) fn check_length(&self) -> Result<(), Error> {
+        let reason = "the segment is truncated, as by an interrupted copy";
+        match self
+            .file
+            .bytes()
+            .map_err(Error::io("measure", &self.path))?
+            < self.bytes.into()
+        {
+            true => Err(Error::damaged(self.path.clone(), reason)),
+            false => Ok(()),
+        }
+    }
+
     /// Opens the file of a segment and checks its header.
     pub(super) fn open(disk: &dyn Disk, dir: &Path, number: u32) -> Result<Self, Error> {
         let path = dir.join(file_name(number));

@@ -39,7 +39,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_file_cut_anywhere_in_its_last_records_opens_with_a_prefix() {
+fn a_write_torn_anywhere_in_the_last_records_opens_with_a_prefix() {
     let dir = tempfile::tempdir().unwrap();
     filled(dir.path(), 8);
     let (path, bytes, end) = last_records(dir.path());
@@ -49,7 +49,9 @@ fn a_file_cut_anywhere_in_its_last_records_opens_with_a_prefix() {
         let copied = tempfile::tempdir().unwrap();
         copy(dir.path(), copied.path());
         let file = copied.path().join(path.file_name().unwrap());
-        std::fs::write(&file, &bytes[..cut]).unwrap();
+        let mut torn = bytes.clone();
+        torn[cut..].fill(0);
+        std::fs::write(&file, torn).unwrap();
         let (log, _) = Log::open(copied.path(), small(), RealDisk).unwrap();
         let found = read_all(&log, 1);
         assert_eq!(found, all[..found.len()], "cut at {cut}");
@@ -131,6 +133,20 @@ fn a_missing_segment_is_refused() {
             other => panic!("{other:?}"),
         }
     }
+}
+
+#[test]
+fn a_truncated_segment_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    filled(dir.path(), 5);
+    let path = dir.path().join("0000000001.log");
+    let file = std::fs::File::options().write(true).open(&path).unwrap();
+    file.set_len(file.metadata().unwrap().len() / 2).unwrap();
+    let error = Log::open(dir.path(), small(), RealDisk).map(|_| ());
+    assert!(
+        matches!(&error, Err(Error::Damaged { file, .. }) if *file == path),
+        "{error:?}"
+    );
 }
 
 #[test]

@@ -64,6 +64,9 @@ impl Archive {
         if self.store.is_clear_of(forgotten) {
             return Ok(following);
         }
+        if !self.store.ids().is_empty() {
+            tracing::info!(group = %self.group.group(), "this replica has missed an erasure, and copies its history again");
+        }
         let store = Arc::clone(&self.store);
         let discard = move || store.discard(forgotten).map(|()| following);
         let discarded = magpie_task::spawn_blocking(discard).await;
