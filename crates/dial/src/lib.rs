@@ -73,6 +73,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_ipv4_client_of_a_dual_stack_listener_has_an_ipv4_address() {
+        let Ok(listener) = crate::TcpListener::bind("[::ffff:127.0.0.1]:0").await else {
+            // This machine has no IPv6.
+            return;
+        };
+        let address = format!("127.0.0.1:{}", listener.local_addr().unwrap().port());
+        let _client = Names::default().connect(&address, WITHIN).await.unwrap();
+        assert!(listener.accept().await.unwrap().1.is_ipv4());
+    }
+
+    #[tokio::test]
     async fn an_address_of_ipv6_needs_no_brackets() {
         let Ok(listener) = TcpListener::bind("[::1]:0").await else {
             // This machine has none.

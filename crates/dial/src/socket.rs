@@ -180,7 +180,9 @@ impl TcpListener {
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match self {
             Self::Real(it) => {
-                let (stream, remote) = it.accept().await?;
+                let (stream, mut remote) = it.accept().await?;
+                // A socket on [::] reports IPv4 clients as ::ffff:192.0.2.4.
+                remote.set_ip(remote.ip().to_canonical());
                 Ok((TcpStream::Real(stream), remote))
             }
             #[cfg(debug_assertions)]
