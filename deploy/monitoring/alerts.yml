@@ -212,11 +212,13 @@ groups:
         annotations:
           summary: "The service of publish_check gives {{ $labels.instance }} no valid answer for some messages. The node's log has the cause"
       - alert: MagpieSettingsDiffer
-        expr: min by (job) (magpie_settings_digest) != max by (job) (magpie_settings_digest)
+        expr: >-
+          min by (job) (magpie_settings_digest) != max by (job) (magpie_settings_digest)
+          or max by (job) (min by (job, release) (magpie_shared_settings_digest) != max by (job, release) (magpie_shared_settings_digest))
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "Nodes of {{ $labels.job }} differ in the settings of the publish check or of chats. Run magpie ctl alarms to list them"
+          summary: "Nodes of {{ $labels.job }} differ in settings that must be equal. Run magpie ctl alarms to list them"
       - alert: MagpieSinkSuspended
         expr: max by (job, sink) (magpie_sink_suspended) == 1
         labels: {severity: critical}

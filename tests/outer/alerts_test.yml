@@ -219,6 +219,20 @@ tests:
           - exp_labels: {job: m, sink: strict, severity: warning}
             exp_annotations: {summary: "The receiver of sink strict rejects messages. Read its dead-letter topic"}
 
+  - name: nodes of one release differ in a shared setting, and those of two releases only in their digests
+    interval: 1m
+    input_series:
+      - {series: 'magpie_shared_settings_digest{job="m",instance="a",release="0.5.0"}', values: '1x20'}
+      - {series: 'magpie_shared_settings_digest{job="m",instance="b",release="0.5.0"}', values: '2x20'}
+      - {series: 'magpie_shared_settings_digest{job="n",instance="c",release="0.5.0"}', values: '1x20'}
+      - {series: 'magpie_shared_settings_digest{job="n",instance="d",release="0.6.0"}', values: '2x20'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MagpieSettingsDiffer
+        exp_alerts:
+          - exp_labels: {job: m, severity: critical}
+            exp_annotations: {summary: "Nodes of m differ in settings that must be equal. Run magpie ctl alarms to list them"}
+
   - name: the publish check fails on a, and b lacks its settings
     interval: 1m
     input_series:
@@ -238,7 +252,7 @@ tests:
         alertname: MagpieSettingsDiffer
         exp_alerts:
           - exp_labels: {job: m, severity: critical}
-            exp_annotations: {summary: "Nodes of m differ in the settings of the publish check or of chats. Run magpie ctl alarms to list them"}
+            exp_annotations: {summary: "Nodes of m differ in settings that must be equal. Run magpie ctl alarms to list them"}
 
   - name: a node reaches another only through the third
     interval: 1m

@@ -13,12 +13,13 @@ use serde::{Deserialize, Serialize};
 
 mod counters;
 mod nodes;
+mod settings;
 mod sinks;
 mod zones;
 
 pub(crate) use counters::Counts;
 use counters::{CERTIFICATE, CLUSTER_CERTIFICATE, RISING};
-pub(crate) use nodes::of_settings;
+pub(crate) use settings::{export_digest, of_settings};
 pub(crate) use sinks::of_sinks;
 
 /// Minutes over which a counter is looked at.

@@ -1,5 +1,6 @@
 //! The configuration of this crate.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,6 +19,8 @@ pub struct Config {
     pub tokens: Tokens,
     /// Resource limits.
     pub limits: Limits,
+    /// This node's values of the settings that must be equal on all nodes, by key.
+    pub shared_settings: BTreeMap<String, String>,
 }
 
 /// Resource limits of the HTTP server.

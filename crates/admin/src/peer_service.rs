@@ -6,7 +6,7 @@ use magpie_cluster::{QueryError, QueryHandler};
 
 use crate::api::acl::preview::PreviewQuery;
 use crate::api::acl::preview::offline::OfflinePreviewQuery;
-use crate::api::alarms::AlarmsQuery;
+use crate::api::alarms::{AlarmsQuery, SettingsQuery};
 use crate::api::clients::ClientsQuery;
 use crate::api::devices::{LastSeenQuery, UserSessionsQuery};
 use crate::api::disconnects::DisconnectsQuery;
@@ -55,6 +55,7 @@ async fn answer(state: &State, kind: &str, query: &[u8]) -> Result<Vec<u8>, Quer
         OnlineQuery::KIND => run::<OnlineQuery>(state, query).await,
         PreviewQuery::KIND => run::<PreviewQuery>(state, query).await,
         ResourcesQuery::KIND => run::<ResourcesQuery>(state, query).await,
+        SettingsQuery::KIND => run::<SettingsQuery>(state, query).await,
         SubscriptionsQuery::KIND => run::<SubscriptionsQuery>(state, query).await,
         TraceQuery::KIND => run::<TraceQuery>(state, query).await,
         UserRetainedQuery::KIND => run::<UserRetainedQuery>(state, query).await,

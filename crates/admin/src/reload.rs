@@ -18,6 +18,9 @@ pub struct Reloaded {
     pub failed: Vec<FileProblem>,
     /// Likely mistakes in files that were reloaded.
     pub warnings: Vec<FileProblem>,
+    /// The settings that have changed in the configuration file since the node started. A reload does not apply them.
+    #[serde(default)]
+    pub needs_restart: Vec<String>,
 }
 
 /// A problem with the file of a setting.

@@ -83,7 +83,7 @@ impl Server {
             None => None,
         };
         let (address, https_address) = (plain.1, secure.as_ref().map(|(_, address)| *address));
-        let state = Arc::new(State::new(metrics));
+        let state = Arc::new(State::new(metrics, config.shared_settings.clone()));
         let stop = CancellationToken::new();
         let connections = Connections::new(config.limits.max_connections);
         for ((socket, address), https) in once((plain, None)).chain(secure.map(|it| (it, https))) {

@@ -1,5 +1,6 @@
 //! The state that all handlers share. The cluster and the broker are added to it as the node starts.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,8 @@ pub(crate) type SharedState = Arc<State>;
 pub(crate) struct State {
     pub(crate) metrics: Metrics,
     pub(crate) started: Instant,
+    /// See [`Config::shared_settings`](crate::Config::shared_settings).
+    pub(crate) shared_settings: BTreeMap<String, String>,
     /// Why the node cannot start yet; empty if nothing blocks it.
     waiting: Mutex<String>,
     cluster: OnceLock<Cluster>,
@@ -51,8 +54,10 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(crate) fn new(metrics: Metrics) -> Self {
+    pub(crate) fn new(metrics: Metrics, shared_settings: BTreeMap<String, String>) -> Self {
+        crate::alarms::export_digest(&shared_settings);
         Self {
+            shared_settings,
             metrics,
             started: Instant::now(),
             waiting: Mutex::default(),

@@ -22,6 +22,7 @@ async fn with_limits(listen: &str, token: Option<&str>, limits: Limits) -> Serve
         listen: listen.parse().unwrap(),
         tokens: Tokens::new(token),
         limits,
+        shared_settings: [].into(),
     };
     Server::bind(config, None, Metrics::unused(), Audit::without_file("n1"))
         .await
@@ -147,6 +148,7 @@ async fn who_has_no_token_is_in_the_audit_log_once_and_no_token_is() {
         listen: "127.0.0.1:0".parse().unwrap(),
         tokens: Tokens::new(["secret"]),
         limits: Limits::default(),
+        shared_settings: [].into(),
     };
     let server = Server::bind(config, None, Metrics::unused(), audit.clone())
         .await

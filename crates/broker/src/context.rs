@@ -139,7 +139,7 @@ impl NodeContext {
         }
     }
 
-    /// A digest of the settings that must be equal on all nodes; 0 if none is set. Each node may have its own URL for the publish check.
+    /// The digest of some settings that release 0.4.0 compares; 0 if none is set. It must not change, and `magpie_admin` compares all.
     pub(crate) fn settings_digest(&self) -> u32 {
         let check = &self.config.publish_check;
         let sorted = |filters: &[String]| BTreeSet::from_iter(filters.to_vec());

@@ -4,6 +4,7 @@
 //! are derived from them. `magpie start` and `magpie check-config` both call [`NodeConfig::load`], which reports all problems at once.
 
 mod cluster_settings;
+mod comparison;
 mod effective;
 mod entry;
 mod flags;
@@ -19,6 +20,7 @@ mod secrets;
 mod settings;
 mod toml_file;
 
+pub(crate) use comparison::StartValues;
 pub use effective::effective_settings;
 pub use flags::ConfigArgs;
 pub use keys::top_keys;

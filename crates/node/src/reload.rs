@@ -6,6 +6,7 @@
 mod part;
 mod watch;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use magpie_admin::api::reload::{FileProblem, ReloadRequest, Reloaded};
@@ -16,7 +17,7 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 use tokio::sync::mpsc;
 use tracing::{error, warn};
 
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, StartValues};
 pub(crate) use part::Started;
 use part::{Outcome, Part};
 use watch::{Change, Watch};
@@ -27,6 +28,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// Everything that a node can reload.
 pub(crate) struct Reloader {
     entries: Vec<Entry>,
+    start_values: Arc<StartValues>,
 }
 
 struct Entry {
@@ -67,7 +69,10 @@ impl Reloader {
                 is_pending: false,
             });
         }
-        Self { entries }
+        Self {
+            entries,
+            start_values: Arc::clone(&config.start_values),
+        }
     }
 
     /// Runs until the task is aborted.
@@ -127,7 +132,31 @@ impl Reloader {
                 Outcome::NotStarted => report.pending.extend(settings),
             }
         }
+        self.compare_settings(&mut report).await;
         report
+    }
+
+    /// A reload applies no setting, which an operator who has just edited one would assume.
+    async fn compare_settings(&self, report: &mut Reloaded) {
+        let start_values = Arc::clone(&self.start_values);
+        match tokio::task::spawn_blocking(move || start_values.changed()).await {
+            Ok(Ok(changed)) if !changed.is_empty() => {
+                warn!(
+                    settings = changed.join(", "),
+                    "changed settings take effect only after a restart"
+                );
+                report.needs_restart = changed;
+            }
+            Ok(Err(problems)) => report.warnings.extend(problems.iter().map(|problem| {
+                warn!("the next start will fail: {problem}");
+                FileProblem {
+                    setting: "config".to_owned(),
+                    message: format!("the next start will fail: {problem}"),
+                }
+            })),
+            // The task fails only when the runtime is shutting down.
+            Ok(Ok(_)) | Err(_) => {}
+        }
     }
 }
 

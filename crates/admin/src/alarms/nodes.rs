@@ -4,8 +4,6 @@ use magpie_cluster::{SecretMatch, Status};
 
 use super::{Alarm, NAMED_MAX, Severity};
 
-const SETTINGS_KNOWN_AFTER_S: u64 = 5;
-
 /// The alarm for under-replicated partitions, if there are any.
 pub(super) fn of_replicas(partitions: &[u16]) -> Option<Alarm> {
     let subject = match partitions {
@@ -74,26 +72,7 @@ pub(super) fn of_secrets(status: &Status) -> impl Iterator<Item = Alarm> {
     alarms.into_iter().flatten()
 }
 
-/// A client could bypass the publish check, or miss its chats, on a node with other settings.
-pub(crate) fn of_settings(loads: &[magpie_cluster::NodeLoad]) -> Option<Alarm> {
-    // A node reports its settings once its broker runs.
-    let mut running = loads
-        .iter()
-        .filter(|it| it.load.uptime_s >= SETTINGS_KNOWN_AFTER_S);
-    let this = running.next().filter(|it| it.is_this)?;
-    let others = running.filter(|it| it.load.settings_digest != this.load.settings_digest);
-    let others: Vec<_> = others.map(|it| &it.name).collect();
-    (!others.is_empty()).then(|| Alarm {
-        severity: Severity::Critical,
-        node: Some(this.name.clone()),
-        text: format!(
-            "differs from {} in publish_check (filters, on_failure), cluster.chats, cluster.delayed or cluster.member_push_filters: give all nodes the same settings",
-            list(&others)
-        ),
-    })
-}
-
-fn list(items: &[impl ToString]) -> String {
+pub(super) fn list(items: &[impl ToString]) -> String {
     let named = items.iter().take(NAMED_MAX).map(ToString::to_string);
     let named = named.collect::<Vec<_>>().join(", ");
     match items.len().saturating_sub(NAMED_MAX) {

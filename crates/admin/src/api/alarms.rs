@@ -1,5 +1,7 @@
 //! `/alarms`: the alarms of all nodes.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::extract::State;
 use magpie_access::Scope::Read;
@@ -7,7 +9,7 @@ use magpie_failpoint::wall_ms;
 use serde::{Deserialize, Serialize};
 
 pub use crate::alarms::{Alarm, Severity};
-use crate::alarms::{Counts, of_api_key, of_node, of_sinks, of_stalled_members};
+use crate::alarms::{Counts, of_api_key, of_node, of_settings, of_sinks, of_stalled_members};
 use crate::error::ApiError;
 use crate::peer_query::{self, MissingNode, PeerQuery};
 use crate::route::Route;
@@ -51,7 +53,6 @@ impl PeerQuery for AlarmsQuery {
             &Counts::of(&state.metrics.render(), &status.groups),
             wall_ms() / 1000,
         );
-        alarms.extend(crate::alarms::of_settings(&state.cluster()?.loads()));
         alarms.extend(of_sinks(state.cluster()?, &status).await);
         let policy = state.cluster()?.policy().borrow().clone();
         alarms.extend(
@@ -82,14 +83,35 @@ impl PeerQuery for AlarmsQuery {
     }
 }
 
+/// Requests one node's values of the settings that must be equal on all.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SettingsQuery {}
+
+impl PeerQuery for SettingsQuery {
+    const KIND: &'static str = "settings";
+    type Answer = BTreeMap<String, String>;
+
+    async fn answer(self, state: &state::State) -> Result<Self::Answer, ApiError> {
+        Ok(state.shared_settings.clone())
+    }
+}
+
 async fn show(State(state): State<SharedState>) -> Result<Json<AlarmList>, ApiError> {
     // A node that waits for a cluster has no peers to query, but has alarms of its own.
     let (mut alarms, missing) = match state.node() {
         Err(_) => (AlarmsQuery {}.answer(&state).await?, Vec::new()),
         Ok(_) => {
-            let gathered = peer_query::all(state.cluster()?, &AlarmsQuery {}).await;
+            let cluster = state.cluster()?;
+            let (gathered, settings) = tokio::join!(
+                peer_query::all(cluster, &AlarmsQuery {}),
+                peer_query::all(cluster, &SettingsQuery {})
+            );
             let alarms = gathered.answers.into_iter().flat_map(|(_, alarms)| alarms);
-            (alarms.collect(), gathered.missing)
+            (
+                alarms.chain(of_settings(&settings.answers)).collect(),
+                gathered.missing,
+            )
         }
     };
     // Every node reports the alarms of the cluster.

@@ -16,7 +16,11 @@ pub(super) fn describe() {
         "Time until the publish check has a result, including the wait for a turn."
     );
     describe_gauge!(
+        "magpie_shared_settings_digest",
+        "A digest of all settings that must be equal on all nodes. Compare it among the nodes of one release."
+    );
+    describe_gauge!(
         "magpie_settings_digest",
-        "A digest of the settings of the publish check, of chats and of scheduled messages, which must be equal on all nodes; 0 if none is set."
+        "A digest of only those of the publish check, of chats and of scheduled messages, which all releases compute alike; 0 if none is set."
     );
 }

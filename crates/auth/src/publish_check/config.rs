@@ -18,7 +18,7 @@ const FILTERS_MAX: usize = 64;
 pub struct PublishCheckConfig {
     /// The URL to which each message is posted. Without it, nothing is checked.
     pub url: Option<String>,
-    /// The topic filters of the messages to check. They must be the same on all nodes.
+    /// The topic filters of the messages to check.
     #[serde(deserialize_with = "magpie_config::list")]
     pub filters: Vec<String>,
     /// File with a token that is sent as `Authorization: Bearer`. Reloaded by `magpie ctl reload` or SIGHUP.

@@ -27,7 +27,7 @@ pub struct HistoryConfig {
     pub concurrent_replay_reads: u16,
     /// The time within which a message leaves the history, the queues and the logs on all disks after its Message Expiry Interval has passed;
     /// it is hidden at once. Deleted and erased messages take no longer either. Twice in this time, if a message has expired, every node copies
-    /// its log and its store, and reads its queued messages. Use the same value on all nodes. Default 24h.
+    /// its log and its store, and reads its queued messages. Default 24h.
     #[serde(with = "humantime_serde")]
     pub expire_within: Duration,
     /// How often the node reads all its history files to find damage, which it then repairs from other replicas; 0s means never. The first time

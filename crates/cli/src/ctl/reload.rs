@@ -48,8 +48,12 @@ fn summary(result: &Reloaded) -> String {
     };
     let text = line("reloaded", &result.reloaded)
         + &line("the node is starting, and will reload", &result.pending);
-    match text.is_empty() && result.failed.is_empty() {
+    let text = match text.is_empty() && result.failed.is_empty() {
         true => "the node has no certificate or secret in a file\n".to_owned(),
         false => text,
-    }
+    };
+    text + &line(
+        "changed, but in effect only after a restart:",
+        &result.needs_restart,
+    )
 }

@@ -15,6 +15,8 @@ mod escaping;
 mod imports;
 mod reference;
 mod restore;
+mod settings;
+mod sinks;
 mod start;
 mod tls;
 mod warnings;

@@ -49,15 +49,15 @@ pub(crate) struct ClusterSettings {
     pub(crate) message_hold_age: Duration,
     /// The time within which erased messages are removed from the disks of all nodes; they are hidden at once. The work is done in batches,
     /// at most twice in this time, and each batch makes every node copy its log and its store. A shorter `history.expire_within` takes
-    /// precedence. Use the same value on all nodes.
+    /// precedence.
     #[serde(with = "humantime_serde")]
     pub(crate) erase_within: Duration,
     /// How long a completed erasure stays in the record that restores apply and `magpie ctl erasure export` prints. Keep it at least as long as
-    /// your backups. Use the same value on all nodes.
+    /// your backups.
     #[serde(with = "humantime_serde")]
     pub(crate) erasure_record_age: Duration,
     /// The most disk space for that record, which every backup contains; each partition gets an equal share. An erasure takes 67 bytes. Above the
-    /// limit, the oldest of the most numerous kind are dropped. Use the same value on all nodes.
+    /// limit, the oldest of the most numerous kind are dropped.
     pub(crate) erasure_record_bytes: ByteSize,
     /// Up to 64 retention rules for queued messages by topic, in the file only: `[[cluster.retention]]` with `filter = "telemetry/#"` and one or both
     /// of `age = "1h"` and `bytes = "1GiB"`. `bytes` applies to the whole cluster; for a filter with a wildcard, each partition gets an equal share.
@@ -90,9 +90,9 @@ pub(crate) struct ClusterSettings {
     /// with or without a session. It takes precedence over `push_filters`, and needs data format 5.
     #[serde(deserialize_with = "magpie_config::list")]
     pub(crate) member_push_filters: Vec<String>,
-    /// Enables read markers and chat lists, reserves `$chats/`, and gives the user property `magpie-quiet` its meaning. Set it on all nodes.
+    /// Enables read markers and chat lists, reserves `$chats/`, and gives the user property `magpie-quiet` its meaning.
     pub(crate) chats: bool,
-    /// Enables scheduled messages, and reserves `$delayed/SECONDS/TOPIC` for them. Set it on all nodes.
+    /// Enables scheduled messages, and reserves `$delayed/SECONDS/TOPIC` for them.
     pub(crate) delayed: bool,
     /// The longest delay of a scheduled message. A longer one is refused with 0x90.
     #[serde(with = "humantime_serde")]
@@ -146,7 +146,7 @@ pub(crate) struct RetentionSetting {
 }
 
 impl RetentionSetting {
-    fn rule(&self) -> RetentionRule {
+    pub(super) fn rule(&self) -> RetentionRule {
         RetentionRule {
             filter: self.filter.clone(),
             age: self.age,

@@ -113,7 +113,7 @@ pub fn effective_settings(layers: &Layers, config: &NodeConfig) -> String {
 }
 
 /// The settings, with the values that the node derives from others or adjusts to them.
-fn with_derived(settings: &Settings, config: &NodeConfig) -> Settings {
+pub(super) fn with_derived(settings: &Settings, config: &NodeConfig) -> Settings {
     let (mut settings, cluster) = (settings.clone(), &config.cluster);
     settings.cluster_advertise = Some(cluster.cluster_advertise.clone());
     settings.session.publish_deadline = cluster.publish_deadline;

@@ -114,7 +114,8 @@ impl Key {
         self.find_in(&to_json(settings))
     }
 
-    fn find_in(&self, settings: &Value) -> Option<Value> {
+    /// The value in the result of [`to_json`].
+    pub(super) fn find_in(&self, settings: &Value) -> Option<Value> {
         let table = match self.section {
             "" => settings,
             section => settings.get(section)?,
@@ -126,7 +127,7 @@ impl Key {
     }
 }
 
-fn to_json(settings: &Settings) -> Value {
+pub(super) fn to_json(settings: &Settings) -> Value {
     serde_json::to_value(settings).expect("the settings are strings, numbers and lists")
 }
 

@@ -22,7 +22,7 @@ const OTHER_VARIABLES: [&str; 5] = [
 ];
 
 /// Where settings come from.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Layers {
     /// A file with the defaults of an image or a package. The configuration file overrides it.
     pub defaults: Option<PathBuf>,

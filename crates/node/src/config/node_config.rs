@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use magpie_auth::AuthConfig;
 use magpie_cluster::ConfigError;
 
 use super::cluster_settings::ClusterSettings;
+use super::comparison::{self, StartValues};
 use super::layers::{self, Layers, Merged};
 use super::log_level;
 use super::problem::{Problem, Problems};
@@ -41,6 +43,7 @@ pub struct NodeConfig {
     pub outdated: Vec<Problem>,
     /// Warnings about durations that were too short and have been raised. The caller logs them.
     pub adjusted: Vec<Problem>,
+    pub(crate) start_values: Arc<StartValues>,
 }
 
 impl NodeConfig {
@@ -84,7 +87,12 @@ impl NodeConfig {
             .iter()
             .any(|problem| problem.key.ends_with("cluster_secret_file"));
 
-        let (mut config, adjusted) = Self::new(settings, cluster_secret, api_token);
+        let (mut config, adjusted) = Self::new(
+            settings,
+            cluster_secret,
+            api_token,
+            StartValues::new(layers, &merged),
+        );
         if merged.is_default("session.publish_deadline") {
             let deadline = settings.session.publish_deadline;
             let deadline = deadline.max(config.cluster.leaderless_max());
@@ -113,6 +121,7 @@ impl NodeConfig {
                 .into_iter()
                 .map(|time| merged.locate(&format!("cluster.{}", time.key), time.problem))
                 .collect();
+            config.http.shared_settings = comparison::shared(&merged, &config);
             config.outdated = merged.outdated;
             Ok(config)
         } else {
@@ -124,6 +133,7 @@ impl NodeConfig {
         settings: &Settings,
         (cluster_secret, secrets): (Sources, Values),
         (api_token, tokens): (Sources, Values),
+        start_values: StartValues,
     ) -> (Self, Vec<ConfigError>) {
         let advertise = settings
             .cluster_advertise
@@ -186,6 +196,7 @@ impl NodeConfig {
                 listen: settings.http_listen,
                 tokens: magpie_admin::Tokens::new(tokens.iter()),
                 limits: settings.http.clone(),
+                shared_settings: BTreeMap::new(),
             },
             api_token,
             watch_secrets: settings.watch_secrets,
@@ -196,6 +207,7 @@ impl NodeConfig {
             warnings: Vec::new(),
             outdated: Vec::new(),
             adjusted: Vec::new(),
+            start_values: Arc::new(start_values),
         };
         (config, adjusted)
     }

@@ -23,6 +23,9 @@ With `--print`, it lists the effective value of every setting and where it came 
 Durations are strings like `\"10s\"` or `\"250ms\"`, and sizes are strings like `\"1MiB\"`. Lists are TOML arrays in the file, and comma-separated in
 variables and flags.
 
+A changed setting takes effect at the next start. Those marked ≡ must be equal on all nodes: `magpie ctl alarms` names each that differs, with its nodes.
+Of `publish_check.url`, only whether it is set is compared.
+
 Secrets are never flags. Set `MAGPIE_CLUSTER_SECRET` and `MAGPIE_API_TOKEN` in the environment, or name files with `cluster_secret_file` and
 `api_token_file`. A leading byte order mark and trailing line ends are not part of a secret.
 ";
@@ -83,7 +86,7 @@ const SECTIONS: [(&str, &str); 10] = [
     ("websocket", "## `[websocket]`: MQTT over WebSocket\n"),
     (
         "cluster",
-        "## `[cluster]`: timing, retention and cluster-wide limits\n\nSet the same values on every node.\n",
+        "## `[cluster]`: timing, retention and cluster-wide limits\n",
     ),
     ("http", "## `[http]`: health checks, metrics and the API\n"),
 ];
@@ -108,7 +111,13 @@ pub fn reference() -> String {
                 .documentation()
                 .replace("\n\n", "<br>")
                 .replace('|', "\\|");
-            let _ = writeln!(page, "| `{}` | {} | {meaning} |", key.name, default(key));
+            let mark = if key.must_be_equal() { " ≡" } else { "" };
+            let _ = writeln!(
+                page,
+                "| `{}`{mark} | {} | {meaning} |",
+                key.name,
+                default(key)
+            );
         }
     }
     page

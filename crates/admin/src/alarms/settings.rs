@@ -1,0 +1,60 @@
+//! Alarms about settings that must be equal on all nodes. A node of release 0.4.0 reports none, and compares a digest of a few itself.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::nodes::list;
+use super::{Alarm, Severity};
+
+const VALUE_BYTES_MAX: usize = 200;
+
+/// One alarm for each setting and value that differs from that of most nodes. A setting that a release lacks is compared among the others.
+pub(crate) fn of_settings(nodes: &[(String, BTreeMap<String, String>)]) -> Vec<Alarm> {
+    let mut settings = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
+    for (node, values) in nodes {
+        for (key, value) in values {
+            settings
+                .entry(key)
+                .or_default()
+                .entry(value)
+                .or_default()
+                .push(node);
+        }
+    }
+    let mut alarms = Vec::new();
+    for (key, values) in settings {
+        let mut values = Vec::from_iter(values);
+        values.iter_mut().for_each(|it| it.1.sort_unstable());
+        values.sort_by_key(|it| Reverse(it.1.len()));
+        let (usual, most) = &values[0];
+        alarms.extend(values[1..].iter().map(|(value, nodes)| Alarm {
+            severity: Severity::Critical,
+            node: None,
+            text: format!(
+                "The setting {key} is {} on {}, but {} on {}: give all nodes the same value, and restart those that change",
+                shortened(value),
+                list(nodes),
+                shortened(usual),
+                list(most)
+            ),
+        }));
+    }
+    alarms
+}
+
+/// Lets Prometheus compare the nodes. Releases may differ in their settings, so the label keeps their digests apart.
+pub(crate) fn export_digest(settings: &BTreeMap<String, String>) {
+    let digest = crc32fast::hash(serde_json::json!(settings).to_string().as_bytes());
+    metrics::gauge!("magpie_shared_settings_digest", "release" => env!("CARGO_PKG_VERSION"))
+        .set(digest);
+}
+
+fn shortened(value: &str) -> String {
+    match value.len() > VALUE_BYTES_MAX {
+        true => format!(
+            "{}...",
+            &value[..value.floor_char_boundary(VALUE_BYTES_MAX)]
+        ),
+        false => value.to_owned(),
+    }
+}

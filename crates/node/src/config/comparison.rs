@@ -1,0 +1,211 @@
+//! Compares settings: between nodes, for those that must be equal, and with the files, for those that only a restart applies.
+//!
+//! Each setting is in one of the two lists here, and a test names any that is not.
+
+use std::collections::BTreeMap;
+
+use bytesize::ByteSize;
+use magpie_cluster::RetentionRule;
+use serde_json::{Value, json};
+
+use super::effective::with_derived;
+use super::keys::{self, Key};
+use super::layers::{self, Layers, Merged};
+use super::{NodeConfig, Problem};
+
+/// By section, the settings that must be equal on all nodes. Whichever node leads a partition applies its value to all clients, or a client
+/// could escape it by choosing another node.
+const EQUAL: &[(&str, &str)] = &[
+    ("session", "session_expiry_max"),
+    ("publish_check", "url filters on_failure"),
+    ("history", "expire_within"),
+    (
+        "cluster",
+        "pause_max heartbeat election_timeout quorum_lost_after down_after will_wait log_retain_bytes log_retain message_hold_bytes \
+        message_hold_age erase_within erasure_record_age erasure_record_bytes retention sessions_max user_sessions_max \
+        memberships_max user_memberships_max retained_max retained_bytes_max events push_filters member_push_filters chats delayed \
+        delay_max delayed_max delayed_bytes_max user_delayed_max user_delayed_bytes_max push_interval push_delay push_payload_bytes \
+        keys_max outbox_bytes_max session_bytes_max share_window route_linger",
+    ),
+];
+
+/// The settings that concern only a node and its own connections, or that the cluster stores when it forms.
+#[cfg(test)]
+const OWN: &[(&str, &str)] = &[
+    (
+        "",
+        "data_dir node_name zone cluster_listen cluster_advertise seeds cluster_id cluster_secret_file second_cluster_secret_file \
+        cluster_tls_cert cluster_tls_key cluster_tls_ca cluster_tls_mode http_listen api_token_file second_api_token_file \
+        watch_secrets direct_filters partitions replication_factor audit_log log_format log_level mqtt_listen mqtt_plain_listen \
+        mqtts_listen ws_listen wss_listen https_listen tls_cert tls_key tls_client_ca tls_client_cert tls_ticket_sharing \
+        proxy_protocol allow_anonymous tcp_keepalive max_connections max_half_open max_half_open_per_address max_connect_rate \
+        max_connect_rate_per_address",
+    ),
+    (
+        "auth",
+        "order password_memory password_sharing certificate_name jwt_secret_file second_jwt_secret_file jwt_public_key_file jwks \
+        jwt_issuer jwt_audience jwt_username_claim jwt_client_id_claim jwt_acl_claim jwt_subscriptions_claim jwt_limits_claim \
+        jwt_superuser_claim jwt_require_expiry jwt_leeway http_url http_token_file http_timeout http_concurrency http_cache ca_file",
+    ),
+    (
+        "session",
+        "connect_timeout publish_deadline keep_alive_max receive_maximum enforce_receive_maximum inflight_max adaptive_inflight \
+        max_packet_size max_connect_size max_subscriptions_per_client publish_rate publish_bytes_rate publish_rate_policy \
+        copy_per_subscription_id topic_levels check_payload_format server_reference response_information",
+    ),
+    ("mailbox", "bytes_max"),
+    ("publish_check", "token_file ca_file timeout concurrency"),
+    (
+        "history",
+        "requests_per_second pending_requests answer_size concurrent_reads replays_per_client concurrent_replay_reads verify_every \
+        verify_rate",
+    ),
+    ("sys_topics", "interval"),
+    ("websocket", "path origins trusted_proxies"),
+    ("http", "max_connections"),
+];
+
+/// The values that a node has started with, and where it read them.
+pub(crate) struct StartValues {
+    layers: Layers,
+    values: BTreeMap<String, Value>,
+}
+
+impl Key {
+    /// Whether nodes whose values differ raise an alarm.
+    pub(crate) fn must_be_equal(&self) -> bool {
+        is_listed(EQUAL, self)
+    }
+}
+
+impl StartValues {
+    pub(super) fn new(layers: &Layers, merged: &Merged) -> Self {
+        Self {
+            layers: layers.clone(),
+            values: values(merged),
+        }
+    }
+
+    /// The settings that the files would now give another value. Blocks.
+    ///
+    /// # Errors
+    /// The problems that would prevent a start.
+    pub(crate) fn changed(&self) -> Result<Vec<String>, Vec<Problem>> {
+        let mut files = self.layers.defaults.iter().chain(&self.layers.file);
+        // A pipe cannot be read again.
+        if files.any(|it| it.metadata().is_ok_and(|it| !it.is_file())) {
+            return Ok(Vec::new());
+        }
+        let (merged, problems) = layers::merge(&self.layers);
+        let changed = values(&merged)
+            .into_iter()
+            .filter(|(key, value)| self.values[key] != *value);
+        match problems.is_empty() {
+            true => Ok(changed.map(|it| it.0).collect()),
+            false => Err(problems),
+        }
+    }
+}
+
+/// The effective value of each setting that must be equal, as text that is the same however it was written. None of them is secret.
+pub(super) fn shared(merged: &Merged, config: &NodeConfig) -> BTreeMap<String, String> {
+    let effective = keys::to_json(&with_derived(&merged.settings, config));
+    let is_checked = merged.settings.publish_check.url.is_some();
+    let text = |key: Key| match (key.section, key.name, value(key, merged, &effective)) {
+        ("publish_check", ..) if !is_checked => "off".to_owned(),
+        // Each node may have a service of its own.
+        ("publish_check", "url", _) => "set".to_owned(),
+        (.., Value::Array(elements)) => {
+            let mut elements = Vec::from_iter(elements.iter().map(Value::to_string));
+            elements.sort_unstable();
+            elements.dedup();
+            format!("[{}]", elements.join(", "))
+        }
+        (.., value) => value.to_string(),
+    };
+    let equal = keys::known().filter(Key::must_be_equal);
+    equal.map(|key| (key.path(), text(key))).collect()
+}
+
+fn values(merged: &Merged) -> BTreeMap<String, Value> {
+    let settings = keys::to_json(&merged.settings);
+    keys::known()
+        .map(|key| (key.path(), value(key, merged, &settings)))
+        .collect()
+}
+
+/// Sizes become numbers, because formatting rounds them to one decimal.
+fn value(key: Key, merged: &Merged, settings: &Value) -> Value {
+    match key.value_type {
+        "ByteSize" => {
+            let size = merged
+                .written(&key.path())
+                .map(serde_json::from_value::<ByteSize>);
+            size.and_then(Result::ok).map(|it| it.as_u64()).into()
+        }
+        "RetentionSetting" => {
+            let rules = merged.settings.cluster.retention.iter();
+            let exact = |it: RetentionRule| json!({ "filter": it.filter, "age_s": it.age.map(|it| it.as_secs_f64()), "bytes": it.bytes });
+            rules.map(|it| exact(it.rule())).collect()
+        }
+        _ => key.find_in(settings).unwrap_or_default(),
+    }
+}
+
+fn is_listed(list: &[(&str, &str)], key: &Key) -> bool {
+    let mut sections = list.iter().filter(|it| it.0 == key.section);
+    sections.any(|it| it.1.split_whitespace().any(|name| name == key.name))
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn every_setting_says_whether_it_must_be_equal() {
+        let undecided = keys::known().filter(|key| is_listed(EQUAL, key) == is_listed(OWN, key));
+        let undecided = Vec::from_iter(undecided.map(|key| key.path()));
+        assert!(
+            undecided.is_empty(),
+            "add these to EQUAL or to OWN in comparison.rs: {undecided:?}"
+        );
+        let listed = EQUAL
+            .iter()
+            .chain(OWN)
+            .flat_map(|it| it.1.split_whitespace());
+        assert_eq!(
+            listed.count(),
+            keys::known().count(),
+            "a listed setting does not exist"
+        );
+    }
+
+    #[test]
+    fn only_the_meaning_of_a_value_is_compared() {
+        let shared = |key, value| {
+            NodeConfig::load(&Layers::default().with(key, value))
+                .unwrap()
+                .http
+                .shared_settings
+        };
+        for (key, one, same, other) in [
+            ("cluster.push_filters", "a/#,b", "b,a/#", "a/#"),
+            (
+                "cluster.retained_bytes_max",
+                "1GiB",
+                "1073741824",
+                "1025MiB",
+            ),
+            ("cluster.erase_within", "1h", "60m", "61m"),
+        ] {
+            assert_eq!(shared(key, one), shared(key, same), "{key}");
+            assert_ne!(shared(key, one)[key], shared(key, other)[key], "{key}");
+        }
+        assert_eq!(
+            shared("cluster.heartbeat", "200ms"),
+            shared("node_name", "other")
+        );
+    }
+}
