@@ -64,7 +64,7 @@ fn a_failed_reload_is_returned_and_is_an_alarm_until_it_succeeds() {
         "cluster_secret_file",
         "auth.jwt_secret_file",
     ];
-    let expected = json!({ "reloaded": all, "pending": [], "failed": [], "warnings": [] });
+    let expected = json!({ "reloaded": all, "pending": [], "failed": [], "warnings": [], "needs_restart": [] });
     assert_eq!(node.http.expect("POST /reload", "", 200), expected);
 
     good.iter().for_each(|(name, _)| node.write(name, ""));
